@@ -52,7 +52,7 @@ const unchangedId = 0xffff_ffff;
 /** The handle table of a mount, shared by all callers. */
 interface OpenHandles {
   readonly handles: Map<number, FileHandle>;
-  /** Inherited handles whose file could not be reopened. */
+  /** Handles whose file could not be reopened after the mount's process restarted. */
   readonly lost: Set<number>;
   next: number;
 }
@@ -116,7 +116,7 @@ export class PosixOperations {
     if (write || truncate) this.#refuseReadOnly("open a file for writing");
     return this.#enter(
       await this.#fileSystem.open(inode, {
-        // Opening for reading is always safe, since the kernel rejects reads on write-only
+        // Always allow reads on the handle. The kernel itself rejects reads on write-only
         // descriptors.
         ...{ read: true, followsCuts: true },
         write,
@@ -131,8 +131,9 @@ export class PosixOperations {
   }
 
   /**
-   * Continues a handle of the previous serving process under its number. Permissions were checked
-   * when it was first opened. Returns false if the file is gone: the handle then fails with EIO.
+   * Reopens a handle after the mount's process restarted, keeping its number. Permissions were
+   * checked when it was first opened. Returns false if the file is gone: the handle then fails with
+   * EIO.
    */
   async reopen(
     handle: number,
@@ -204,7 +205,8 @@ export class PosixOperations {
       try {
         const { inode, kind } = await this.#fileSystem.lookup(parent, name);
         if (kind === "file") return await this.open(inode, flags);
-        // ESTALE makes the kernel look again, to follow a symlink or reject a directory.
+        // The name exists but is not a regular file. ESTALE makes the kernel repeat the lookup, so
+        // that it can follow a symlink or reject a directory.
         throw new WeirError("Stale", `Cannot open "${name}": it has become a ${kind}`);
       } catch (error) {
         if (!hasCode(error, "NotFound")) throw error;
@@ -258,7 +260,7 @@ export class PosixOperations {
     return this.#handle(handle).readInto(target, offset);
   }
 
-  /** As `FileHandle.readInPlace`. */
+  /** Tries a zero-copy read, and returns whether it succeeded. See `FileHandle.readInPlace`. */
   readInPlace(handle: number, range: ReadRange, take: BytesTaker): boolean {
     return this.#open.handles.get(handle)?.readInPlace(range, take) === true;
   }
@@ -483,7 +485,8 @@ export class PosixOperations {
   }
 
   /**
-   * Closes all remaining handles and returns the errors. Unfinished overwrites are not published.
+   * Closes all remaining handles and returns the errors. A file that was in the middle of being
+   * overwritten does not get the partial new content.
    */
   async releaseAll(): Promise<unknown[]> {
     const handles = [...this.#open.handles.values()];

@@ -95,7 +95,10 @@ async function main(): Promise<void> {
   });
   connection = mounted.connection;
 
-  /** The handover or the stop that is in progress: they must not overlap. */
+  /**
+   * Set while this process is stopping or handing the mount to a new process, so that the two never
+   * overlap.
+   */
   let ending: Promise<void> | undefined;
   onHandOver(() => {
     ending ??= handOver(mounted, client).finally(() => {
@@ -137,7 +140,7 @@ async function main(): Promise<void> {
 }
 
 /**
- * Hands the mount to a successor: publishes all writes and exits without closing the handles or the
+ * Hands the mount to a new process: flushes all writes and exits without closing the handles or the
  * session. Returns only if the handover failed.
  */
 async function handOver({ connection }: RunningMount, client: WeirClient): Promise<void> {

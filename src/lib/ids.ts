@@ -13,7 +13,10 @@ type Branded<Name extends string> = number & { readonly [brand]: Name };
 export type InodeId = Branded<"InodeId">;
 /** Identifies a client session by the log position of the command that opened it. */
 export type SessionId = Branded<"SessionId">;
-/** Identifies a write and its block file: the position of the command that began the write. */
+/**
+ * Identifies a write and its block file. It is the Raft log position of the command that began the
+ * write.
+ */
 export type WriteId = Branded<"WriteId">;
 /** Identifies a worker. Allocated from a counter when the worker's UUID first registers. */
 export type WorkerId = Branded<"WorkerId">;

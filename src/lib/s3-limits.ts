@@ -1,4 +1,7 @@
-/** The limits of S3, and the encodings that count against them. Masters and workers share these. */
+/**
+ * S3's size limits, and the encodings of names and symlink targets whose length they restrict.
+ * Shared by masters and workers.
+ */
 import { isUtf8 } from "node:buffer";
 
 export const maxKeyBytes = 1024;

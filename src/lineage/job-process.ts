@@ -15,7 +15,10 @@ import type { Readable } from "node:stream";
 export const timedOutExitCode = 124;
 /** The longest delay that setTimeout takes. */
 export const maxTimerMs = 2 ** 31 - 1;
-/** How long to wait for the streams to close. An escaped process could hold them forever. */
+/**
+ * How long to wait for stdout and stderr to close after the job exits. A child that left the
+ * process group could keep them open forever.
+ */
 const streamWaitMs = 500;
 /** Linux's O_CLOEXEC. */
 const closeOnExec = 0o2000000;
@@ -30,7 +33,10 @@ export interface ProcessStart {
 }
 
 export interface ProcessOptions {
-  /** Descriptor for standard output. If undefined, only the tail is retained. */
+  /**
+   * Descriptor to which standard output is written. If undefined, only the last `tailBytes` of the
+   * output are kept.
+   */
   readonly stdout: number | undefined;
   readonly timeoutMs: number;
   /** Terminates the process when aborted. */

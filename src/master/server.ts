@@ -56,9 +56,14 @@ import { serveBlockTokens } from "./handlers/block-tokens.ts";
 import { ifVisible } from "./auth/visible-reads.ts";
 import { TokenKeys } from "./auth/token-keys.ts";
 
-/** At shutdown, how long to wait for the next leader to decide the entries in flight. */
+/**
+ * At shutdown, how long to wait for the next leader to commit or replace the log entries in flight.
+ */
 const handOverMs = 1000;
-/** Delay between handing over and closing, which would take CPU and a peer from the new leader. */
+/**
+ * Delay between transferring leadership and shutting down, so that the new leader does not lose a
+ * follower, or compete with the shutdown for CPU, while it takes over.
+ */
 const lingerMs = 300;
 
 export interface RunningMaster {

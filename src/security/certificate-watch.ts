@@ -14,7 +14,10 @@ interface Watched {
 const checkEveryMs = 1000;
 const watches = new Map<Credentials, Map<TLSSocket, Watched>>();
 
-/** Watches `socket` until it closes. `ca` is the text that its handshake was verified with. */
+/**
+ * Rechecks the peer's certificate periodically until `socket` closes. `ca` is the content of the CA
+ * file at the time of the handshake.
+ */
 export function watchCertificate(
   credentials: Credentials,
   socket: TLSSocket,

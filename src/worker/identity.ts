@@ -1,11 +1,12 @@
 /**
- * The worker's persistent identity: a `uuid` file in its home directory, which is the first disk
- * tier directory, or else the first memory one.
+ * The worker's persistent identity: a `uuid` file in its first disk tier directory, or else its
+ * first memory one. That directory is called the home.
  *
  * Invariants
- * 1. Only the home has this file. A disk moved to another worker must not transfer the identity, or
- *    the masters would consider this worker's other replicas lost.
- * 2. Every directory has a backup, valid only on the same host while that home is configured.
+ * 1. Only the home has this file, so that moving any other disk to another worker does not transfer
+ *    the identity. The masters would then consider this worker's remaining replicas lost.
+ * 2. Every tier directory has a backup of the UUID. It is used only on the host that wrote it, and
+ *    only while the home that it names is still configured.
  */
 import { randomBytes } from "node:crypto";
 import { rm } from "node:fs/promises";

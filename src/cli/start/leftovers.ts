@@ -1,6 +1,6 @@
 /**
  * Cleans up the processes, mount and tmpfs directories of a `weir start` that was killed. The
- * caller holds the lock, so none of them belongs to a live supervisor.
+ * caller holds the lock on the state directory, so no running `weir start` can be using them.
  */
 import { readdirSync, rmdirSync } from "node:fs";
 import { join } from "node:path";

@@ -1,6 +1,6 @@
 /**
- * Ends a local cluster's mount and workers without losing data. The mount publishes its open
- * files, write-back runs, and the workers move the remaining dirty data to disk.
+ * Stops a local cluster's mount and workers without losing data. First the mount flushes its open
+ * files, then write-back runs, and finally the workers move any remaining dirty data to disk.
  */
 import { systemClock } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";

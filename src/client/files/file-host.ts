@@ -1,4 +1,4 @@
-/** Builds the dependencies of open files: read sources, write targets and callbacks. */
+/** Builds the `FileHost`: the client services that open files use to read, write and sync. */
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
@@ -53,7 +53,8 @@ export function makeFileHost(
     writes: writeTargets(parts),
     defaultWriteType: writeType,
     freshStatus: (inode) => metadata.freshStatus(inode),
-    // Use the client's own identity: a caller with only write access cannot fetch layouts.
+    // Fetch the file's layout with the client's own credentials. That needs read permission, which
+    // the user who calls fsync may lack.
     syncDirtyData: (inode) =>
       syncDirtyData(inode, { layouts: shared.layouts, workers, clock, operationTimeoutMs }).catch(
         (error: unknown) => syncToUfs(inode, error),

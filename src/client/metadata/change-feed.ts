@@ -1,12 +1,13 @@
 /**
- * Subscribes to any master's change feed and reports changes and freshness to a listener. After a
- * failure it resumes at the next master's applied index and treats earlier changes as missed.
+ * Subscribes to a master's stream of metadata changes (the change feed), and tells a listener what
+ * changed and how up to date the feed is. After a failure it switches to the next master, and the
+ * changes made in between count as missed.
  *
  * Invariants
- * 1. `onConfirmed(t)` requires that the feeding master served a linearizable read sent at t, so it
- *    has applied everything acknowledged before t. A paused or partitioned master cannot do that.
- * 2. It also waits until the feed has delivered all changes that the read reflects, because the
- *    response can overtake queued changes.
+ * 1. The feed is confirmed as up to date at time t only if its master has served a linearizable
+ *    read sent at t. A paused or partitioned master cannot do that.
+ * 2. The confirmation also waits until the feed has delivered all changes that the read reflects,
+ *    because the read's response can overtake queued changes.
  * 3. A feed unconfirmed for `feedSilenceMs` counts as lost, even if it is still connected.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
@@ -16,7 +17,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcClient } from "../../rpc/transport/client.ts";
 
 export interface ChangeListener {
-  /** Committed changes at `index`. */
+  /** Called with the changes that were committed at log index `index`. */
   onChange(change: {
     index: number;
     inodes: readonly InodeId[];
@@ -24,12 +25,15 @@ export interface ChangeListener {
     links?: readonly (readonly [InodeId, InodeId])[] | undefined;
     /** Inodes whose write lease another session waits for. */
     recalled?: readonly InodeId[] | undefined;
-    /** Ended lock waits, identified by the log positions of their commands. */
+    /**
+     * Blocking lock requests that are no longer waiting, each identified by its position in the
+     * Raft log.
+     */
     endedWaits?: readonly Position[] | undefined;
   }): void;
   /** Some changes up to `index` were missed. */
   onGap(index: number): void;
-  /** The feed is connected, or lost. */
+  /** Called when the feed connects (`live` is true) or is lost. */
   onLive(live: boolean, index: number): void;
   /**
    * Confirms that the feed is up to date as of monotonic time `atMs`: every change after the index
@@ -40,7 +44,10 @@ export interface ChangeListener {
 
 /** How long a feed is trusted after its last confirmation. */
 export const feedSilenceMs = 1000;
-/** Confirmation interval, short enough to tolerate more than one late response. */
+/**
+ * How often to check that the feed is up to date. Several checks fit in `feedSilenceMs`, so a late
+ * response does not end the subscription.
+ */
 const confirmIntervalMs = 300;
 const retryPauseMs = 200;
 /** Timeout of the first request, which may have to connect. */
@@ -139,7 +146,10 @@ export class ChangeFeed {
 class FeedProgress {
   /** All changes up to this log index were delivered. */
   index: number;
-  /** Confirmations, in order, whose index the feed has not reached yet. */
+  /**
+   * Responses from the master, oldest first, that name a log index which the feed has not delivered
+   * yet.
+   */
   readonly #ahead: { readonly index: number; readonly requestedAtMs: number }[] = [];
   readonly #clock: Clock;
   readonly #onConfirmed: (atMs: number) => void;

@@ -1,4 +1,7 @@
-/** A tier file that the client reads directly, through a descriptor opened under a block lease. */
+/**
+ * Reads a co-located worker's block file directly (a short-circuit read), through a descriptor
+ * opened while holding a lease on it.
+ */
 import { readSync } from "node:fs";
 import type { ReadableFile, TierFile } from "../../lib/os/guarded-file.ts";
 import type { BytesTaker } from "../file-system.ts";
@@ -64,7 +67,10 @@ export class LocalBlockFile {
     }
   }
 
-  /** Passes a range's location to `take` if it is in memory. Returns whether `take` got it all. */
+  /**
+   * Offers a range for a zero-copy read by passing its descriptor and offset to `take`. Returns
+   * false if the range is not available in a memory tier, or if `take` fails.
+   */
   show(position: number, length: number, take: BytesTaker): boolean {
     if (this.#retired || !this.#inMemory || position + length > this.length) return false;
     return take({ descriptor: this.#file.fd, position: this.#base + position, length });

@@ -13,7 +13,7 @@ import type { Loan } from "../file-system.ts";
 const chunkBytes = 1024 * 1024;
 /** Writes of at least this size borrow the caller's buffer, if offered, to avoid a copy. */
 const minLentBytes = chunkBytes / 2;
-/** First allocation of a chunk: most files are small. */
+/** Initial buffer size of a chunk. It is small because most files are. */
 const firstAllocationBytes = 16 * 1024;
 /** A pool of chunk buffers shared by all logs, to reduce allocation and garbage collection. */
 const spares: Uint8Array[] = [];
@@ -35,7 +35,7 @@ export class WriteLog {
   #chunks: Chunk[] = [];
   #end = 0;
 
-  /** Position of the first byte that is held. */
+  /** Position of the oldest byte that is still in the log. */
   get start(): number {
     return this.#chunks[0]?.position ?? this.#end;
   }
@@ -60,8 +60,9 @@ export class WriteLog {
     while (taken < data.length) {
       let chunk = this.#chunks[this.#chunks.length - 1];
       if (chunk === undefined || chunk.sealed || chunk.length === chunkBytes) {
-        // Allocate little for the first chunk, and after a borrowed buffer: what follows one is
-        // often just the short tail of a write that the kernel split.
+        // Start with a small buffer if this is the first chunk, or if it follows a large write
+        // whose buffer was borrowed. Such data is often just the short tail of a write that the
+        // kernel split.
         const mayStaySmall = chunk === undefined || chunk.giveBack !== undefined;
         const min = Math.max(firstAllocationBytes, data.length - taken);
         const allocation = mayStaySmall ? Math.min(chunkBytes, min) : chunkBytes;
@@ -91,8 +92,8 @@ export class WriteLog {
   }
 
   /**
-   * Returns the bytes from `position` to the end of its chunk. A chunk that can still grow is
-   * returned only with `sealing`, which seals it.
+   * Returns the bytes from `position` to the end of its chunk. If that chunk is still being filled,
+   * returns undefined, unless `sealing` is set, which closes the chunk to further appends.
    */
   chunkAt(position: number, sealing: boolean): Uint8Array | undefined {
     const chunk = this.#chunks[this.#indexOf(position)];
@@ -104,7 +105,7 @@ export class WriteLog {
     return chunk.bytes.subarray(position - chunk.position, chunk.length);
   }
 
-  /** Copies [position, position + target.length), which is held, to `target`. */
+  /** Fills `target` with the bytes starting at `position`. They must still be in the log. */
   copy(position: number, target: Uint8Array): void {
     let copied = 0;
     for (let i = this.#indexOf(position); copied < target.length; i++) {

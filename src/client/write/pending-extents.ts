@@ -76,7 +76,7 @@ export class PendingExtents {
     pieces.splice(from, to - from, ...replacement);
   }
 
-  /** The parts of [offset, offset + length) that were written, in order. */
+  /** Returns the parts of [offset, offset + length) that have uncommitted writes, in order. */
   within(offset: number, length: number): Piece[] {
     const end = offset + length;
     const found: Piece[] = [];
@@ -118,7 +118,10 @@ function follows(piece: Piece, fileOffset: number, logOffset: number): boolean {
   );
 }
 
-/** Converts pieces to extents, split at block boundaries. `base` is the block file's log offset. */
+/**
+ * Converts written ranges to extents, split at block boundaries. `base` is the offset in the write
+ * log that corresponds to the block file's first byte.
+ */
 export function extentsOf(
   pieces: readonly Piece[],
   blockFile: { writeId: WriteId; base: number; blockSizeBytes: number },
@@ -149,8 +152,8 @@ interface Range {
 }
 
 /**
- * Copies data from `layers` (newest first) into `target`, which represents the file from `offset`.
- * Returns the uncovered ranges in order.
+ * Copies uncommitted writes into `target`, a read buffer for the file range starting at `offset`.
+ * `layers` are sets of writes, newest first. Returns the ranges that no write covers, in order.
  */
 export function overlaid(
   target: Uint8Array,

@@ -20,7 +20,10 @@ import { Splicer } from "./splicer.ts";
 import type { Config } from "../../lib/config/config.ts";
 
 const mountTimeoutMs = 10_000;
-/** Interval for saving the state of open handles, which background commits can change. */
+/**
+ * How often the state of open handles is saved for a restart. A timer is needed because background
+ * commits change that state between requests.
+ */
 const saveEveryMs = 500;
 
 /** State that a serving process receives from its supervisor. */
@@ -41,7 +44,7 @@ interface SavedConnection {
 export interface KernelConnection {
   /** `major:minor` in the kernel's mount table. */
   readonly device: string | undefined;
-  /** See `KernelServer.drain`. */
+  /** Stops reading requests and finishes those in flight. See `KernelServer.drain`. */
   drain(): Promise<string[]>;
   /** Brings the saved state of all handles up to date. */
   save(): void;
@@ -134,8 +137,8 @@ export async function mountKernel(
     device.listen(server);
     logger.info({ openFiles: operations.openHandles }, "took over the mount");
   }
-  // Report a closed connection to the caller only from now on. If mounting had failed, the caller
-  // might try the other transport, and must not take the failure for an unmount.
+  // Install the caller's `onGone` only now that mounting has succeeded. A failed attempt also
+  // closes the connection, and the caller must not mistake that for an unmount.
   onGone = options.onGone;
   const save = () => service.saved.refreshAll();
   const saving = setInterval(save, saveEveryMs).unref();

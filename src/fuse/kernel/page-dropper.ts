@@ -25,13 +25,18 @@ export class PageDropper {
     this.#device = device;
   }
 
-  /** Resolves one of the shell's special names. Returns undefined for any other lookup. */
+  /**
+   * Returns the inode if this lookup is the helper shell asking for `.weir-pages-<inode>`, and
+   * undefined for any other lookup.
+   */
   inodeAt(pid: number, name: string): InodeId | undefined {
     const isShell = pid === this.#shell?.pid && name.startsWith(prefix);
     return isShell ? (Number(name.slice(prefix.length)) as InodeId) : undefined;
   }
 
-  /** Returns whether the thread is the shell, which opens files but never reads them. */
+  /**
+   * Returns whether `pid` is the helper shell, which opens files only to drop their cached pages.
+   */
   isShell(pid: number): boolean {
     return pid === this.#shell?.pid;
   }

@@ -32,7 +32,7 @@ import { toText } from "../../client/path-names.ts";
 const notServed = -38;
 /** EINTR. Used only for interrupted lock waits and killed callers. */
 const interrupted = -4;
-/** Longest wait for requests in flight before a handover is called off. */
+/** How long a restart of the mount's process waits for requests in flight before it is aborted. */
 const drainTimeoutMs = 30_000;
 
 interface InFlight {
@@ -70,7 +70,10 @@ export class KernelServer implements DeviceListener {
   /** Requests still executing, including those already answered because their caller was killed. */
   readonly #inFlight = new Map<number, InFlight>();
   readonly #mark: (unique: number) => void;
-  /** During a handover: the requests left to the next process, in base64. */
+  /**
+   * Set while the mount is being handed to a new process: the requests that it must serve, in
+   * base64.
+   */
   #parked: string[] | undefined;
 
   constructor(options: KernelServerOptions) {
@@ -202,8 +205,8 @@ export class KernelServer implements DeviceListener {
       const isInterrupted = waiting?.signal.aborted === true && hasCode(error, "Cancelled");
       const isAwaited = this.#unanswered.settle(unique);
       if (isInterrupted && isAwaited && !request.isInterrupted) {
-        // A handover cancelled this lock wait. Pass the request to the next process, or run it
-        // again here if the handover was aborted.
+        // This lock wait was cancelled in order to restart the mount's process. Pass the request to
+        // the new process, or run it again here if the restart was aborted.
         if (this.#parked === undefined) queueMicrotask(() => this.replay([copy!]));
         else this.#parked.push(copy!);
         return;

@@ -101,7 +101,10 @@ export class Service {
   readonly #callers: Callers;
   readonly #pages: PageCache;
   readonly #order = new ReadOrder();
-  /** Files whose pages are being dropped → whether another drop must follow. */
+  /**
+   * Files whose cached pages are being invalidated. The value is true if another invalidation was
+   * requested in the meantime.
+   */
   readonly #dropping = new Map<InodeId, boolean>();
   readonly #dropper: PageDropper;
   readonly #onPassed: () => void;
@@ -152,7 +155,10 @@ export class Service {
     for (const inode of stale) this.#dropPages(inode);
   }
 
-  /** Registers an inherited handle. Returns whether the file's cached pages are still valid. */
+  /**
+   * Registers a handle that was opened before the mount's process restarted. Returns whether the
+   * file's cached pages are still valid.
+   */
   #restored(handle: number, saved: SavedHandle): boolean {
     const { node, flags, version, isDirect, backing: id } = saved;
     if (id !== undefined) this.#passthrough?.restore(handle, { id, node, version });
@@ -283,7 +289,10 @@ export class Service {
     }
   }
 
-  /** As `FileHandle.readInPlace`, unless the read has to wait for writes. */
+  /**
+   * Tries a zero-copy read (see `FileHandle.readInPlace`). Returns false if that is not possible,
+   * or if a write to the range is in flight.
+   */
   readInPlace(node: InodeId, { handle, offset, size }: ReadBody, take: BytesTaker): boolean {
     const isInTurn = !this.#order.isWritten({ file: node, from: offset, to: offset + size });
     return isInTurn && this.#own.readInPlace(handle, { offset, length: size }, take);
@@ -386,7 +395,10 @@ export class Service {
     }
   }
 
-  /** Records whether the kernel will retry an open. */
+  /**
+   * Awaits an open and records whether it failed with ESTALE, in which case the kernel will retry
+   * it.
+   */
   async #trackRetry({ pid }: Header, opening: Promise<KernelResponse>): Promise<KernelResponse> {
     try {
       const response = await opening;
@@ -517,7 +529,10 @@ export class Service {
     return cache | this.#flushFlag(handle, flags);
   }
 
-  /** Returns FOPEN_NOFLUSH unless a close must publish writes or release byte-range locks. */
+  /**
+   * Returns FOPEN_NOFLUSH, which makes the kernel skip FLUSH on close, if the handle is read-only
+   * and the file has no locks to release.
+   */
   #flushFlag(handle: number, flags: number): number {
     const writes = (flags & accessMode) !== 0;
     const skipsFlush = !writes && !this.#locks.areOn(this.#own.opened(handle).inode);

@@ -29,7 +29,7 @@ export interface Inheritance {
 export type ToServer = ({ readonly kind: "serve" } & Inheritance) | { readonly kind: "handOver" };
 
 export type ToSupervisor =
-  /** The code is loaded and the cluster answers. The process has not touched the mount yet. */
+  /** The new process has started and reached the cluster, and is ready to take over the mount. */
   | { readonly kind: "prepared"; readonly version: number }
   | { readonly kind: "serving"; readonly serving: Serving }
   /** The mount is stopping, so the supervisor must not start a successor. */

@@ -43,7 +43,8 @@ export class Slurm implements Engine {
     for (const name of (await this.#queue("--format=%j")).split("\n")) {
       if (name.startsWith(`${this.#owner.name}-`)) await this.remove(name);
     }
-    // Only parse the options. A test job would fail the worker's startup if Slurm's nodes are down.
+    // Validate the options with `--usage`, which only parses them. Submitting a test job would keep
+    // the worker from starting while Slurm's nodes are down.
     await this.#call(["sbatch", ...options, "--usage"], "ConfigInvalid");
     const config = await this.#config();
     return { limitsJobs: enforcesCpus(config) && enforcesMemory(config) };

@@ -1,4 +1,7 @@
-/** Binds sessions to principals. To anyone but its owner, a session appears not to exist. */
+/**
+ * Ties each client session to the authenticated user or role that opened it. To anyone else, the
+ * session appears not to exist.
+ */
 import type { SessionId } from "../../lib/ids.ts";
 import type { CallContext } from "../../rpc/transport/server.ts";
 import type { Principal } from "../../security/principal.ts";

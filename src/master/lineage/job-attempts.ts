@@ -2,11 +2,11 @@
  * Starts job attempts on workers, evaluates their results and records the outcome through Raft.
  *
  * Invariants
- * 1. Every attempt that this leader starts or resumes is committed, failed or left to its
- *    successor.
- * 2. An attempt from a previous leader continues under its epoch. If the worker has lost it, the
- *    failure does not count against the job. An abandoned attempt writes to its own block files,
- *    and the state machine rejects its late result.
+ * 1. Every attempt that this leader starts or resumes is committed, recorded as failed, or left to
+ *    the next leader.
+ * 2. An attempt started by a previous leader keeps its id (`epoch`). If the worker has lost it, the
+ *    failure does not count against the job. An abandoned attempt does no harm: it writes to its
+ *    own block files, and the state machine rejects its late result.
  * 3. Deleting or invalidating a lineage also cancels its running attempt on the worker.
  */
 import { backoffMs } from "../../lib/backoff.ts";
@@ -80,7 +80,10 @@ export class JobAttempts {
     this.#options = options;
   }
 
-  /** Cancels the running attempt if a change to its lineage has ended it. */
+  /**
+   * Called when a job's lineage record changes. Cancels the running attempt if the record no longer
+   * lists it, for example after a deletion.
+   */
   changed(lineage: LineageId): void {
     const attempt = this.#inFlight.get(lineage);
     if (attempt === undefined || this.#isInFlight(lineage, attempt.epoch)) return;

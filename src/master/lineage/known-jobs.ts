@@ -53,13 +53,17 @@ export class KnownJobs {
     }
   }
 
-  /** Queues jobs with changed inputs for `catchUp`. Deferred because there may be many of them. */
+  /**
+   * Marks the jobs whose input files changed, so that `catchUp` refreshes them. This is not done
+   * while applying the log, because very many jobs may read one file.
+   */
   noteChangedInputs(): void {
     for (const inode of this.#changedInputs) {
       if (this.#time.isSpent) return;
       this.#changedInputs.delete(inode);
       for (const id of this.#readers.get(inode) ?? []) {
-        // An urgent job stays urgent, so do not refresh it again on every change of an input.
+        // Skip jobs that are already marked as needing an urgent checkpoint. Another input change
+        // would make no difference.
         if (this.#jobs.get(id)?.isUrgent === false) this.#changed.add(id);
       }
     }
@@ -122,7 +126,10 @@ export class KnownJobs {
     return false;
   }
 
-  /** Returns whether an input of the job, or of an ancestor with deleted outputs, has changed. */
+  /**
+   * Returns whether the job's outputs must be persisted urgently because a file needed to recompute
+   * them has changed: an input of the job, or of an upstream job whose outputs were deleted.
+   */
   isUrgent(id: LineageId): boolean {
     const seen = new Set([id]);
     for (const each of seen) {

@@ -1,10 +1,11 @@
 /**
- * Key ranges prefetched from LevelDB, so that the state machine can scan them synchronously.
+ * Key ranges prefetched from LevelDB and kept in memory ("pinned"), so that the state machine can
+ * scan them synchronously.
  *
  * Invariants
- * 1. A pin holds LevelDB's rows as of `load`, plus every generation flushed since then. Scans are
- *    therefore correct across flushes.
- * 2. A partial pin (`since` or `limit`) serves only the exact query that it was loaded for.
+ * 1. A pinned range keeps the rows that were read from LevelDB, and every batch of changes flushed
+ *    since then, so a scan never misses a flushed change.
+ * 2. A range loaded with `since` or `limit` is incomplete, and serves only that exact query.
  */
 import assert from "node:assert/strict";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
@@ -25,18 +26,21 @@ interface LoadedPin {
   readonly rows: readonly KeyValue[];
 }
 
-/** Maximum number of overlapping pins searched for one key. */
+/** Maximum number of overlapping prefetched ranges to search for one key. */
 const maxOverlapping = 8;
 
 export class PinnedRanges {
-  /** Pins indexed by range, because one log entry may need very many. */
+  /** The prefetched ranges, indexed by their bounds because one log entry may need very many. */
   readonly #pins = new Map<string, Pin[]>();
-  /** Pins that cover a complete range. */
+  /** The ranges that were prefetched in full, and so can also serve scans of any subrange. */
   readonly #whole = new Set<Pin>();
   /** Non-empty prefetched ranges that still match the disk, sorted by their first key. */
   #asOnDisk: LoadedPin[] = [];
 
-  /** Pins a range. `read` is called immediately and returns its current rows from LevelDB. */
+  /**
+   * Prefetches a range and keeps it in memory until `unpin`. `read` is called immediately and
+   * returns its current rows from LevelDB.
+   */
   async pin(range: ScanRange, read: () => Promise<readonly KeyValue[]>): Promise<void> {
     const pin: Pin = { range, rows: undefined, flushedSince: [] };
     const name = nameOf(range);
@@ -48,7 +52,8 @@ export class PinnedRanges {
       const isAsOnDisk = rows.length > 0 && pin.flushedSince.length === 0;
       if (isAsOnDisk && this.#pins.get(name)?.includes(pin) === true) {
         const at = this.#countBefore(rows[0]![0]);
-        // Many ranges can share one preceding row. Listing each would make unpinning quadratic.
+        // Do not index these rows if another range already covers them. Many ranges can return the
+        // same row, and indexing each would make releasing them take quadratic time.
         const next = this.#asOnDisk[at]?.rows ?? [];
         const isCovered = next.length >= rows.length && next[0]![0] === rows[0]![0];
         if (!isCovered) this.#asOnDisk.splice(at, 0, { pin, rows });
@@ -79,12 +84,15 @@ export class PinnedRanges {
     }
   }
 
-  /** Returns the number of pins in `#asOnDisk` that start before the key. */
+  /** Returns the number of ranges in `#asOnDisk` that start before the key. */
   #countBefore(key: string): number {
     return bisect(this.#asOnDisk.length, (at) => this.#asOnDisk[at]!.rows[0]![0] < key);
   }
 
-  /** Returns a prefetched on-disk value after a cache miss. Undefined means unknown, not absent. */
+  /**
+   * Looks up a key in the prefetched rows, to avoid a disk read. If the result is undefined, the
+   * key may still exist on disk.
+   */
   valueOf(key: string): Uint8Array | undefined {
     if (this.#asOnDisk.length === 0) return undefined;
     const end = this.#countBefore(`${key}\0`);
@@ -96,7 +104,10 @@ export class PinnedRanges {
     return undefined;
   }
 
-  /** Must be called synchronously whenever a flushed generation leaves the overlay. */
+  /**
+   * Adds a batch of flushed changes to every prefetched range. Call it synchronously when the batch
+   * is removed from the unflushed changes, so that no scan misses it.
+   */
   flushed(generation: Generation): void {
     for (const same of this.#pins.values()) {
       for (const pin of same) pin.flushedSince.push(generation);
@@ -111,8 +122,8 @@ export class PinnedRanges {
   }
 
   /**
-   * Returns a pinned range's rows merged with later changes, whose values `newest` supplies. The
-   * cost depends on the number of rows returned, not the number pinned.
+   * Returns a prefetched range's rows merged with later changes, whose values `newest` supplies.
+   * The cost depends on the number of rows returned, not the number prefetched.
    */
   scan(
     range: ScanRange,
@@ -176,7 +187,7 @@ function nameOf({ from, to, since = "", limit = 0 }: ScanRange): string {
   return `${from.length}/${to.length}/${limit}/${from}${to}${since}`;
 }
 
-/** Returns a key's value from the newest flushed generation that changed it. */
+/** Returns a key's value from the newest flushed batch that changed it. */
 function lastOf(generations: readonly Generation[], key: string): Uint8Array | null | undefined {
   for (let i = generations.length - 1; i >= 0; i--) {
     const cell = generations[i]!.cellOf(key);

@@ -39,7 +39,10 @@ export class ChangedNames {
     this.#young = new Map();
   }
 
-  /** Whether write-back changed a loaded directory after `index` and every change is tracked. */
+  /**
+   * Returns true if write-back changed the directory after log index `index` and all the changed
+   * names are still known. A UFS listing taken at `index` can then be used for the other names.
+   */
   covers(directory: InodeId, index: number): boolean {
     const found = inodeOf(this.#reader, directory);
     if (found?.loaded !== true || index < this.#evictedUpToIndex) return false;
@@ -48,8 +51,8 @@ export class ChangedNames {
 
   /**
    * Returns whether a UFS listing taken at log `index` is still valid for a name: write-back has
-   * not changed the name since, and has no change queued. Operations queued later cannot finish
-   * before a command proposed now is applied.
+   * not changed the name since, and has no change queued. Operations queued after this check do not
+   * matter, because they cannot finish before the listing is applied.
    */
   isUnchanged(directory: InodeId, name: string, index: number): boolean {
     return (

@@ -1,13 +1,16 @@
 /**
- * Queues notifications that block files were persisted, so that their holders can evict them after
- * the next heartbeat. Losing a notification is harmless: workers report their dirty replicas
- * repeatedly, and those responses release them too.
+ * Queues notifications that tell workers, in the next heartbeat response, which block files are now
+ * persisted and may be evicted. Losing one is harmless: workers periodically report their dirty
+ * replicas, and the response carries the same information.
  */
 import type { WorkerId } from "../../lib/ids.ts";
 import type { StateEvent } from "../state/core/context.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 
-/** Queue limit per worker. Further replicas are released when the worker next reports them. */
+/**
+ * Maximum queued notifications per worker. Further ones are dropped, and the worker catches up when
+ * it next reports its dirty replicas.
+ */
 const maxWaiting = 20_000;
 const maxPerHeartbeat = 5000;
 

@@ -1,10 +1,10 @@
 /**
- * Admission control for full block reports. A master that lost its soft state needs a report of
- * possibly millions of block files from every worker, so only a few workers report at a time.
+ * Admission control for full block reports. Block locations are kept only in memory, so a restarted
+ * master needs a report of possibly millions of block files from every worker.
  *
  * Invariants
- * 1. At most `maxConcurrent` workers hold a slot. A slot expires after `silentMs` without a report,
- *    but later pages are still accepted.
+ * 1. At most `maxConcurrent` workers have permission to report (a slot). A slot expires after
+ *    `silentMs` of silence, but the rest of that worker's report is still accepted.
  * 2. Slots are granted in the order of the first request.
  */
 import type { Clock } from "../../lib/clock.ts";
@@ -14,12 +14,15 @@ import type { WorkerId } from "../../lib/ids.ts";
  * Maximum concurrent full reports. Each report page blocks the event loop for a few milliseconds.
  */
 const maxConcurrent = 3;
-/** A worker that is silent for this long loses its place. Must exceed the heartbeat long poll. */
+/**
+ * A worker that is silent for this long loses its permission to report, or its place in the queue.
+ * Must exceed the duration of a heartbeat's long poll.
+ */
 const silentMs = 7000;
 
 export class ReportSlots {
   readonly #clock: Clock;
-  /** Slot holders, with the monotonic time of their last report. */
+  /** Workers that may send a full report now, with the monotonic time they were last heard from. */
   readonly #held = new Map<WorkerId, number>();
   /** Waiting workers in request order, with the monotonic time of their last request. */
   readonly #waiting = new Map<WorkerId, number>();
@@ -28,7 +31,9 @@ export class ReportSlots {
     this.#clock = clock;
   }
 
-  /** Requests a slot and returns whether the worker now holds one. Idempotent. */
+  /**
+   * Returns whether the worker may send its full report now, and queues it otherwise. Idempotent.
+   */
   take(worker: WorkerId): boolean {
     const now = this.#clock.monotonicMs();
     for (const each of [this.#held, this.#waiting]) {
@@ -44,7 +49,7 @@ export class ReportSlots {
     return true;
   }
 
-  /** Renews the worker's slot if its full report continues, and releases it otherwise. */
+  /** Extends the worker's permission to report if more pages follow, and ends it otherwise. */
   heard(worker: WorkerId, { continues }: { readonly continues: boolean }): void {
     if (!continues) this.#held.delete(worker);
     else if (this.#held.has(worker)) this.#held.set(worker, this.#clock.monotonicMs());

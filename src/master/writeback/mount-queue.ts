@@ -22,7 +22,10 @@ const lookAhead = 256;
 const checksPerCount = 8;
 /** Up to this many operations are kept in memory without checking heap usage. */
 const alwaysHeld = 4096;
-/** Throttles scans of the paused operations: each 500 of them add 1 ms before the next scan. */
+/**
+ * Limits how often the delayed operations are scanned for ones that are due. The minimum interval
+ * is 1 ms per this many operations.
+ */
 const pausedPerRestMs = 500;
 /** This many batched file deletions count as one operation. */
 const deletesPerOp = 8;
@@ -59,7 +62,7 @@ type ReadyIds = SortedIds<WritebackOpId> | Set<WritebackOpId>;
 export class MountQueue {
   /** All loaded operations, in id order. */
   readonly #pending = new Map<WritebackOpId, PendingWriteback>();
-  /** Path dependencies. Excludes permanently failed operations that block no others. */
+  /** Orders operations whose paths overlap. Omits permanently failed ones that block no others. */
   readonly #order = new PathOrder<WritebackOpId>();
   /** Ready operations: first attempts, batchable deletions, and retries (FIFO). */
   readonly #ready = new SortedIds<WritebackOpId>();
@@ -70,7 +73,7 @@ export class MountQueue {
   /** Attribute changes that `#detachAttributeChanges` has not processed yet. */
   readonly #attributeChanges = new Set<PendingWriteback>();
   readonly #paused = new Set<PendingWriteback>();
-  /** Lower bound on the time at which the next pause ends. */
+  /** No delayed operation is due before this monotonic time. */
   #pausedUntilMs = Infinity;
   readonly #started = new Set<PendingWriteback>();
   readonly #startedFiles = new Set<PendingWriteback>();
@@ -87,7 +90,7 @@ export class MountQueue {
     return this.#started;
   }
 
-  /** Number of operations that the next refill may load. */
+  /** Number of operations that may be loaded from the metastore next. Zero if memory is low. */
   get space(): number {
     return this.#pending.size < alwaysHeld || hasSpareHeap() ? lookAhead : 0;
   }
@@ -135,8 +138,9 @@ export class MountQueue {
   }
 
   /**
-   * Takes the next `max` stuck operations, round-robin. Returns those that can be dropped if
-   * superseded: the paused ones, and the failed ones that block no others.
+   * Examines the next `max` failing operations, round-robin, and returns those that the caller may
+   * drop if they are obsolete: ones waiting for a retry, and permanently failed ones that block no
+   * others.
    */
   nextStuck(max: number): PendingWriteback[] {
     const batch: PendingWriteback[] = [];
@@ -225,7 +229,7 @@ export class MountQueue {
     return started;
   }
 
-  /** Lower bound on the time at which the next pause ends. */
+  /** No delayed operation is due before this monotonic time. */
   get pausedUntilMs(): number {
     return this.#pausedUntilMs;
   }
@@ -253,7 +257,7 @@ export class MountQueue {
     else this.#failed.add(pending);
   }
 
-  /** Ends the pause of one operation. */
+  /** Makes a delayed operation due immediately. */
   wake(id: WritebackOpId): void {
     const pending = this.#pending.get(id);
     if (pending?.phase !== "paused") return;

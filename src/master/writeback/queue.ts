@@ -86,12 +86,15 @@ interface MountState {
   readonly writeback: MountQueue;
   /** False if the metastore may have operations that are not loaded yet. */
   complete: boolean;
-  /** Operations queued during a refill. Undefined when no refill is running. */
+  /**
+   * Operations that were queued while a page of the queue was being loaded from the metastore.
+   * Undefined when no page is loading.
+   */
   late: WritebackOpId[] | undefined;
   isUfsUnreachable: boolean;
   /** Number of batch delete tasks in flight. */
   removals: number;
-  /** Time of the next check for superseded stuck operations. */
+  /** When to check next whether later changes have made any failing operations obsolete. */
   lookMs: number;
   /** Time of the last successful operation, or the start of the leader term. */
   endedMs: number;
@@ -139,7 +142,10 @@ export class WritebackQueue {
   readonly #queues = new Map<MountId, MountState>();
   /** Files being recomputed. */
   readonly #recomputing = new Set<InodeId>();
-  /** Initially true, which suppresses rounds during the startup delay. */
+  /**
+   * Whether a scheduling pass is pending. Starts as true, so that none runs during the startup
+   * delay.
+   */
   #roundPlanned = true;
   #cancelTimer: (() => void) | undefined;
 
@@ -230,7 +236,10 @@ export class WritebackQueue {
     return jobs.size;
   }
 
-  /** Age of the oldest persist in flight, for one file or for all. 0 if there is none. */
+  /**
+   * Returns how long the oldest upload in flight has been running, optionally for one file only.
+   * Returns 0 if there is none.
+   */
   persistingMs(inode?: InodeId): number {
     const now = this.#options.clock.monotonicMs();
     return [...this.#queues.values()]
@@ -273,8 +282,9 @@ export class WritebackQueue {
   }
 
   /**
-   * Cancels the uploads that a new operation supersedes. Changes to the same file cancel only one
-   * upload in a row, because a constantly written file would otherwise never be persisted.
+   * Cancels the uploads that a new operation makes obsolete. Once a change to a file has cancelled
+   * an upload, the next upload is allowed to finish. Otherwise a constantly written file would
+   * never be persisted.
    */
   #cancelSuperseded(queue: MountState, later: WritebackOp): void {
     for (const { op, cancel } of queue.writeback.started) {
@@ -347,7 +357,7 @@ export class WritebackQueue {
       nextMs === Infinity ? undefined : clock.after(nextMs - now, () => this.#planRound());
   }
 
-  /** Starts the ready operations and returns the time at which the next pause ends. */
+  /** Starts the ready operations and returns the time at which the next delayed one is due. */
   #start(queue: MountState, now: number, ending: ReadonlySet<WritebackOpId> | undefined): number {
     const { writeback, isUfsUnreachable } = queue;
     const max =
@@ -375,7 +385,9 @@ export class WritebackQueue {
     }
   }
 
-  /** Removes stuck operations that are superseded by now; returns when to look again. */
+  /**
+   * Removes failing operations that later changes have made obsolete. Returns when to check again.
+   */
   #startSuperseded(queue: MountState, now: number): number {
     const { writeback, lookMs } = queue;
     if (!writeback.hasStuck) return Infinity;
@@ -568,7 +580,8 @@ export class WritebackQueue {
     // Retry outside the batch to isolate the cause of the failure.
     if (error.code !== "Cancelled") pending.isBatchable = false;
     const { attempts } = pending;
-    // A worker cancels tasks when it loses the leader. That is no reason to back off further.
+    // Do not increase the backoff after `Cancelled`, which a worker also reports when it merely
+    // loses contact with the leader.
     const growth = error.code === "Cancelled" ? 1 : 2;
     pending.pauseMs = Math.max(initialBackoffMs, Math.min(growth * pending.pauseMs, maxBackoffMs));
     pending.notBeforeMs = clock.monotonicMs() + pending.pauseMs;
@@ -616,7 +629,10 @@ export class WritebackQueue {
     }
   }
 
-  /** Cleans up a replaced object. If this fails, the next write or age-based cleanup does it. */
+  /**
+   * After an upload, deletes the previous version of the object, which the UFS may have kept. If
+   * this fails, the next write or age-based cleanup deletes it.
+   */
   #forgetReplaced(op: WritebackOp, mount: Mount, { action }: WritebackWork): void {
     if (action.kind !== "persist") return;
     const { path, layout } = action;
@@ -690,8 +706,9 @@ function isFileDeleted(reader: StateReader, { action }: WritebackOp): boolean {
 }
 
 /**
- * Returns true for a deletion in S3. There, `NameTooLong` means that the object cannot exist, so
- * the deletion counts as done. In a local UFS, renaming an ancestor can create such a path.
+ * Returns whether the operation deletes an S3 object. If such a deletion fails with `NameTooLong`,
+ * it counts as done, because no object can have that key. A local UFS differs: renaming a parent
+ * directory can give an existing file an overlong path.
  */
 function isS3Delete(reader: StateReader, { action, mountId }: WritebackOp): boolean {
   if (action.kind !== "delete") return false;

@@ -28,7 +28,10 @@ interface TaskContext {
   readonly isNeeded: (inode: InodeId) => boolean;
 }
 
-/** Returns the action and preferred workers; undefined if a persist's version no longer exists. */
+/**
+ * Returns the UFS action for an operation, and the workers best placed to run it. Returns undefined
+ * if the file version to upload no longer exists.
+ */
 export async function workOf(
   context: TaskContext,
   op: WritebackOp,
@@ -131,8 +134,9 @@ function replicasOf(reader: StateReader, file: Inode) {
 }
 
 /**
- * For the first upload of a conflict copy, reads the unchanged bytes from the file's original path.
- * A lower layer of a union mount may still have the old object there.
+ * Handles the first upload of a file that was renamed because of a conflict with a change in the
+ * UFS. Points the layout at the original path for the unmodified bytes, since a lower layer of a
+ * union mount may still have the old object there.
  */
 function withOriginalPath(reader: StateReader, op: WritebackOp, layout: FileLayout): FileLayout {
   const link = targetNameOf(op);
@@ -158,7 +162,7 @@ export function isStillRead(context: TaskContext, op: WritebackOp): boolean {
   return op.action.kind === "delete" && objectOf(context, op).aside?.must === true;
 }
 
-/** Returns the version that a persist wrote, if it differs from the queued one. */
+/** Returns the file version that was uploaded, if the file changed after the upload was queued. */
 export function laterVersion(
   op: WritebackOp,
   { action }: WritebackWork,

@@ -1,6 +1,6 @@
 /**
  * Feeds committed entries to the state machine in small batches, yielding to network I/O between
- * them so that Raft stays responsive. Snapshot installation shares the queue and never overlaps.
+ * them so that Raft stays responsive. Snapshots are installed between batches, never during one.
  */
 import type { Entry, Index } from "../types.ts";
 import type { StateMachineHost } from "./node-options.ts";

@@ -188,9 +188,10 @@ export const clientCommands = {
     continues: appended(boolean),
   },
   /**
-   * Ends the session's draft (an unfinished create or overwrite), if it began at `version` or
-   * earlier. `complete` allows write-back. The other outcomes restore an overwritten file from the
-   * UFS; `interrupted` also saves the partial content under another name.
+   * Ends this session's unfinished create or overwrite of a file (a "draft"), if it began at
+   * `version` or earlier. `complete` lets the new content be written back. The other outcomes
+   * restore an overwritten file from the UFS; `interrupted` also saves the partial content under
+   * another name.
    */
   endDraft: { inode, version: unsigned(), outcome: word("complete", "interrupted", "discarded") },
   /**
@@ -215,7 +216,10 @@ export const clientCommands = {
   lock: { inode, ...requestedLock, waits: boolean },
   /** Unlocks a range. Unlocking the whole file also cancels the owner's waits on it. */
   unlock: { inode, ...lockRange },
-  /** Cancels a lock wait. Result: `id` is 1 if it had already ended; a granted lock stays. */
+  /**
+   * Cancels a blocking lock request. Result: `id` is 1 if the request was no longer waiting. A lock
+   * that was already granted is not released.
+   */
   endLockWait: { inode, wait: unsigned<Position>() },
 
   // Write-back
@@ -325,7 +329,7 @@ export const clientCommands = {
     lineage: lineageId,
     inputs: list(lineageInput),
     outputs: list(inode),
-    /** The new `trace.placeholders` of a traced job. */
+    /** For a job recorded by tracing: the new value of its `trace.placeholders`. */
     placeholders: appended(list(text)),
   },
 

@@ -100,7 +100,7 @@ export class FrameConnection {
     return this.#reader.heldBytes + this.#socket.writableLength;
   }
 
-  /** When the frame that is handed to `onFrame` was read, on the clock of `performance.now`. */
+  /** When the frame being passed to `onFrame` was received, as a `performance.now` timestamp. */
   get receivedMs(): number {
     return this.#receivedMs;
   }

@@ -7,11 +7,16 @@ import { isKnownAs, retainHiddenCopy } from "./previous-fingerprints.ts";
 import { below, noteKey, replacedKey } from "./keys.ts";
 import type { FileDeleteResult, OperationControl } from "../types.ts";
 
-/** Keys listed to check that a directory contains only its marker and hidden objects. */
+/**
+ * How many keys to list when checking that a directory is empty apart from its marker object and
+ * Weir's hidden objects.
+ */
 const emptyDirectoryKeys = 100;
 
 interface FileRemoval extends OperationControl {
-  /** Delete the object only if this is its current or a previous fingerprint. */
+  /**
+   * Delete the object only if it has this fingerprint, or had it before Weir copied or renamed it.
+   */
   readonly fingerprint?: string | undefined;
   readonly aside?: { readonly key: string; readonly must: boolean } | undefined;
 }
@@ -52,8 +57,9 @@ export async function removeObject(
     each === undefined
       ? undefined
       : bucket.delete(each, operation, each === key ? print : undefined);
-  // If the object matched by a previous fingerprint, delete it before the note that records that
-  // fingerprint. Otherwise a retry would mistake it for an object written outside Weir.
+  // A copy can change an object's fingerprint, and a hidden "note" object then records the old one.
+  // Delete the object before its note. Otherwise a retry would not recognize the object and would
+  // assume that it was written outside Weir.
   const isCopy = print !== fingerprint;
   if (isCopy) await remove(key);
   // Also delete a hidden copy from an earlier attempt if it is no longer needed.

@@ -183,7 +183,10 @@ class S3FileSystem implements UnderFileSystem {
     return head && this.#bucket.properties.of({ key, head }, operation);
   }
 
-  /** Returns the properties for new content at a key: the old object's, with new attributes. */
+  /**
+   * Returns the S3 properties (content type, storage class, metadata) for an upload. They are
+   * copied from the object being replaced, with the file's new mode, owner and mtime.
+   */
   async #propertiesFor(
     key: string,
     options: WriteOptions,
@@ -197,7 +200,8 @@ class S3FileSystem implements UnderFileSystem {
     // With the mount option attributes=false, keep the mode and owner stored on the old object,
     // because other mounts of the bucket may use them.
     const { mode, uid, gid } = fromMetadata(attributes ? {} : (old.Metadata ?? {}));
-    // Short-lived staging objects use the default storage class: others bill a minimum duration.
+    // Temporary copies of block files use the default storage class, because other classes charge
+    // for a minimum storage duration.
     const isStaging = isStagingPath(key.slice(below(this.#bucket.root).length));
     return {
       ...old,
@@ -341,7 +345,10 @@ class S3FileSystem implements UnderFileSystem {
     return { key, fingerprint, aside: await this.#asideOf(aside, operation), operation };
   }
 
-  /** Like `#target`, but also accepts the path of a retained unlinked file. */
+  /**
+   * Resolves a path that is to be deleted. Unlike `#target`, accepts the hidden path at which a
+   * deleted file is kept while it is still open.
+   */
   #locateForDelete(path: string, operation: string): Promise<KeyLocation> {
     return isUnlinkedPath(path) ? this.#locate(path, operation) : this.#target(path, operation);
   }

@@ -148,7 +148,8 @@ export class WebHdfs {
       return (await jsonOf(response, operation))?.["boolean"] !== false;
     };
     if (await tryRename()) return;
-    // A missing source gives the same response, and must not cost the target.
+    // The rename also returns false if the source is missing. Rule that out before deleting the
+    // target below.
     if ((await this.status(path, operation)) === undefined) {
       throw new WeirError("NotFound", `${operation}: the source does not exist`);
     }

@@ -280,7 +280,8 @@ class WebHdfsFileSystem implements UnderFileSystem {
       await this.#putAside(target, options.aside.path, options, operation);
     }
     if (moved.type === "FILE") {
-      // Move the retained previous version first: a retry after the rename would miss it.
+      // Move the hidden copy of the file's previous version first. Once the file itself is renamed,
+      // a retry returns early and would leave that copy behind.
       await this.#hdfs
         .rename(replacedPath(source), replacedPath(target), operation)
         .catch(ignoreCodes("NotFound"));
@@ -377,7 +378,10 @@ class WebHdfsFileSystem implements UnderFileSystem {
     throw new WeirError("NotFound", `${operation}: there is no such file or directory`);
   }
 
-  /** Locates the file, or its previous version if only that has the fingerprint `expected`. */
+  /**
+   * Finds the version of a file that has the fingerprint `expected`: either the file itself, or the
+   * hidden copy that was kept when it was overwritten.
+   */
   async #versionOf(
     path: string,
     expected: string | undefined,

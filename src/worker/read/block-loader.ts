@@ -30,7 +30,9 @@ export interface BlockLoaderOptions {
 const maxLoads = 16;
 const maxSmallLoads = 64;
 const smallBytes = 1024 * 1024;
-/** Fraction of the load capacity available to prefetches. */
+/**
+ * Prefetches start only while less than this fraction of the limit on concurrent loads is in use.
+ */
 const aheadShare = 1 / 2;
 /**
  * If a reader's offset is more than this many bytes beyond the part of the block loaded so far, it
@@ -48,10 +50,13 @@ type Others = (signal: AbortSignal) => AsyncIterable<Uint8Array>;
 export class BlockLoader {
   readonly #options: BlockLoaderOptions;
   readonly #loads = new Map<string, Load>();
-  /** Fraction of the load capacity in use. */
+  /** Fraction of the limit on concurrent loads that is in use. */
   #share = 0;
   readonly #demand = new BlockDemand();
-  /** Serializes load starts per block file, because a start may have to move the file. */
+  /**
+   * Makes loads into the same block file start one at a time, because reserving space for a block
+   * may move the file.
+   */
   readonly #beginnings = new Map<string, Promise<unknown>>();
   readonly #closing = new AbortController();
   #ufsBytes = 0;
@@ -127,8 +132,10 @@ export class BlockLoader {
   }
 
   /**
-   * Loads a block for a short-circuit reader and waits up to a second for bytes [0, end). Returns
-   * the available length, or undefined if it is not cached or a prefetch is declined.
+   * Starts caching a block for a client that reads the worker's files directly, and waits up to a
+   * second for bytes [0, end). An `end` of 0 is a prefetch, which is skipped if the worker is busy.
+   * Returns the number of bytes available, or undefined if the block is not being cached.
+   *
    * @throws WeirError as `read`
    */
   async lead(
@@ -148,7 +155,8 @@ export class BlockLoader {
       const late = once(attemptTimeout, "abort").then(() => "late" as const);
       const begun = await Promise.race([beginning, late]);
       if (begun === "late") {
-        // The load has not started in time, perhaps due to a tier move. The client streams instead.
+        // The load has not started in time, perhaps because the file is moving between tiers. The
+        // client falls back to reading over the network.
         void beginning.then((each) => each?.release());
         return undefined;
       }
@@ -185,13 +193,19 @@ export class BlockLoader {
     return this.#loads.has(name) || this.#demand.isWorthwhile(name, request);
   }
 
-  /** Like `#loadOf`, but returns a small block's load immediately, even if it is not cached. */
+  /**
+   * Joins or starts a load for a streaming read. A small block is buffered in memory, so its load
+   * is usable even if the block cannot be cached. For a large one, that case returns undefined.
+   */
   async #loadToFollow(request: Block, source: Source): Promise<Load | undefined> {
     const load = this.#join(request, source);
     return load?.gathered !== undefined ? load : this.#ifCached(load);
   }
 
-  /** Joins or starts a load and retains it. Returns undefined if the block cannot be cached. */
+  /**
+   * Joins or starts the load of a block. The caller must release it. Returns undefined if the block
+   * cannot be cached.
+   */
   async #loadOf(request: Block, source: Source, others?: Others): Promise<Load | undefined> {
     return this.#ifCached(this.#join(request, source, others));
   }

@@ -25,9 +25,11 @@ export interface DataFile {
 }
 
 /**
- * Yields a verified range of the block at file offset `blockPosition`. The caller owns the chunks,
- * unless it passes `demand`: then their buffers are reused.
- * @throws WeirError `Corrupt` at the first corrupt or unreadable unit
+ * Yields a range of the block at file offset `blockPosition`, verifying its checksums. `demand`
+ * returns how many bytes the reader can accept. If it is given, buffers are reused, so each chunk
+ * is valid only until the next one is requested.
+ *
+ * @throws WeirError `Corrupt` at the first corrupt or unreadable 64 KiB unit
  */
 export async function* readBlockFile(
   { file, inMemory }: DataFile,
@@ -71,7 +73,10 @@ export async function* readBlockFile(
   }
 }
 
-/** Picks a power-of-two chunk size for the reader's window, so that buffers can be pooled. */
+/**
+ * Picks a chunk size for the number of bytes that the reader can accept. Sizes are powers of two,
+ * so that buffers can be pooled.
+ */
 function pieceFor(demanded: number): number {
   let length = pieceBytes;
   while (length > demanded && length > crcUnitBytes) length /= 2;
@@ -101,7 +106,10 @@ function fillNow(file: ReadableFile, buffer: Buffer, position: number): boolean 
   }
 }
 
-/** Returns the indexes of the corrupt units in a chunk that starts at block offset `from`. */
+/**
+ * Returns the indexes of the 64 KiB units that fail their checksum, in a chunk that starts at block
+ * offset `from`.
+ */
 function damagedUnits(block: BlockInfo, from: number, piece: Buffer): number[] {
   const damaged: number[] = [];
   for (let at = 0; at < piece.length; at += crcUnitBytes) {
@@ -114,9 +122,9 @@ function damagedUnits(block: BlockInfo, from: number, piece: Buffer): number[] {
 
 export interface CheckedPiece {
   readonly length: number;
-  /** Indexes within the block of corrupt or unreadable units. */
+  /** Indexes of the block's 64 KiB checksum units that are corrupt or unreadable. */
   readonly damaged: readonly number[];
-  /** Why a unit could not be read. */
+  /** The read error, if part of the chunk was unreadable. */
   readonly cause: unknown;
 }
 

@@ -27,7 +27,7 @@ export interface Home {
 
 export interface Named extends Home {
   readonly key: string;
-  /** The block file has no `.unsynced` sidecar. */
+  /** True if the block file has no `.unsynced` metadata file. */
   readonly isSynced: boolean;
   readonly logger: Logger;
 }
@@ -38,7 +38,10 @@ export interface Found {
   readonly writtenMs: number;
 }
 
-/** Fast path for files that match their latest sidecar. Returns undefined if `load` is needed. */
+/**
+ * Recovers a block file without reading its data, if its size matches its latest metadata file
+ * (sidecar). Returns undefined if the slower `load` is needed.
+ */
 export function asDescribed(home: Home, key: string, files: ReadFiles): Found | undefined {
   const { sidecars, size, writtenMs } = files;
   let known: readonly DecodedSidecar[];
@@ -81,7 +84,10 @@ export async function load(named: Named): Promise<Found | undefined> {
   return { blockFile, writtenMs };
 }
 
-/** Picks the latest sidecar. `isTrusted` means that it is synced or from this boot. */
+/**
+ * Picks the latest version of a block file's metadata. `isTrusted` means that no power failure can
+ * have lost the data: it was synced, or written since the last boot.
+ */
 function latestOf(
   known: readonly DecodedSidecar[],
   { bootId }: TierDirectory,
@@ -98,7 +104,7 @@ function latestOf(
   return { blockFile, isTrusted };
 }
 
-/** Decodes the sidecars of `key`, latest first. @throws WeirError as `decodeSidecar` */
+/** Decodes a block file's metadata files, latest first. @throws WeirError as `decodeSidecar` */
 function describedBy(
   sidecars: readonly Buffer[],
   home: Home,
@@ -110,7 +116,7 @@ function describedBy(
     .sort(latestFirst);
 }
 
-/** Reads a block file's valid sidecars, latest first. */
+/** Reads a block file's valid metadata files (sidecars), latest first. */
 async function sidecarsOn({ directory, tier, key, isSynced }: Named): Promise<DecodedSidecar[]> {
   const known: DecodedSidecar[] = [];
   let failure: unknown;
@@ -131,7 +137,10 @@ async function sidecarsOn({ directory, tier, key, isSynced }: Named): Promise<De
   return known.sort(latestFirst);
 }
 
-/** Trims a block file to its synced data plus later data up to the first corrupt unit. */
+/**
+ * Trims a block file to the data that survived a crash: everything that was synced, plus later data
+ * up to the first checksum mismatch.
+ */
 async function keepIntact(
   { directory, key, logger }: Named,
   known: readonly DecodedSidecar[],
@@ -179,7 +188,7 @@ async function intactBlocks(
   }
 }
 
-/** Counts a block's leading intact units. */
+/** Counts the 64 KiB units at the start of a block whose checksums match. */
 async function intactUnits(file: TierFile, position: number, block: BlockInfo): Promise<number> {
   for await (const { damaged } of checkBlock(file, position, block)) {
     const [first] = damaged;

@@ -1,4 +1,7 @@
-/** Client of the thread that reads sidecars in bulk at startup (see sidecar-reader.ts). */
+/**
+ * Controls the thread that reads the block files' metadata files (sidecars) in bulk at startup. See
+ * sidecar-reader.ts.
+ */
 import type { Worker } from "node:worker_threads";
 import { WeirError } from "../../lib/errors.ts";
 import { startThread } from "../../lib/os/threads.ts";

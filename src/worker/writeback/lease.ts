@@ -2,7 +2,8 @@
  * The lease that permits write-back. The leader reassigns an unresponsive worker's operations, so
  * the worker must stop changing the UFS before then.
  *
- * Invariant: the lease runs from when a heartbeat was sent, which is before the leader received it.
+ * Invariant: the lease expires on the worker first, because the worker counts from when it sent a
+ * heartbeat and the leader from when it received it.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";

@@ -5,7 +5,9 @@ import { InvalidArgumentError } from "commander";
 import { toWeirError, WeirError } from "../../../lib/errors.ts";
 import type { CliContext } from "../../context.ts";
 
-/** Options, of a mount or a layer, whose values must not appear on a command line. */
+/**
+ * Matches the names of options that hold secrets, whose values must not appear on a command line.
+ */
 const secretOption = /(^|\.)(accessKey|secretKey|sessionToken|password|token|delegation)$/;
 
 /** Collects the values of a repeatable `key=value` option. */

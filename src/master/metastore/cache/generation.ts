@@ -1,8 +1,9 @@
 /**
- * A generation is one batch of changes in the write-behind overlay, not yet flushed to LevelDB.
+ * A generation is one batch of row changes that are in memory and not yet flushed to LevelDB.
  * Writes only append to a list. Keys are sorted lazily when a range is read. Pure.
  *
- * Invariant: a row's contents are in its cell, or were saved before a later generation changed it.
+ * Invariant: a generation can always produce its own version of each row that it changed, either
+ * from the row's cache entry (`Cell`) or from a copy saved before a later change.
  */
 import type { Cell, Contents } from "./cell.ts";
 import { KeysByKind } from "./sorted-keys.ts";
@@ -13,7 +14,7 @@ export class Generation {
   readonly number: number;
   /** Approximate heap size in bytes. */
   weight = 0;
-  /** The changed cells, without duplicates. */
+  /** The cache entries of the changed rows, without duplicates. */
   readonly cells: Cell[] = [];
   readonly #saved = new Map<Cell, Contents>();
   readonly #keys = new KeysByKind();
@@ -25,7 +26,7 @@ export class Generation {
     this.number = number;
   }
 
-  /** Drops all but the first `count` cells after a rollback. */
+  /** Forgets all but the first `count` changed rows, after a rollback. */
   truncate(count: number): void {
     this.cells.length = count;
     // Rolled-back keys need not be removed from `#keys`, because callers of `range` ignore keys
@@ -42,7 +43,10 @@ export class Generation {
     this.#saved.set(cell, { schema, value, chunk, start, end, weight });
   }
 
-  /** Returns the cell's contents as of this generation, or undefined if it was not changed here. */
+  /**
+   * Returns the version of a cached row that this batch wrote, or undefined if it did not change
+   * the row.
+   */
   contentsOf(cell: Cell): Contents | undefined {
     return cell.generation === this.number ? cell : this.#saved.get(cell);
   }

@@ -6,8 +6,8 @@ import type { KeyRange, KeyValue } from "../types.ts";
 export type Change = readonly [key: string, value: Uint8Array | null];
 
 /**
- * Returns the changes in a range across all generations, in key order, up to `limit` live keys.
- * `newest` returns a key's latest value, or undefined if the key is unchanged.
+ * Returns the unflushed changes in a key range, in key order, stopping after `limit` changes that
+ * are not deletions. `newest` returns a key's latest value, or undefined if the key is unchanged.
  */
 export function changesIn(
   generations: readonly Generation[],
@@ -82,7 +82,8 @@ export class Merge {
   }
 
   /**
-   * Consumes the changes before `key`. A change to `key` itself remains, to shadow the disk row.
+   * Outputs the changes with keys before `key`. A change to `key` itself stays queued, so that
+   * `add` sees it and skips the outdated row from disk.
    */
   #takeChanges(key: string | undefined): void {
     while (this.#next < this.#changes.length && !this.isFull) {

@@ -35,7 +35,7 @@ export class RowTable {
     if (this.#youngBytes * 2 >= this.#maxBytes) this.#rotate();
   }
 
-  /** Evicts the clean rows of the old map. */
+  /** Evicts the clean rows that have not been used since the previous rotation. */
   #rotate(): void {
     for (const cell of this.#old.values()) {
       if (cell.generation !== 0 && !this.#young.has(cell.key)) this.#young.set(cell.key, cell);
@@ -45,7 +45,7 @@ export class RowTable {
     this.#youngBytes = 0;
   }
 
-  /** Accounts for the growth of a cached row. Always charged to the young map. */
+  /** Adds the growth of a cached row to the byte count that triggers eviction. */
   grew(bytes: number): void {
     this.#youngBytes += bytes;
   }

@@ -14,9 +14,12 @@ const last = 4;
 export const batchHeaderBytes = 12;
 
 export interface LogContent {
-  /** The intact appends, in order, up to the first invalid record. */
+  /** The intact log entries, reassembled from their fragments, up to the first invalid record. */
   readonly appends: readonly Buffer[];
-  /** The first invalid record. It is corruption if appends follow, and a torn write otherwise. */
+  /**
+   * The first invalid record. It counts as corruption if valid entries follow it, and as a torn
+   * write otherwise.
+   */
   readonly broken: { readonly offset: number; readonly isDamage: boolean } | undefined;
 }
 

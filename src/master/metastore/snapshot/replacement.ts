@@ -132,8 +132,8 @@ async function copy(path: string, chunks: AsyncIterable<Uint8Array>, { index }: 
   await writeCheckpoint(path, chunks);
   await checkInThread(path).catch((cause: unknown) => {
     const operation = `Cannot install a snapshot of index ${index}`;
-    // Replace the error, whose message advises rebuilding this master. Only the received files are
-    // corrupt, and the sender reports any corruption of its own.
+    // Replace the original error, which would wrongly advise rebuilding this master: only the
+    // received files are corrupt.
     if (hasCode(cause, "Corrupt"))
       throw new WeirError("Corrupt", `${operation}: its files are damaged`, { cause });
     throw new WeirError("Unavailable", `${operation}: ${toWeirError(cause, operation).message}`, {

@@ -1,11 +1,12 @@
 /**
- * Staging objects: hidden UFS objects that hold sealed block files of unpersisted files, so that
- * workers can evict their replicas.
+ * Staging objects: hidden UFS objects that store completely written block files of files that are
+ * not persisted yet, so that workers can evict their replicas.
  *
  * Invariants
- * 1. `staging/<inode>/<writeId>` exists from before an upload starts until its object is deleted.
- *    It outlives the block file, the file and the mount, so any leader can clean up.
- * 2. A block file with `staged` has that row, with the same path, and has no holders.
+ * 1. The row `staging/<inode>/<writeId>` exists from before an upload starts until its object is
+ *    deleted. It outlives the block file, the file and the mount, so any leader can clean up.
+ * 2. A block file marked `staged` has such a row, with the same path, and no worker has to keep a
+ *    replica of it.
  * 3. Every upload has a path of its own, so a late upload or delete cannot affect another one.
  */
 import { isStagingPath } from "../../../lib/reserved-names.ts";
@@ -18,7 +19,7 @@ import { stagingKey } from "../core/keys.ts";
 import { type Staging, staging } from "../core/model.ts";
 import { blockFileOf, blockFileUse, mountOf, mountTargetOf } from "../core/queries.ts";
 
-/** Returns the staging object that exists, or may exist, for a block file. */
+/** Returns the record of a block file's temporary copy in the UFS. The upload may be unfinished. */
 export function stagingOf(
   reader: PointReader,
   { inode, writeId }: BlockFileName,
@@ -26,13 +27,19 @@ export function stagingOf(
   return reader.read(staging, stagingKey(inode, writeId));
 }
 
-/** Whether a block file uses its staging object, or a running job is producing it. */
+/**
+ * Returns whether a block file's temporary copy in the UFS must be kept: either the block file is
+ * stored there, or it is still being written.
+ */
 export function isStagingInUse(reader: PointReader, id: BlockFileName): boolean {
   const isStaged = blockFileOf(reader, id.inode, id.writeId)?.staged !== undefined;
   return isStaged || blockFileUse(reader, id) === "writing";
 }
 
-/** Records that a sealed block file, or a job's output, is about to be uploaded. Idempotent. */
+/**
+ * Records that a completely written block file, or a job's output, is about to be uploaded to a
+ * hidden UFS object. Idempotent.
+ */
 export function startStaging(context: Context, command: CommandOf<"startStaging">): CommandResult {
   const { state } = context;
   const { inode, writeId, path } = command;
@@ -48,7 +55,9 @@ export function startStaging(context: Context, command: CommandOf<"startStaging"
   return { ok: true };
 }
 
-/** Records a completed staging upload, after which workers may evict the block file's replicas. */
+/**
+ * Records that a block file was uploaded to a hidden UFS object, so workers may evict its replicas.
+ */
 export function finishStaging(
   context: Context,
   command: Omit<CommandOf<"finishStaging">, "kind">,
@@ -62,7 +71,7 @@ export function finishStaging(
   return { ok: true };
 }
 
-/** Forgets an unused staging object after it was deleted. */
+/** Removes the record of a block file's temporary copy, after the copy was deleted from the UFS. */
 export function forgetStaging(
   context: Context,
   command: CommandOf<"forgetStaging">,

@@ -40,7 +40,10 @@ function prefixBytesOf(reader: PointReader, mountId: MountId): number | undefine
   return longest;
 }
 
-/** Returns the length of a link's S3 key; undefined if its mount writes to no bucket. */
+/**
+ * Returns the length of the S3 key for a directory entry, or undefined if its mount does not write
+ * to S3.
+ */
 export function keyBytesOf(reader: PointReader, mountId: MountId, link: Link): number | undefined {
   const prefixBytes = prefixBytesOf(reader, mountId);
   if (prefixBytes === undefined) return undefined;
@@ -48,7 +51,10 @@ export function keyBytesOf(reader: PointReader, mountId: MountId, link: Link): n
   return names?.reduce((sum, name) => sum + 1 + keyBytesOfName(name), prefixBytes - 1);
 }
 
-/** Returns the extra key bytes needed for a directory's slash or a union's whiteout. */
+/**
+ * Returns how many bytes to reserve in an S3 key beyond the path itself: for a directory's trailing
+ * slash, or for the deletion marker (whiteout) of a union mount.
+ */
 export function extraKeyBytes(name: string, kind: FileKind, isUnion: boolean): number {
   return Math.max(kind === "directory" ? 1 : 0, isUnion ? markNameBytes - keyBytesOfName(name) : 0);
 }

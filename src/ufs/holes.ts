@@ -34,7 +34,7 @@ export async function requireHolesWithinLimit(
   if (bytes <= maxBytes) return;
   throw new WeirError(
     "TooLarge",
-    `${operation}: ${bytes} of its ${size} bytes are holes, which this UFS would store as zeros, expected at most ` +
+    `${operation}: ${bytes} of its ${size} bytes are holes, which this UFS would store as zeros; the limit is ` +
       `${maxBytes} (the mount's option ${holesOption})`,
   );
 }

@@ -90,6 +90,10 @@ describe("raft simulation", function () {
     });
   }
 
+  it("stays consistent if an old upload is reported after a newer one", async () => {
+    await simulateRaft({ seed: 995_799_280, steps: 2500 });
+  });
+
   it("replays a seed exactly in another process", async () => {
     for (const seed of [4, 5]) {
       const { digest } = await simulateRaft({ seed, steps: 2000 });

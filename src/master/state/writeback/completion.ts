@@ -256,6 +256,9 @@ function settle(context: Context, op: WritebackOp, done: Outcome): void {
       const { written = action } = done;
       if (!isWritten) keepRenameTargets(context, op, inode);
       if (!isWritten || !action.primary) break;
+      // The leader reports a file's uploads in order. Should an older one be reported late anyway,
+      // the file must not start reading from that object, which lacks the newer bytes.
+      if (written.version < inode.persistedVersion) break;
       if (ufsPathOf(context.state, inode) !== undefined)
         markPersisted(context, inode, written, fingerprint);
       else moveSource(context, inode, written.size, fingerprint);

@@ -33,7 +33,8 @@ export function countValues(bytes: Uint8Array): number {
       else if (type >= 0xc4 && type <= 0xc6) skipBytes(length(1 << (type - 0xc4)));
       else if (type >= 0xca && type <= 0xd3) skipBytes(numberBytes[type - 0xca]!);
       // The only extension allowed is d4 00 00, which is how msgpackr encodes `undefined`.
-      else if (type !== 0xd4 || length(2) !== 0) throw new RangeError("unexpected extension");
+      else if (type !== 0xd4 || length(2) !== 0)
+        throw new RangeError("unsupported msgpack extension");
     }
   };
   skipValues(1, 0);

@@ -158,7 +158,7 @@ export class EngineRunner implements JobRunner {
     return { exitCode: report.end ?? killedExitCode, stderrTail };
   }
 
-  /** Translates an exit status of the node script to an error. */
+  /** Maps the exit status of the job's shell wrapper on the compute node to an error. */
   #errorOfStatus(status: number, { root, user }: JobAttempt): [code: ErrorCode, reason: string] {
     const { engine, owner, programs } = this.#options;
     const node = `its ${engine.title} node`;

@@ -144,7 +144,10 @@ export class Database {
     return this.#rows.get(key, hash);
   }
 
-  /** Reads many rows off the main thread. Returns their values in order and sets their hashes. */
+  /**
+   * Reads many rows off the main thread. Returns their values in order.
+   * Also fills in each element of `rows` with its contribution to the state hash.
+   */
   async getMany(
     rows: readonly (RowHash & { readonly key: string })[],
   ): Promise<(Uint8Array | undefined)[]> {

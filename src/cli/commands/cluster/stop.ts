@@ -30,7 +30,7 @@ export function registerStop(program: Command, context: CliContext): void {
     .addHelpText(
       "after",
       "\nExamples:\n  $ weir stop\n  $ weir stop --timeout 30min\n\n" +
-        "The exit status is 0 if all data is in the UFS or on disk.",
+        "The exit status is 0 if all data is in the UFS or on a worker's disk.",
     )
     .action(async (options: CommonOptions & { timeout?: number }) => {
       const layout = layoutOf(context.cwd);

@@ -134,7 +134,7 @@ export function registerLineage(program: Command, context: CliContext): void {
   ])
     .option(
       "--cascade",
-      "Persist the job's outputs first, and also remove jobs that depend on its missing outputs",
+      "Persist the job's outputs first. If an output was deleted or never produced, also remove the jobs that depend on it",
     )
     .action((id: string, options: CommonOptions & { readonly cascade?: true }) =>
       withClient(context, options, async (client, output) => {

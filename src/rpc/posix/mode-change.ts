@@ -109,7 +109,7 @@ function changedByClause(
     bits |= requested;
     reached |= 0o007;
   }
-  if (who === 7 && (permissions & 32) !== 0) bits |= 0o1000;
+  if ((who & 1) !== 0 && (permissions & 32) !== 0) bits |= 0o1000;
   if (operation === "add") return mode | bits;
   if (operation === "remove") return mode & ~bits;
   // The `=` operator clears setuid and setgid only on files. Clearing a directory's setgid bit

@@ -32,6 +32,8 @@ const cases: readonly (readonly [string, number, number, "directory"?])[] = [
   ["o+s", 0o755, 0o755],
   ["+t", 0o777, 0o1777, "directory"],
   ["u+t", 0o777, 0o777],
+  ["o+t", 0o777, 0o1777, "directory"],
+  ["o-t", 0o1777, 0o777, "directory"],
   ["u=rw", 0o4755, 0o655],
   ["u=rwx,g=rx", 0o6755, 0o6755, "directory"],
   ["a=", 0o7777, 0],

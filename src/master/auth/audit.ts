@@ -15,6 +15,7 @@ import { type AuditCategory, type AuditLog, isDenial } from "../../security/audi
 import type { PointReader } from "../metastore/types.ts";
 import { pathOf } from "../state/core/queries.ts";
 import { type Roles, rolesOfCommand, rolesOfMethod } from "./roles.ts";
+import { ordinaryUserOf } from "../../security/principal.ts";
 
 type Fields = Readonly<Record<string, unknown>>;
 
@@ -52,9 +53,9 @@ export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome)
     else if (isDenial(result)) category = "denied";
     else if (log.hasFileOperations && fileFields.some((key) => key in fields)) category = "files";
     else return;
-    const isFixed = principal?.kind === "token" && principal.role !== "admin";
+    const user = principal && ordinaryUserOf(principal);
     const details = () => ({
-      uid: isFixed ? principal.uid : request.caller?.uid,
+      uid: (user ?? request.caller)?.uid,
       target: { ...targetOf(reader, fields), id: tokenIdOf(operation, fields, response, result) },
       uncertain: error?.outcome === "unknown" || undefined,
     });

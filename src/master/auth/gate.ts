@@ -11,7 +11,7 @@
 import { WeirError } from "../../lib/errors.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
-import type { Principal } from "../../security/principal.ts";
+import { ordinaryUserOf, type Principal } from "../../security/principal.ts";
 import type { Identities } from "./identities.ts";
 import { type Roles, rolesOfCommand, rolesOfMethod } from "./roles.ts";
 
@@ -40,10 +40,9 @@ export function authorize<Q>(
 }
 
 function withCaller<Q>(identities: Identities, principal: Principal, request: Q): Q {
-  if (principal.kind !== "token" || principal.role === "admin") {
-    return identities.identified(request);
-  }
-  const { uid, gid, groups } = principal;
+  const user = ordinaryUserOf(principal);
+  if (user === undefined) return identities.identified(request);
+  const { uid, gid, groups } = user;
   // The request was just decoded, so it can be changed. A copy slows down every later field access.
   const fields = request as { caller?: Caller; isUntrusted?: boolean };
   fields.caller = { uid, gid, groups };

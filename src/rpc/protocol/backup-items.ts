@@ -24,7 +24,7 @@ const end = {
   chunks: unsigned(),
   rows: unsigned(),
   inodes: unsigned(),
-  /** Hex digest of all bytes of the file before the trailer; absent on the wire. */
+  /** Hex digest of the backup file up to this trailer. Set only in the file, not in RPC streams. */
   sha256: optional(text),
 };
 

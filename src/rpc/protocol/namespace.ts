@@ -293,7 +293,10 @@ export const usage = struct({
   directories: unsigned(),
   /** Directories not yet loaded from the UFS. The totals omit their contents. */
   unloadedDirectories: unsigned(),
-  /** High parts of `bytes` and `unpersistedBytes`, in units of `usageCarryBytes`. */
+  /**
+   * Totals can exceed 2^53, so they are split: total = `bytesAbove` × 2^52 + `bytes`. The same
+   * applies to `unpersistedBytes`.
+   */
   bytesAbove: appended(unsigned()),
   unpersistedBytesAbove: appended(unsigned()),
 });

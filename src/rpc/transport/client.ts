@@ -268,7 +268,10 @@ export class RpcClient {
   close(): void {
     this.#closed = true;
     this.#link?.close(
-      new WeirError("Unavailable", `Cannot talk to ${this.address}: it was closed`),
+      new WeirError(
+        "Unavailable",
+        `Cannot talk to ${this.address}: this client closed the connection`,
+      ),
     );
   }
 

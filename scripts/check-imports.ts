@@ -9,21 +9,24 @@ import { basename, dirname, join } from "node:path";
 const mayImport: Readonly<Record<string, readonly string[]>> = {
   lib: [],
   security: ["lib"],
+  metrics: ["lib", "security"],
   raft: ["lib", "security"],
   journal: ["lib", "raft"],
   rpc: ["lib", "security"],
-  master: ["lib", "security", "raft", "journal", "rpc", "lineage"],
+  master: ["lib", "security", "metrics", "raft", "journal", "rpc", "lineage"],
   ufs: ["lib"],
   blocks: ["lib", "security"],
-  worker: ["lib", "security", "rpc", "blocks", "ufs", "lineage"],
+  worker: ["lib", "security", "metrics", "rpc", "blocks", "ufs", "lineage"],
   lineage: ["lib", "rpc"],
-  client: ["lib", "security", "rpc", "blocks"],
-  fuse: ["lib", "security", "client", "rpc"],
+  client: ["lib", "security", "metrics", "rpc", "blocks"],
+  gateway: ["lib", "security", "metrics", "client", "rpc"],
+  fuse: ["lib", "security", "metrics", "client", "rpc"],
   // Backups and stopped masters' files are the masters' own: the offline tools for them live there.
   // `weir start` opens the root UFS to check it before any worker runs.
   cli: [
     "lib",
     "security",
+    "metrics",
     "client",
     "rpc",
     "journal",

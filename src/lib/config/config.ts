@@ -256,6 +256,15 @@ export const configSchema = z
         engine: engineSchema.optional(),
       })
       .prefault({}),
+    /** Settings for gateways, which serve the REST API and the dashboard. */
+    gateway: z
+      .strictObject({
+        /** Address to listen on. The gateway uses plain HTTP on loopback, and TLS elsewhere. */
+        host: host.default("127.0.0.1"),
+        /** TCP port of the REST API, the dashboard and the gateway's own metrics. */
+        port: port.default(19999),
+      })
+      .prefault({}),
     /** Settings for the SDK, the CLI and FUSE mounts. */
     client: z
       .strictObject({

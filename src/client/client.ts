@@ -28,6 +28,7 @@ import type {
 import type { InodeClient } from "./inode-client.ts";
 import { Lineages } from "./admin/lineages.ts";
 import { Mounts } from "./admin/mounts.ts";
+import { Processes } from "./admin/processes.ts";
 import { splitPath } from "./path-names.ts";
 import { PathPolicies } from "./admin/path-policies.ts";
 import { type FollowOptions, Paths } from "./paths.ts";
@@ -63,6 +64,7 @@ export class WeirClient {
   readonly mounts: Mounts;
   readonly replicas: Replicas;
   readonly writeback: Writeback;
+  readonly processes: Processes;
   readonly treeOps: TreeOps;
   readonly dataPolicies: DataPolicies;
   readonly lineages: Lineages;
@@ -80,6 +82,7 @@ export class WeirClient {
     this.mounts = new Mounts(paths);
     this.replicas = new Replicas(paths);
     this.writeback = new Writeback(paths);
+    this.processes = new Processes(connection.masters, connection.config);
     this.treeOps = new TreeOps(paths);
     this.dataPolicies = new DataPolicies(paths, this.treeOps);
     this.lineages = new Lineages(paths);

@@ -30,13 +30,18 @@ const routine = new Set([
   "dataPolicies",
   "policies",
   "users",
+  "processInfo",
+  "processConfig",
+  "processLogs",
+  "processMetrics",
+  "auditTail",
 ]);
 /** A request with one of these fields is a file operation. */
 const fileFields = ["path", "inode", "parent", "directory", "sourceParent", "outputs"];
 const plainFields = [
   ...["inode", "name", "fileKind", "mode", "uid", "gid", "size", "change", "policy", "keys"],
   ...["mount", "readOnly", "shared", "unset", "worker", "end", "op", "ids", "treeOp", "lineage"],
-  ...["user", "ttlMs", "host", "to"],
+  ...["user", "ttlMs", "host", "to", "process", "level"],
 ];
 
 export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome): void {

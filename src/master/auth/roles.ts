@@ -90,6 +90,17 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   users: admins,
   createToken: admins,
 
+  processes: readers,
+  pollRelay: ["admin", "mount", "gateway"],
+  reportTraffic: members,
+  trafficHistory: members,
+  processInfo: admins,
+  processConfig: admins,
+  processLogs: admins,
+  processMetrics: admins,
+  setLogLevel: admins,
+  auditTail: admins,
+
   beginFlush: adminsAndWorkers,
   flushProgress: adminsAndWorkers,
   dirtyFiles: adminsAndWorkers,

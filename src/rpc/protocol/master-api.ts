@@ -54,6 +54,14 @@ import {
   recoveryBound,
 } from "./namespace.ts";
 import { effectivePolicy, pathPolicy } from "./path-policy.ts";
+import {
+  processApi,
+  processEntry,
+  registration,
+  relayedCall,
+  relayedResult,
+} from "./process-api.ts";
+import { traffic, trafficSample } from "./traffic.ts";
 import { heartbeat, heartbeatReply, mountTarget, taskResult } from "./tasks.ts";
 import { formatMark } from "../../lib/codec/format-version.ts";
 import { dirtyFiles, flushProgress } from "./durability.ts";
@@ -718,6 +726,28 @@ export const masterApi = {
       /** Some changes were missed. Drop all caches; the stream resumes at `index`. */
       gap: { index: unsigned() },
     }),
+  ),
+
+  // Monitoring
+  ...processApi,
+  /** Lists the processes that this master knows. Of the masters, it reports only itself as up. */
+  processes: method("processes", nothing, struct({ appliedIndex, processes: list(processEntry) })),
+  /**
+   * Long poll of a gateway or mount, served by every master. It registers the process, delivers the
+   * results of the previous calls, and waits for more.
+   */
+  pollRelay: method(
+    "pollRelay",
+    struct({ registration, results: list(relayedResult) }),
+    struct({ calls: list(relayedCall) }),
+  ),
+  /** Adds a process's traffic of the last `spanMs` to the leader's statistics. */
+  reportTraffic: method("reportTraffic", struct({ traffic, spanMs: unsigned() }), nothing),
+  /** Returns the leader's samples that end after `afterMs`, and the current unpersisted size. */
+  trafficHistory: method(
+    "trafficHistory",
+    struct({ afterMs: unsigned() }),
+    struct({ samples: list(trafficSample), unpersistedBytes: unsigned() }),
   ),
 
   // Workers

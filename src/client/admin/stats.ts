@@ -1,0 +1,70 @@
+/** Reads the cluster-wide statistics that the leader collects. */
+import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { TrafficSample } from "../../rpc/protocol/traffic.ts";
+
+export interface StatsSample {
+  /** End of the sampled second, on the leader's wall clock. */
+  readonly timeMs: number;
+  readonly readBytesPerSecond: number;
+  /** The part of the reads that clients took directly from a worker's files. */
+  readonly shortCircuitBytesPerSecond: number;
+  readonly writeBytesPerSecond: number;
+  readonly ufsReadBytesPerSecond: number;
+  readonly ufsWriteBytesPerSecond: number;
+  readonly metadataOpsPerSecond: number;
+  /** The share of the bytes read that were already cached, from 0 to 1. Null without reads. */
+  readonly cacheHitRate: number | null;
+  readonly unpersistedBytes: number;
+}
+
+export interface ClusterStats {
+  /**
+   * One sample a second for up to five minutes, oldest first. The newest is about two seconds old.
+   * Seconds without a leader are missing.
+   */
+  readonly samples: StatsSample[];
+  /** Over the whole history, regardless of `afterMs`. Null if nothing was read. */
+  readonly cacheHitRate: number | null;
+  /** The current size of the files that are not yet in the UFS. */
+  readonly unpersistedBytes: number;
+}
+
+/**
+ * Returns the samples whose `timeMs` is above `afterMs`.
+ * @throws WeirError `Unavailable` if there is no leader within `deadlineMs` (default: 3 s)
+ */
+export async function clusterStats(
+  masters: MasterConnection,
+  options: { afterMs?: number | undefined; deadlineMs?: number; signal?: AbortSignal } = {},
+): Promise<ClusterStats> {
+  const { afterMs = 0, deadlineMs = 3000, signal } = options;
+  const limits = { deadlineMs, signal, idempotent: true };
+  const history = await masters.call(masterApi.trafficHistory, { afterMs: 0 }, limits);
+  const samples = ratesOf(history.samples);
+  let [readBytes, hitBytes] = [0, 0];
+  for (const { readBytesPerSecond, cacheHitRate } of samples) {
+    readBytes += readBytesPerSecond;
+    hitBytes += readBytesPerSecond * (cacheHitRate ?? 0);
+  }
+  return {
+    samples: samples.filter(({ timeMs }) => timeMs > afterMs),
+    cacheHitRate: readBytes === 0 ? null : hitBytes / readBytes,
+    unpersistedBytes: history.unpersistedBytes,
+  };
+}
+
+function ratesOf(samples: readonly TrafficSample[]): StatsSample[] {
+  return samples.map(({ timeMs, traffic, unpersistedBytes }) => ({
+    timeMs,
+    readBytesPerSecond: Math.round(traffic.readBytes),
+    shortCircuitBytesPerSecond: Math.round(traffic.shortCircuitBytes),
+    writeBytesPerSecond: Math.round(traffic.writeBytes),
+    ufsReadBytesPerSecond: Math.round(traffic.ufsReadBytes),
+    ufsWriteBytesPerSecond: Math.round(traffic.ufsWriteBytes),
+    metadataOpsPerSecond: Math.round(traffic.metadataOps),
+    cacheHitRate:
+      traffic.readBytes === 0 ? null : Math.max(0, 1 - traffic.missBytes / traffic.readBytes),
+    unpersistedBytes,
+  }));
+}

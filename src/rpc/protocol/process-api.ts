@@ -1,0 +1,109 @@
+/** The diagnostic methods that every process serves, and the messages that list processes. */
+import {
+  appended,
+  boolean,
+  bytes,
+  type Infer,
+  list,
+  optional,
+  struct,
+  text,
+  unsigned,
+  word,
+} from "../../lib/codec/schema.ts";
+import { logLevels } from "../../lib/log-buffer.ts";
+import { method } from "../transport/method.ts";
+import { caller } from "./namespace.ts";
+
+const level = word(...logLevels);
+
+export const processEntry = struct({
+  /** A master's name, `worker-ID`, `gateway-HASH` or `mount-HASH`. It survives restarts. */
+  id: text,
+  kind: word("master", "worker", "gateway", "mount"),
+  host: text,
+  /** A server's RPC address, a gateway's URL, or a mount point (empty except for admins). */
+  address: text,
+  metricsUrl: optional(text),
+  isUp: boolean,
+});
+export type ProcessEntry = Infer<typeof processEntry>;
+
+export const diskSpace = struct({
+  path: text,
+  /** `journal`, `scratch`, `audit`, or a tier such as `MEM tier`. */
+  purpose: text,
+  totalBytes: unsigned(),
+  freeBytes: unsigned(),
+  /** Why the sizes are unknown and given as 0. */
+  error: optional(text),
+});
+export type DiskSpace = Infer<typeof diskSpace>;
+
+/** `process` names a gateway or mount to which a master relays the call. */
+const target = { process: appended(text), caller: appended(caller) };
+
+/** Only admins may call these methods. None of them needs a leader. */
+export const processApi = {
+  processInfo: method(
+    "processInfo",
+    struct(target),
+    struct({
+      version: text,
+      nodeVersion: text,
+      pid: unsigned(),
+      uptimeMs: unsigned(),
+      residentBytes: unsigned(),
+      logLevel: level,
+      wallClockMs: unsigned(),
+      certificateExpiresAtMs: optional(unsigned()),
+      disks: list(diskSpace),
+    }),
+  ),
+  /** Returns the effective configuration by dotted key, without secrets. */
+  processConfig: method(
+    "processConfig",
+    struct(target),
+    struct({ settings: list(struct({ key: text, json: text, isDefault: boolean })) }),
+  ),
+  /** Returns JSON log lines; see `LogBuffer.read`. */
+  processLogs: method(
+    "processLogs",
+    struct({ after: optional(text), limit: unsigned(), ...target }),
+    struct({ lines: list(text), cursor: text, dropped: unsigned(), level }),
+  ),
+  /** Changes the log level until the process restarts. */
+  setLogLevel: method("setLogLevel", struct({ level, ...target }), struct({})),
+  /** Returns the last JSON lines of an audit file. Gateways and mounts have none. */
+  auditTail: method(
+    "auditTail",
+    struct({ category: word("admin", "denied", "files"), limit: unsigned(), ...target }),
+    struct({ lines: list(text) }),
+  ),
+  /** Returns the metrics in Prometheus's text format. */
+  processMetrics: method("processMetrics", struct(target), struct({ text })),
+} as const;
+
+/** How a gateway or mount describes itself to the masters. */
+export const registration = struct({
+  kind: word("gateway", "mount"),
+  host: text,
+  address: text,
+  metricsUrl: optional(text),
+});
+export type Registration = Infer<typeof registration>;
+
+/** A call of a `processApi` method, with its encoded request. */
+export const relayedCall = struct({ id: unsigned(), method: text, body: bytes });
+export type RelayedCall = Infer<typeof relayedCall>;
+
+/** The encoded response to a `relayedCall`, or an error message. */
+export const relayedResult = struct({
+  id: unsigned(),
+  body: optional(bytes),
+  error: optional(text),
+});
+export type RelayedResult = Infer<typeof relayedResult>;
+
+/** The longest time for which a master holds a `pollRelay` call. */
+export const relayPollMs = 5000;

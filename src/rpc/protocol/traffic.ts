@@ -1,0 +1,28 @@
+/** The messages from which the leader builds cluster-wide statistics. */
+import { float, type Infer, struct, unsigned } from "../../lib/codec/schema.ts";
+
+const counts = {
+  /** Bytes that clients read, including `shortCircuitBytes`. */
+  readBytes: float,
+  shortCircuitBytes: float,
+  writeBytes: float,
+  /** Bytes that workers fetched from a UFS for readers, and not for load jobs. */
+  missBytes: float,
+  ufsReadBytes: float,
+  ufsWriteBytes: float,
+  metadataOps: float,
+};
+
+/** Amounts counted over an interval. */
+export const traffic = struct(counts);
+export type Traffic = Infer<typeof traffic>;
+
+export const trafficKeys = Object.keys(counts) as (keyof Traffic)[];
+
+export function trafficOf(count: (key: keyof Traffic) => number): Traffic {
+  return Object.fromEntries(trafficKeys.map((key) => [key, count(key)])) as Traffic;
+}
+
+/** The cluster's traffic in the second that ends at `timeMs` on the leader's wall clock. */
+export const trafficSample = struct({ timeMs: unsigned(), traffic, unpersistedBytes: unsigned() });
+export type TrafficSample = Infer<typeof trafficSample>;

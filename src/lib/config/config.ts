@@ -265,6 +265,26 @@ export const configSchema = z
         port: port.default(19999),
       })
       .prefault({}),
+    /**
+     * The `/metrics`, `/livez` and `/readyz` endpoints. If its port is 0 or taken, a process uses a
+     * free one, which `weir status --json` shows. Gateways use `gateway.host` and `gateway.port`.
+     */
+    metrics: z
+      .strictObject({
+        /** Whether to measure and serve metrics. Health checks are always served. */
+        enabled: z.boolean().default(true),
+        /** Address to listen on. Clients on other hosts must use TLS. */
+        host: host.default("127.0.0.1"),
+        /** TCP port on a master. */
+        masterPort: port.default(19300),
+        /** TCP port on a worker. */
+        workerPort: port.default(19310),
+        /** TCP port on a FUSE mount. */
+        mountPort: port.default(19320),
+        /** File with the bearer token for `/metrics`. Without it, only loopback may scrape. */
+        tokenFile: z.string().startsWith("/").optional(),
+      })
+      .prefault({}),
     /** Settings for the SDK, the CLI and FUSE mounts. */
     client: z
       .strictObject({

@@ -1,0 +1,141 @@
+/**
+ * Declares every metric that Weir exports. docs/reference/metrics.md is generated from this file.
+ *
+ * Label values must come from a small, fixed set. Never use a path, a user name or any other text
+ * that a client chooses.
+ */
+
+export interface MetricDefinition {
+  readonly type: "counter" | "gauge" | "histogram";
+  readonly help: string;
+  readonly labelNames: readonly string[];
+}
+
+function define<Type extends MetricDefinition["type"]>(type: Type) {
+  return (help: string, ...labelNames: string[]) => ({ type, help, labelNames });
+}
+const counter = define("counter");
+const gauge = define("gauge");
+const histogram = define("histogram");
+
+const common = {
+  weir_build_info: gauge("Always 1. The labels describe the process.", "role", "version"),
+  weir_ready: gauge("1 if /readyz succeeds, otherwise 0."),
+  weir_event_loop_busy_seconds_total: counter("Time that the main thread was not idle."),
+  weir_certificate_expiry_timestamp_seconds: gauge(
+    "Earliest expiry of the process's own certificate chain (own) or its trusted CAs (ca).",
+    "certificate",
+  ),
+  weir_certificate_expiring: gauge(
+    "1 if less than 30 days and less than a quarter of a certificate's lifetime remain.",
+    "certificate",
+  ),
+};
+
+const rpc = {
+  weir_rpc_duration_seconds: histogram(
+    "Time from the arrival of a call to its result. Excludes streams, but includes long polls.",
+    "method",
+  ),
+  weir_rpc_errors_total: counter("Calls that failed, by Weir error code.", "code"),
+};
+
+const master = {
+  weir_metadata_operations_total: counter(
+    "Namespace queries (read) and commands (write) that this master served.",
+    "kind",
+  ),
+  weir_raft_is_leader: gauge("1 if this master is the leader."),
+  weir_raft_has_leader: gauge("1 if this master knows of a leader."),
+  weir_raft_term: gauge("Current Raft term. It grows with each election."),
+  weir_raft_commit_index: gauge("Index of the last log entry known to be committed."),
+  weir_raft_applied_index: gauge("Index of the last log entry applied to the metastore."),
+  weir_raft_commit_duration_seconds: histogram(
+    "Time from proposing a log entry until it is committed and applied.",
+  ),
+  weir_journal_sync_duration_seconds: histogram("Time to write and sync a batch of the journal."),
+  weir_master_disk_available_bytes: gauge("Free space on the file system of master.dataDir."),
+  weir_master_disk_reserved_bytes: gauge("Free space below which this master refuses writes."),
+};
+
+const leader = {
+  weir_cluster_problems: gauge("Problems that the leader reports to weir status.", "kind"),
+  weir_cluster_workers: gauge("Workers that are live or lost.", "state"),
+  weir_cluster_inodes: gauge("Files, directories and symbolic links in the namespace."),
+  weir_cluster_writeback_operations: gauge("Operations that wait for write-back to a UFS."),
+  weir_raft_member_up: gauge("1 if the master responds to the leader.", "member"),
+  weir_raft_member_lag_entries: gauge("Log entries that the master has yet to store.", "member"),
+};
+
+const worker = {
+  weir_worker_read_bytes_total: counter(
+    "Bytes served to readers, as a stream or by short_circuit. Includes cache misses.",
+    "via",
+  ),
+  weir_worker_written_bytes_total: counter("Bytes written to this worker, including replicas."),
+  weir_worker_tier_capacity_bytes: gauge("Capacity of the cache tiers.", "medium"),
+  weir_worker_tier_used_bytes: gauge("Space in use in the cache tiers.", "medium"),
+  weir_worker_unpersisted_bytes: gauge("Size of the replicas that are not in a UFS yet."),
+  weir_worker_block_files: gauge("Block files in the cache tiers."),
+  weir_worker_full: gauge("1 if a write was refused for lack of space in the last few seconds."),
+  weir_worker_failing_directories: gauge("Tier directories on a failed or hung disk."),
+  weir_worker_damaged_blocks_total: counter("Blocks found to be corrupt or unreadable."),
+  weir_worker_evictions_total: counter("Block files evicted from the cache."),
+  weir_worker_jobs_total: counter("Lineage jobs run."),
+  weir_ufs_read_bytes_total: counter("Bytes loaded from a UFS because they were not cached."),
+  weir_ufs_written_bytes_total: counter("Bytes sent to a UFS, including failed uploads."),
+  weir_ufs_duration_seconds: histogram(
+    "Duration of UFS calls. For a read, the time until its first bytes.",
+    "scheme",
+    "operation",
+  ),
+  weir_ufs_errors_total: counter("UFS calls that failed, by Weir error code.", "scheme", "code"),
+};
+
+const mount = {
+  weir_fuse_duration_seconds: histogram("Time to answer a request of the kernel.", "operation"),
+  weir_fuse_errors_total: counter("Requests of the kernel that failed.", "errno"),
+  weir_fuse_read_bytes_total: counter("Bytes read, except from the page cache or by passthrough."),
+  weir_fuse_written_bytes_total: counter("Bytes written through the mount."),
+  weir_fuse_open_files: gauge("Open file handles."),
+};
+
+const gateway = {
+  weir_http_request_duration_seconds: histogram(
+    "Time from the arrival of a request to the end of its response, by route pattern.",
+    "method",
+    "route",
+  ),
+  weir_http_responses_total: counter("Responses by HTTP status code.", "code"),
+};
+
+/** The metrics, by the processes that export them. */
+export const metricGroups: Readonly<Record<string, Readonly<Record<string, MetricDefinition>>>> = {
+  "All processes": common,
+  "Masters and workers": rpc,
+  Masters: master,
+  "The leader": leader,
+  Workers: worker,
+  "FUSE mounts": mount,
+  Gateways: gateway,
+};
+
+export const catalog = { ...common, ...rpc, ...master, ...leader, ...worker, ...mount, ...gateway };
+
+export type MetricName<Type extends MetricDefinition["type"]> = {
+  [Name in keyof typeof catalog]: (typeof catalog)[Name]["type"] extends Type ? Name : never;
+}[keyof typeof catalog];
+
+/** The default metrics of prom-client that Weir exports. Some others break the naming rules. */
+export const runtimeMetrics: readonly string[] = [
+  "process_cpu_seconds_total",
+  "process_start_time_seconds",
+  "process_resident_memory_bytes",
+  "process_open_fds",
+  "process_max_fds",
+  "nodejs_heap_size_used_bytes",
+  "nodejs_external_memory_bytes",
+  "nodejs_eventloop_lag_seconds",
+  "nodejs_gc_duration_seconds",
+  "nodejs_version_info",
+];

@@ -1,0 +1,111 @@
+/**
+ * The /metrics, /livez and /readyz endpoints of a process.
+ *
+ * Invariants
+ * 1. Liveness depends on nothing but this process's event loop. Restarting a process cannot repair
+ *    a lost quorum or shorten a long recovery.
+ * 2. No response contains a path, a user name or an error message from another component.
+ */
+import type { X509Certificate } from "node:crypto";
+import type { IncomingMessage, ServerResponse } from "node:http";
+import { Registry } from "prom-client";
+import type { Config } from "../lib/config/config.ts";
+import type { Logger } from "../lib/logger.ts";
+import { packageVersion } from "../lib/package.ts";
+import { rateLimited } from "../lib/rate-limited-logger.ts";
+import { certificatesIn, isExpiring } from "../security/certificates.ts";
+import type { Credentials } from "../security/credentials.ts";
+import { Metrics } from "./registry.ts";
+import { mayScrape, readScrapeToken } from "./scrape-access.ts";
+
+export const monitorPaths = ["/metrics", "/livez", "/readyz"] as const;
+
+export interface MonitorOptions {
+  readonly role: "master" | "worker" | "mount" | "gateway";
+  readonly config: Config;
+  readonly logger: Logger;
+  /** The certificates whose expiry is exported. */
+  readonly credentials?: Credentials | undefined;
+}
+
+type Answer = readonly [status: number, body: string, headers?: Readonly<Record<string, string>>];
+
+export class Monitor {
+  /** Undefined if `metrics.enabled` is false. */
+  readonly metrics: Metrics | undefined;
+  /** Base URL of the endpoints, once `serveMonitor` listens. */
+  url: string | undefined;
+  /** Returns why the process cannot serve requests, or undefined if it can. Must return quickly. */
+  whyNotReady: () => string | undefined | Promise<string | undefined> = () => "starting";
+  readonly #config: Config;
+  readonly #logger: Logger;
+
+  /** @throws WeirError `ConfigInvalid` for an unusable `metrics.tokenFile` */
+  constructor({ role, config, logger, credentials }: MonitorOptions) {
+    this.#config = config;
+    this.#logger = rateLimited(logger);
+    if (!config.metrics.enabled) return;
+    readScrapeToken(config);
+    const metrics = new Metrics(logger);
+    this.metrics = metrics;
+    metrics.addRuntimeMetrics();
+    metrics.gauge("weir_build_info").set({ role, version: packageVersion() }, 1);
+    metrics.collect("weir_ready", async () => (await this.whyNotReady()) === undefined);
+    metrics.collect(
+      "weir_event_loop_busy_seconds_total",
+      () => performance.eventLoopUtilization().active / 1000,
+    );
+    if (credentials !== undefined) collectCertificates(metrics, credentials);
+  }
+
+  /** Answers a request for one of `monitorPaths`, and any other with 404. Never rejects. */
+  async handle(request: IncomingMessage, response: ServerResponse): Promise<void> {
+    const [status, body, headers] = await this.#answer(request).catch((err: unknown): Answer => {
+      this.#logger.error({ err }, "cannot answer a monitoring request");
+      return [500, "Cannot answer: see the log of this process\n"];
+    });
+    response.writeHead(status, {
+      "content-type": "text/plain; charset=utf-8",
+      "content-length": Buffer.byteLength(body),
+      "cache-control": "no-store",
+      "x-content-type-options": "nosniff",
+      ...headers,
+    });
+    response.end(body);
+  }
+
+  async #answer(request: IncomingMessage): Promise<Answer> {
+    if (request.method !== "GET" && request.method !== "HEAD") {
+      return [405, "Use GET\n", { allow: "GET, HEAD" }];
+    }
+    const path = request.url?.split("?")[0];
+    if (path === "/livez") return [200, "ok\n"];
+    if (path === "/readyz") {
+      const reason = await this.whyNotReady();
+      return reason === undefined ? [200, "ok\n"] : [503, `not ready: ${reason}\n`];
+    }
+    if (path !== "/metrics") return [404, `This port serves ${monitorPaths.join(", ")}\n`];
+    if (this.metrics === undefined) return [404, "Metrics are off: see metrics.enabled\n"];
+    if (!mayScrape(this.#config, request)) {
+      const hint = "Set metrics.tokenFile, and send its content as a bearer token\n";
+      return [401, hint, { "www-authenticate": "Bearer" }];
+    }
+    return [200, await this.metrics.render(), { "content-type": Registry.PROMETHEUS_CONTENT_TYPE }];
+  }
+}
+
+function collectCertificates(metrics: Metrics, credentials: Credentials): void {
+  const byFile = (valueOf: (certificates: X509Certificate[]) => number | boolean) => () => {
+    const { ca, cert } = credentials.tls().options;
+    const own = cert === undefined ? {} : { own: valueOf(certificatesIn(cert)) };
+    return { ca: valueOf(certificatesIn(ca)), ...own };
+  };
+  metrics.collect(
+    "weir_certificate_expiry_timestamp_seconds",
+    byFile((all) => Math.min(...all.map(({ validTo }) => Date.parse(validTo) / 1000))),
+  );
+  metrics.collect(
+    "weir_certificate_expiring",
+    byFile((all) => all.some(isExpiring)),
+  );
+}

@@ -1,0 +1,90 @@
+/**
+ * The metrics of one process. Most values are read from their components during a scrape, and so
+ * cost nothing between scrapes.
+ */
+import { collectDefaultMetrics, Counter, Gauge, type Metric, Registry } from "prom-client";
+import type { Logger } from "../lib/logger.ts";
+import { catalog, type MetricName, runtimeMetrics } from "./catalog.ts";
+import { LatencyHistogram } from "./histogram.ts";
+
+type Value = number | boolean;
+/** A value, or values by the metric's only label. Undefined omits the metric from a scrape. */
+export type Reading = Value | Readonly<Record<string, Value>> | undefined;
+
+/** A slower reading is omitted, so that a hung disk does not hide all other metrics. */
+const readingTimeoutMs = 2000;
+
+export class Metrics {
+  readonly #registry = new Registry();
+  readonly #logger: Logger;
+  #rendering: Promise<string> | undefined;
+
+  constructor(logger: Logger) {
+    this.#logger = logger;
+  }
+
+  /** Adds the CPU, memory and garbage collection metrics of Node. */
+  addRuntimeMetrics(): void {
+    const register = new Registry();
+    // The default precision would wake an idle process 100 times a second.
+    collectDefaultMetrics({ register, eventLoopMonitoringPrecision: 60_000 });
+    for (const name of runtimeMetrics) {
+      const metric = register.getSingleMetric(name);
+      if (metric !== undefined) this.#registry.registerMetric(metric);
+    }
+  }
+
+  histogram(name: MetricName<"histogram">): LatencyHistogram {
+    const histogram = new LatencyHistogram(name, catalog[name]);
+    this.#registry.registerMetric(histogram as unknown as Metric);
+    return histogram;
+  }
+
+  /** Adds a counter for events that are not on a hot path. */
+  counter(name: MetricName<"counter">): Counter {
+    return new Counter({ name, ...catalog[name], registers: [this.#registry] });
+  }
+
+  gauge(name: MetricName<"gauge">): Gauge {
+    return new Gauge({ name, ...catalog[name], registers: [this.#registry] });
+  }
+
+  /** Adds a metric whose value `read` returns at each scrape. Calls of `read` never overlap. */
+  collect(name: MetricName<"counter" | "gauge">, read: () => Reading | Promise<Reading>): void {
+    const { type, help, labelNames } = catalog[name];
+    let pending: Promise<Reading> | undefined;
+    const start = () =>
+      new Promise<Reading>((resolve) => {
+        const timer = setTimeout(resolve, readingTimeoutMs, undefined);
+        void Promise.resolve()
+          .then(read)
+          .catch((err: unknown) => void this.#logger.debug({ err, name }, "cannot read a metric"))
+          .then((reading) => {
+            clearTimeout(timer);
+            pending = undefined;
+            resolve(reading);
+          });
+      });
+    const get = async () => {
+      const reading = await (pending ??= start());
+      return { name, type, help, values: samplesOf(reading, labelNames[0]!) };
+    };
+    this.#registry.registerMetric({ name, get } as unknown as Metric);
+  }
+
+  /** Returns all metrics in the Prometheus text format. Concurrent scrapes share one result. */
+  render(): Promise<string> {
+    return (this.#rendering ??= this.#registry.metrics().finally(() => {
+      this.#rendering = undefined;
+    }));
+  }
+}
+
+function samplesOf(reading: Reading, label: string): { labels: object; value: number }[] {
+  if (reading === undefined) return [];
+  if (typeof reading !== "object") return [{ labels: {}, value: Number(reading) }];
+  return Object.entries(reading).map(([key, value]) => ({
+    labels: { [label]: key },
+    value: Number(value),
+  }));
+}

@@ -1,0 +1,41 @@
+/** Records the latency and errors of RPC calls and HTTP requests. */
+import { WeirError } from "../lib/errors.ts";
+import type { Metrics } from "./registry.ts";
+
+interface Call {
+  readonly method: string;
+  /** On the `performance.now` clock. Undefined if the call is not to be timed. */
+  readonly receivedMs?: number | undefined;
+  readonly result: unknown;
+}
+
+/** Returns a function for the `onOutcome` hook of an RPC server. */
+export function rpcObserver(metrics: Metrics): (call: Call) => void {
+  const durations = metrics.histogram("weir_rpc_duration_seconds");
+  // rate() misses the first event of a series that does not start at zero.
+  const errors: Record<string, number> = { Internal: 0, Unauthenticated: 0 };
+  metrics.collect("weir_rpc_errors_total", () => errors);
+  return ({ method, receivedMs, result }) => {
+    if (receivedMs !== undefined) durations.observe(performance.now() - receivedMs, method);
+    if (result instanceof WeirError) errors[result.code] = (errors[result.code] ?? 0) + 1;
+  };
+}
+
+interface HttpExchange {
+  readonly method: string;
+  /** The pattern of the matching route, never the URL. Undefined if no route matched. */
+  readonly route: string | undefined;
+  readonly status: number;
+  readonly durationMs: number;
+}
+
+/** Returns a function to call after each HTTP response. */
+export function httpObserver(metrics: Metrics): (exchange: HttpExchange) => void {
+  const durations = metrics.histogram("weir_http_request_duration_seconds");
+  const responses: Record<string, number> = { 200: 0, 500: 0 };
+  metrics.collect("weir_http_responses_total", () => responses);
+  return ({ method, route, status, durationMs }) => {
+    durations.observe(durationMs, route === undefined ? "other" : method, route ?? "other");
+    responses[status] = (responses[status] ?? 0) + 1;
+  };
+}

@@ -1,4 +1,6 @@
 /** Data policies move or copy files between UFSs by age and name, on demand or on a schedule. */
+import { WeirError } from "../../lib/errors.ts";
+import { compileGlob } from "../../lib/glob.ts";
 import type { TreeOpId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { DataPolicyInfo, Migration, TreeOpInfo } from "../../rpc/protocol/namespace.ts";
@@ -19,12 +21,20 @@ export class DataPolicies {
     return (await this.#paths.read(masterApi.dataPolicies, {})).policies;
   }
 
+  /** @throws WeirError `NotFound` */
+  async get(name: string): Promise<DataPolicyInfo> {
+    const found = (await this.all()).find((each) => each.name === name);
+    if (found !== undefined) return found;
+    throw new WeirError("NotFound", `Cannot find the data policy "${name}": there is none`);
+  }
+
   /** Creates or updates the named policy for a directory tree. */
   async set(
     name: string,
     path: string,
     options: { readonly migration: Migration; readonly everyMs: number | undefined },
   ): Promise<void> {
+    if (options.migration.pattern !== undefined) compileGlob(options.migration.pattern);
     const { inode } = await this.#paths.stat(path);
     const operation = `Cannot set the data policy "${name}"`;
     await this.#paths.execute({ kind: "setDataPolicy", name, inode, ...options }, operation);

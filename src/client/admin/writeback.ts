@@ -6,6 +6,18 @@ import type { ConflictInfo } from "../../rpc/protocol/conflicts.ts";
 import type { Paths } from "../paths.ts";
 
 const pageLimit = 1000;
+const maxListed = 100_000;
+
+interface QueuePosition {
+  readonly mountId: MountId;
+  readonly op: WritebackOpId;
+}
+
+/** Converts an entry's mount-relative paths to absolute paths. */
+export function withAbsolutePaths({ mount, path, to, ...rest }: WritebackEntry) {
+  const at = (below: string) => (mount === "/" ? `/${below}` : `${mount}/${below}`);
+  return { ...rest, path: at(path), to: to === undefined ? undefined : at(to) };
+}
 
 export class Writeback {
   readonly #paths: Paths;
@@ -22,13 +34,30 @@ export class Writeback {
 
   /** Yields outstanding operations; with `onlyFailed`, only those that failed permanently. */
   async *all(options: { readonly onlyFailed: boolean }): AsyncGenerator<WritebackEntry, void> {
-    let after: { mountId: MountId; op: WritebackOpId } | undefined;
+    let after: QueuePosition | undefined;
     do {
       const request = { after, onlyFailed: options.onlyFailed, limit: pageLimit };
-      const page = await this.#paths.read(masterApi.writeback, request);
+      const page = await this.page(request);
       yield* page.writeback;
       after = page.next;
     } while (after !== undefined);
+  }
+
+  /** Returns the first 100,000 results of `all`. */
+  async list(options: { readonly onlyFailed: boolean }): Promise<WritebackEntry[]> {
+    const found: WritebackEntry[] = [];
+    for await (const each of this.all(options)) if (found.push(each) >= maxListed) break;
+    return found;
+  }
+
+  /** Returns one page of `all`, with the cursor `next` unless it is the last. */
+  page(request: { after: QueuePosition | undefined; onlyFailed: boolean; limit: number }) {
+    return this.#paths.read(masterApi.writeback, request);
+  }
+
+  /** Returns one page of `conflicts`, with the cursor `next` unless it is the last. */
+  conflictsPage(after: string | undefined) {
+    return this.#paths.read(masterApi.conflicts, { after });
   }
 
   /** Lists conflicts with changes made directly in a UFS. @throws WeirError `NotPermitted` */
@@ -36,7 +65,7 @@ export class Writeback {
     const all: ConflictInfo[] = [];
     let after: string | undefined;
     do {
-      const page = await this.#paths.read(masterApi.conflicts, { after });
+      const page = await this.conflictsPage(after);
       all.push(...page.conflicts);
       after = page.next;
     } while (after !== undefined);
@@ -46,7 +75,7 @@ export class Writeback {
   /**
    * Removes these conflicts from the list. Files saved to preserve a conflicting version remain.
    */
-  async dismiss(conflicts: readonly ConflictInfo[]): Promise<void> {
+  async dismiss(conflicts: readonly Pick<ConflictInfo, "id">[]): Promise<void> {
     for (let from = 0; from < conflicts.length; from += pageLimit) {
       const ids = conflicts.slice(from, from + pageLimit).map(({ id }) => id);
       await this.#paths.execute({ kind: "dismissConflicts", ids }, "Cannot dismiss conflicts");

@@ -20,7 +20,7 @@ import {
 import { disksText } from "../../disks-text.ts";
 import { printResult, bytesText, countOf, countText, sheet, table } from "../../output.ts";
 import { showPath } from "../../paths.ts";
-import { stateOf } from "./workers.ts";
+import { stateOf } from "../../../client/admin/workers.ts";
 
 interface Status extends ClusterView {
   readonly problems: readonly Problem[];

@@ -2,6 +2,12 @@
 import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import type { Unpersisted } from "../../../client/admin/replicas.ts";
+import {
+  findNamedWorker,
+  forgetWorker,
+  soleReplicaText,
+  stateOf,
+} from "../../../client/admin/workers.ts";
 import { sleep } from "../../../lib/clock.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { WorkerInfo } from "../../../rpc/protocol/namespace.ts";
@@ -90,49 +96,12 @@ export function registerWorkers(program: Command, context: CliContext): void {
     .option("--force", "Accept the loss of unpersisted data that only this worker holds")
     .action((name: string, options: CommonOptions & { force?: true }) =>
       withPaths(context, options, ["forget", name], async (client, output) => {
-        const { id, state } = findNamedWorker(name, await client.replicas.workers());
-        if (state === "live") {
-          throw new WeirError("Busy", `it is live; run weir workers drain ${id}, then stop it`);
-        }
-        const { soleReplicas } = await client.replicas.unpersistedOn(id);
-        if (soleReplicas > 0 && options.force !== true) {
-          throw new WeirError(
-            "NotEmpty",
-            `${soleReplicaText(soleReplicas)}; restart it, or accept the loss with --force`,
-          );
-        }
-        await client.replicas.forget(id);
-        printResult(output, { id, lost: soleReplicas }, () => `Worker ${id} is forgotten`);
+        const worker = findNamedWorker(name, await client.replicas.workers());
+        const { id } = worker;
+        const lost = await forgetWorker(client.replicas, worker, { force: options.force === true });
+        printResult(output, { id, lost }, () => `Worker ${id} is forgotten`);
       }),
     );
-}
-
-/** Returns the state shown for a worker: live, draining or lost. */
-export function stateOf({ state, draining }: Pick<WorkerInfo, "state" | "draining">) {
-  return state === "live" && draining === true ? "draining" : state;
-}
-
-/**
- * Finds a worker by id, address or host. Exported for tests.
- * @throws WeirError `NotFound` if none matches, `InvalidArgument` if several do
- */
-export function findNamedWorker(name: string, workers: readonly WorkerInfo[]): WorkerInfo {
-  const exact = workers.find(({ id, address }) => String(id) === name || address === name);
-  if (exact !== undefined) return exact;
-  const onHost = workers.filter(({ host }) => host === name);
-  const [only] = onHost;
-  if (only === undefined) {
-    throw new WeirError(
-      "NotFound",
-      `Cannot find worker "${name}": no worker has this id, address or host; see weir workers ls`,
-    );
-  }
-  if (onHost.length === 1) return only;
-  const all = onHost.map((worker) => `${worker.id} (${stateOf(worker)})`).join(", ");
-  throw new WeirError(
-    "InvalidArgument",
-    `Cannot find worker "${name}": several are on this host, use one of these ids: ${all}`,
-  );
 }
 
 /**
@@ -213,8 +182,4 @@ function progressText(
   if (moved.bytes === 0) return "";
   const left = more ? "" : `, about ${durationText((moved.tookMs * bytes) / moved.bytes)} to go`;
   return `; ${bytesText(moved.bytes)} moved${left}`;
-}
-
-function soleReplicaText(soleReplicas: number): string {
-  return `${countOf(soleReplicas, "block file")} of unpersisted data ${soleReplicas === 1 ? "is" : "are"} on no other live worker`;
 }

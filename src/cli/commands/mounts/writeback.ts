@@ -1,6 +1,6 @@
 /** `weir writeback`, `weir fs conflicts` and `weir fs revert`: pending and failed UFS changes. */
 import type { Command } from "commander";
-import type { WeirClient } from "../../../client/client.ts";
+import { withAbsolutePaths } from "../../../client/admin/writeback.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import type { WritebackEntry } from "../../../rpc/protocol/master-api.ts";
@@ -16,9 +16,6 @@ import {
 import { printResult, countOf, durationText, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { forEachOperand } from "../../attempt.ts";
-
-/** Maximum number of operations that one command lists, retries or discards. */
-const maxOperations = 100_000;
 
 export function registerWriteback(program: Command, context: CliContext): void {
   const writeback = addGroup(
@@ -45,7 +42,7 @@ export function registerWriteback(program: Command, context: CliContext): void {
     .option("--failed", "List only failed operations, which must be retried or discarded")
     .action((options: CommonOptions & { failed?: true }) =>
       withClient(context, options, async (client, output) => {
-        const found = await writebackEntriesOf(client, options.failed === true);
+        const found = await client.writeback.list({ onlyFailed: options.failed === true });
         printResult(output, found.map(shown), (all) =>
           table(
             ["ID", "OPERATION", "PATH", "STATE", "ATTEMPTS", "AGE", "ERROR"],
@@ -137,7 +134,7 @@ function registerRetryOrDiscard(
           );
         }
         const ops = all
-          ? (await writebackEntriesOf(client, true)).map(({ op }) => op)
+          ? (await client.writeback.list({ onlyFailed: true })).map(({ op }) => op)
           : ids.map((id) => parseOp(id, params.verb));
         const deciding = (op: WritebackOpId) => [params.verb, String(op)] as const;
         await forEachOperand(context, ops, deciding, (op) => client.writeback[params.verb]([op]));
@@ -146,21 +143,9 @@ function registerRetryOrDiscard(
     );
 }
 
-async function writebackEntriesOf(
-  client: WeirClient,
-  onlyFailed: boolean,
-): Promise<WritebackEntry[]> {
-  const found: WritebackEntry[] = [];
-  for await (const each of client.writeback.all({ onlyFailed })) {
-    if (found.push(each) >= maxOperations) break;
-  }
-  return found;
-}
-
-/** Converts an entry's mount-relative paths to absolute paths for display. */
-function shown({ mount, path, to, ...rest }: WritebackEntry) {
-  const at = (below: string) => showPath(mount === "/" ? `/${below}` : `${mount}/${below}`);
-  return { ...rest, path: at(path), to: to === undefined ? undefined : at(to) };
+function shown(entry: WritebackEntry) {
+  const { path, to, ...rest } = withAbsolutePaths(entry);
+  return { ...rest, path: showPath(path), to: to && showPath(to) };
 }
 
 function parseOp(text: string, verb: string): WritebackOpId {

@@ -31,13 +31,8 @@ import {
   policyValue,
 } from "./policy-text.ts";
 import { replicasText } from "../fs/file-text.ts";
-import {
-  orNone,
-  type OwnerOptions,
-  type PolicyParts,
-  setPolicy,
-  withOwnerOptions,
-} from "./policy-parts.ts";
+import { orNone, type OwnerOptions, withOwnerOptions } from "./policy-parts.ts";
+import { type PolicyParts, setPolicy } from "../../../client/admin/policy-parts.ts";
 import { registerQuota } from "./quota.ts";
 
 const media = ["MEM", "SSD", "HDD"] as const;

@@ -1,8 +1,5 @@
 /** `weir policy`: rules that migrate files between the layers of a union mount. */
 import type { Command } from "commander";
-import type { WeirClient } from "../../../client/client.ts";
-import { compileGlob } from "../../../lib/glob.ts";
-import { WeirError } from "../../../lib/errors.ts";
 import type { DataPolicyInfo, Migration } from "../../../rpc/protocol/namespace.ts";
 import { withPaths } from "../../attempt.ts";
 import {
@@ -68,7 +65,7 @@ export function registerPolicy(program: Command, context: CliContext): void {
       withPaths(context, options, ["set policy", name, "for", path], async (client, output) => {
         const policy = { migration: migrationOf(options), everyMs: options.every };
         await client.dataPolicies.set(name, parsePath(path), policy);
-        printResult(output, policyValue(await policyOf(client, name)), policySheet);
+        printResult(output, policyValue(await client.dataPolicies.get(name)), policySheet);
       }),
     );
   command("ls", "List the policies", ["ls"]).action((options: CommonOptions) =>
@@ -79,7 +76,7 @@ export function registerPolicy(program: Command, context: CliContext): void {
   command("show <name>", "Show a policy and its recent runs", ["show cool"]).action(
     (name: string, options: CommonOptions) =>
       withPaths(context, options, ["show policy", name], async (client, output) => {
-        printResult(output, policyValue(await policyOf(client, name)), policySheet);
+        printResult(output, policyValue(await client.dataPolicies.get(name)), policySheet);
       }),
   );
   command("delete <name>", "Delete a policy and cancel its current run", ["delete cool"]).action(
@@ -111,7 +108,6 @@ export function registerPolicy(program: Command, context: CliContext): void {
 
 function migrationOf(options: SetOptions): Migration {
   const pattern = options.pattern && fromText(options.pattern);
-  if (pattern !== undefined) compileGlob(pattern);
   return {
     from: options.from,
     to: options.to,
@@ -121,12 +117,6 @@ function migrationOf(options: SetOptions): Migration {
     atLeastBytes: options.minSize,
     bytesPerSecond: options.limit,
   };
-}
-
-async function policyOf(client: WeirClient, name: string): Promise<DataPolicyInfo> {
-  const found = (await client.dataPolicies.all()).find((each) => each.name === name);
-  if (found !== undefined) return found;
-  throw new WeirError("NotFound", `Cannot find the data policy "${name}": there is none`);
 }
 
 function policyValue({ path, nextRunAt, migration, runs, ...policy }: DataPolicyInfo) {

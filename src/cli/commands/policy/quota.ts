@@ -13,7 +13,8 @@ import {
 } from "../../context.ts";
 import { printResult, bytesText, countText, type Output, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
-import { orNone, setPolicy } from "./policy-parts.ts";
+import { orNone } from "./policy-parts.ts";
+import { setPolicy } from "../../../client/admin/policy-parts.ts";
 import { parseNumber, parseSize } from "../../units.ts";
 
 /** A directory's quota and current usage. */

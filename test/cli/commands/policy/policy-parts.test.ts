@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { merged } from "../../../../src/cli/commands/policy/policy-parts.ts";
+import { merged } from "../../../../src/client/admin/policy-parts.ts";
 import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 
 describe("a policy with several fields", () => {

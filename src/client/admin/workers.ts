@@ -1,0 +1,60 @@
+/** Finds workers, and removes them from the cluster without losing data by accident. */
+import { WeirError } from "../../lib/errors.ts";
+import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import type { Replicas } from "./replicas.ts";
+
+/** Returns the state shown for a worker: live, draining or lost. */
+export function stateOf({ state, draining }: Pick<WorkerInfo, "state" | "draining">) {
+  return state === "live" && draining === true ? "draining" : state;
+}
+
+/**
+ * Finds a worker by id, address or host.
+ * @throws WeirError `NotFound` if none matches, `InvalidArgument` if several do
+ */
+export function findNamedWorker(name: string, workers: readonly WorkerInfo[]): WorkerInfo {
+  const exact = workers.find(({ id, address }) => String(id) === name || address === name);
+  if (exact !== undefined) return exact;
+  const onHost = workers.filter(({ host }) => host === name);
+  const [only] = onHost;
+  if (only === undefined) {
+    throw new WeirError(
+      "NotFound",
+      `Cannot find worker "${name}": no worker has this id, address or host; see weir workers ls`,
+    );
+  }
+  if (onHost.length === 1) return only;
+  const all = onHost.map((worker) => `${worker.id} (${stateOf(worker)})`).join(", ");
+  throw new WeirError(
+    "InvalidArgument",
+    `Cannot find worker "${name}": several are on this host, use one of these ids: ${all}`,
+  );
+}
+
+/**
+ * Removes a lost worker. Returns the number of block files that are lost with it.
+ * @throws WeirError `Busy` if it is live; `NotEmpty` without `force` if data would be lost
+ */
+export async function forgetWorker(
+  replicas: Replicas,
+  { id, state }: WorkerInfo,
+  { force }: { readonly force: boolean },
+): Promise<number> {
+  const operation = `Cannot forget worker ${id}`;
+  if (state === "live") {
+    const hint = `run weir workers drain ${id}, then stop it`;
+    throw new WeirError("Busy", `${operation}: it is live; ${hint}`);
+  }
+  const { soleReplicas } = await replicas.unpersistedOn(id);
+  if (soleReplicas > 0 && !force) {
+    const hint = "restart it, or accept the loss with --force";
+    throw new WeirError("NotEmpty", `${operation}: ${soleReplicaText(soleReplicas)}; ${hint}`);
+  }
+  await replicas.forget(id);
+  return soleReplicas;
+}
+
+export function soleReplicaText(count: number): string {
+  const [files, verb] = count === 1 ? ["block file", "is"] : ["block files", "are"];
+  return `${count.toLocaleString("en-US")} ${files} of unpersisted data ${verb} on no other live worker`;
+}

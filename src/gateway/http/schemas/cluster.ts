@@ -1,0 +1,95 @@
+/** Schemas for the state of the cluster: masters, workers, capacity and problems. */
+import { z } from "zod";
+import { bytesPerSecond, count, epochMs, flag, medium, shownPath, totalBytes } from "./fields.ts";
+
+const master = z.object({
+  name: z.string(),
+  address: z.string(),
+  role: z.enum(["leader", "follower", "candidate", "learner", "unreachable"]),
+  term: count.optional(),
+  commitIndex: count.optional(),
+  appliedIndex: count.optional(),
+  lagEntries: count.optional().describe("Committed log entries that it has not applied yet"),
+  version: z.string().optional(),
+  error: z.string().optional().describe("The error code, if it is unreachable"),
+});
+export type Master = z.infer<typeof master>;
+
+const election = z.object({
+  term: count,
+  leader: z.string(),
+  atMs: epochMs.describe("When a running master first saw this leader, in ms since 1970"),
+});
+export type Election = z.infer<typeof election>;
+
+const tier = z.object({ medium, capacityBytes: totalBytes, usedBytes: totalBytes });
+export type Tier = z.infer<typeof tier>;
+
+const worker = z.object({
+  id: count,
+  host: z.string(),
+  address: z.string(),
+  state: z.enum(["live", "draining", "lost", "gone"]),
+  tiers: z.array(tier),
+  heartbeatAgeMs: count.optional().describe("Absent if the master has never heard from it"),
+  unpersistedBytes: totalBytes.describe("Tier space that cannot be evicted before write-back"),
+  drainBytesPerSecond: bytesPerSecond,
+  failingDisks: z.array(z.object({ path: z.string(), reason: z.string() })),
+});
+export type Worker = z.infer<typeof worker>;
+
+/** `GET /api/v1/cluster`. Answers without a quorum too. */
+export const cluster = z.object({
+  name: z.string(),
+  id: z.string().optional(),
+  hasQuorum: z.boolean().describe("If false, workers and totals may be stale or missing"),
+  leader: z.string().optional(),
+  inodes: count.optional(),
+  masters: z.array(master),
+  elections: z.array(election).describe("Those that the running masters saw, newest first"),
+  workers: z.array(worker),
+  capacity: z.array(tier).describe("Totals of the live workers, fastest medium first"),
+  unpersistedBytes: totalBytes.optional().describe("Size of all files that are not in a UFS yet"),
+  pendingWriteback: count.optional().describe("Queued and running write-back operations"),
+  underReplicatedFiles: count.optional(),
+});
+export type Cluster = z.infer<typeof cluster>;
+
+/** `GET /api/v1/workers` */
+export const workerList = z.object({ workers: z.array(worker) });
+export type WorkerList = z.infer<typeof workerList>;
+
+/** `GET /api/v1/workers/{id}`, and the result of `PUT` and `DELETE /api/v1/workers/{id}/drain` */
+export const workerDetail = worker.extend({
+  unpersisted: z.object({
+    blockFiles: count.describe("A draining worker is safe to stop when this is 0"),
+    bytes: totalBytes,
+    soleReplicas: count.describe("Block files that no other live worker holds"),
+    more: z.boolean().describe("Counting stopped early, so these are lower bounds"),
+  }),
+});
+export type WorkerDetail = z.infer<typeof workerDetail>;
+
+/** Body of `PUT /api/v1/workers/{id}/drain` */
+export const drainRequest = z.strictObject({ bytesPerSecond });
+
+/** Query of `DELETE /api/v1/workers/{id}`, which forgets a lost worker */
+export const forgetQuery = z.object({
+  force: flag.describe("Accept the loss of data that only this worker holds"),
+});
+export const forgottenWorker = z.object({ lostBlockFiles: count });
+
+const clusterProblem = z.object({
+  kind: z.string().describe("A stable identifier, such as noQuorum, lostWorker or lostFiles"),
+  message: z.string(),
+  hint: z.string().describe("How to fix it"),
+  count: count.describe("Affected files or operations; otherwise 1"),
+  examples: z.array(z.object({ path: shownPath, detail: z.string() })).describe("For admins"),
+  mountId: count.optional(),
+  worker: count.optional(),
+});
+export type ClusterProblem = z.infer<typeof clusterProblem>;
+
+/** `GET /api/v1/problems`. Answers without a quorum too. */
+export const problemList = z.object({ problems: z.array(clusterProblem) });
+export type ProblemList = z.infer<typeof problemList>;

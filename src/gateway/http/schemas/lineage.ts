@@ -1,0 +1,177 @@
+/** Schemas for recorded jobs, their graph and the recovery of lost files. */
+import { z } from "zod";
+import {
+  count,
+  epochMs,
+  flag,
+  givenPath,
+  idText,
+  nextCursor,
+  pageLimit,
+  shownPath,
+  textMap,
+  totalBytes,
+} from "./fields.ts";
+
+const settings = {
+  argv: z.array(z.string()).describe("{in}, {out}, {in:N} and {out:N} stand for the files"),
+  timeoutMs: count,
+  captureStdout: z.boolean().default(false).describe("Standard output becomes the first output"),
+  shell: z.boolean().default(false).describe('Run with /bin/sh; files are "$WEIR_IN_0" and so on'),
+  directory: z.string().optional().describe("Relative working directory"),
+  mountPoint: z.string().optional().describe("Show the job its files below this directory"),
+  labels: textMap.default({}),
+  deterministic: z.boolean().default(true).describe("If false, outputs are never recomputed"),
+  maxAttempts: z.int().min(1).max(100).optional(),
+  cpuMillis: z.int().min(10).optional().describe("Limit in thousandths of a core"),
+  memoryBytes: z
+    .int()
+    .min(2 ** 20)
+    .optional(),
+};
+
+/** Body of `POST /api/v1/lineage/jobs`, which returns the `LineageJob` without running it */
+export const newLineageJob = z.strictObject({
+  inputs: z.array(givenPath).max(10_000).default([]),
+  outputs: z.array(givenPath).min(1).max(10_000),
+  ...settings,
+  argv: settings.argv.min(1),
+  timeoutMs: z.int().min(1).max(86_400_000).default(600_000),
+  environment: textMap.default({}),
+});
+
+/** `GET /api/v1/lineage/jobs/{id}` */
+export const lineageJob = z.object({
+  id: count,
+  state: z.enum(["recorded", "running", "done", "failed"]),
+  inputs: z.array(z.object({ path: shownPath, version: count })),
+  outputs: z.array(
+    z.object({ path: shownPath, size: count.optional(), sha256: z.string().optional() }),
+  ),
+  ...settings,
+  environmentNames: z.array(z.string()).describe("The values may be secrets and are not shown"),
+  uid: count.optional().describe("The user who recorded it; absent for an admin"),
+  failures: count.describe("Failed attempts since the last success"),
+});
+export type LineageJob = z.infer<typeof lineageJob>;
+
+/** `GET /api/v1/lineage/jobs` */
+export const lineageJobQuery = z.object({
+  label: z.string().regex(/=/).optional().describe("Only jobs with this label, as key=value"),
+  after: z
+    .string()
+    .regex(/^[0-9]{1,15}$/)
+    .optional(),
+  limit: pageLimit,
+});
+export const lineageJobPage = z.object({ jobs: z.array(lineageJob), next: nextCursor });
+export type LineageJobPage = z.infer<typeof lineageJobPage>;
+
+const attempt = z.object({
+  id: count,
+  worker: count,
+  state: z.enum(["running", "done", "failed"]),
+  durationMs: count.optional(),
+  exitCode: z.int().optional(),
+  log: z.string().describe("The reason for a failure, and the tail of standard output and error"),
+});
+
+/** `GET /api/v1/lineage/jobs/{id}/logs`: the last eight attempts, oldest first */
+export const jobLogs = z.object({ attempts: z.array(attempt) });
+export type JobLogs = z.infer<typeof jobLogs>;
+
+export const waitQuery = z.object({
+  waitMs: z.coerce.number().int().min(1000).max(3_600_000).default(30_000),
+});
+const finished = z.boolean().describe("False if `waitMs` ran out. Repeat the request until true.");
+
+/** `POST /api/v1/lineage/jobs/{id}/run?waitMs=` */
+export const runResult = z.object({ finished, job: lineageJob });
+export type RunResult = z.infer<typeof runResult>;
+
+/** `POST /api/v1/lineage/recover?waitMs=` with the body `{"path": ...}` */
+export const recoverResult = z.object({
+  finished,
+  jobsRun: count.optional().describe("0 if the file was intact"),
+});
+export type RecoverResult = z.infer<typeof recoverResult>;
+
+/** `DELETE /api/v1/lineage/jobs/{id}` and `POST /api/v1/lineage/jobs/{id}/invalidate` */
+export const affectedJobs = z.object({ ids: z.array(count) });
+export const cascadeQuery = z.object({
+  cascade: flag.describe("Persist its outputs first, and remove jobs that could no longer run"),
+});
+
+const step = z.object({
+  id: count,
+  parents: z.array(count).describe("The jobs that produce its inputs"),
+  path: shownPath.describe("Its first output"),
+  outputs: count,
+  durationMs: count.optional().describe("Duration of its last successful run"),
+});
+export type PlanStep = z.infer<typeof step>;
+
+/** `GET /api/v1/lineage/plan?path=`: in dependency order, and empty if the file is intact */
+export const recoveryPlan = z.object({ steps: z.array(step) });
+export type RecoveryPlan = z.infer<typeof recoveryPlan>;
+
+const node = step.extend({
+  state: z
+    .enum([
+      "recorded",
+      "queued",
+      "running",
+      "recovering",
+      "failed",
+      "lost",
+      "cached",
+      "persisted",
+      "deleted",
+    ])
+    .describe("The last four describe a finished job's outputs. `cached`: only on workers."),
+  command: z.string().describe("The start of the command line"),
+  worker: count.optional().describe("Where it runs, or last ran"),
+});
+export type GraphNode = z.infer<typeof node>;
+
+/** `GET /api/v1/lineage/graph`: all jobs, or those upstream and downstream of a file or job */
+export const graphQuery = z.object({
+  path: givenPath.optional(),
+  job: idText.optional(),
+  limit: z.coerce.number().int().min(1).max(10_000).default(2000),
+});
+export const lineageGraph = z.object({
+  nodes: z.array(node).describe("In dependency order. Every parent is in this list."),
+  truncated: z.boolean().describe("Older jobs were left out"),
+});
+export type LineageGraph = z.infer<typeof lineageGraph>;
+
+const recovery = z.object({
+  job: count,
+  path: shownPath.describe("The job's first output"),
+  state: z.enum(["queued", "running", "done", "failed", "interrupted"]),
+  worker: count.optional(),
+  startedAtMs: epochMs,
+  endedAtMs: epochMs.optional(),
+});
+export type Recovery = z.infer<typeof recovery>;
+
+/** `GET /api/v1/lineage/recoveries`: active reruns, then this leader's recent ones, newest first */
+export const recoveryList = z.object({ recoveries: z.array(recovery) });
+export type RecoveryList = z.infer<typeof recoveryList>;
+
+const files = z.object({
+  files: count,
+  bytes: totalBytes,
+  examples: z.array(z.object({ path: shownPath, size: count })).describe("The first 100"),
+});
+
+/** `GET /api/v1/workers/{id}/impact`: the consequences of losing this worker now. Admins only. */
+export const workerImpact = z.object({
+  recomputed: files.describe("Files that recorded jobs would produce again"),
+  lost: files.describe("Files with data that could not be restored"),
+  jobs: z.array(step).describe("The jobs that would run, in dependency order"),
+  computeMs: count.describe("The sum of their last durations"),
+  truncated: z.boolean().describe("The worker holds more files than were examined"),
+});
+export type WorkerImpact = z.infer<typeof workerImpact>;

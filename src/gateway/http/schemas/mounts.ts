@@ -1,0 +1,75 @@
+/** Schemas for UFS mounts. Credentials can be set but never read. */
+import { z } from "zod";
+import { atPath, count, flag, givenPath, shownPath, textMap } from "./fields.ts";
+
+const uri = z.string().describe("Such as file:///srv/data, s3://bucket/prefix or https://host/dir");
+const shownUfs = {
+  uri,
+  readOnly: z.boolean(),
+  options: textMap.describe("UFS options, without credentials"),
+};
+
+export const mount = z.object({
+  id: count,
+  path: shownPath,
+  ...shownUfs,
+  shared: z.boolean().describe("If false, only its owner and admins have access"),
+  pendingWriteback: count.describe("Queued and running write-back operations"),
+  unhealthy: z
+    .array(
+      z.object({ worker: count, forMs: count, reason: z.string(), layer: z.string().optional() }),
+    )
+    .describe("Workers that cannot reach the UFS"),
+  layers: z
+    .array(z.object({ name: z.string(), ...shownUfs }))
+    .optional()
+    .describe("The layers of a union, highest priority first"),
+  writeLayer: z.string().optional(),
+});
+export type Mount = z.infer<typeof mount>;
+
+/** `GET /api/v1/mounts` */
+export const mountList = z.object({ mounts: z.array(mount) });
+export type MountList = z.infer<typeof mountList>;
+
+const givenUfs = {
+  readOnly: z.boolean().default(false),
+  options: textMap.default({}).describe("UFS options, such as endpoint, accessKey and secretKey"),
+};
+const overlap = z.boolean().describe("Allow storage that another mount also covers");
+
+/** Body of `POST /api/v1/mounts`, which returns the `Mount` */
+export const newMount = z.strictObject({
+  path: givenPath,
+  uri: uri.optional(),
+  ...givenUfs,
+  shared: mount.shape.shared.default(true),
+  overlap: overlap.default(false),
+  layers: z
+    .array(z.strictObject({ name: z.string(), uri, ...givenUfs }))
+    .optional()
+    .describe("Instead of `uri`: the layers of a union, highest priority first"),
+  writeLayer: z.string().optional().describe("The layer that receives writes"),
+});
+export type NewMount = z.input<typeof newMount>;
+
+const ufsChanges = {
+  readOnly: z.boolean().optional(),
+  set: textMap.default({}).describe("UFS options to set"),
+  unset: z.array(z.string()).default([]).describe("UFS options to remove"),
+};
+
+/** Body of `PATCH /api/v1/mounts?path=`, which returns the `Mount` */
+export const mountChanges = z.strictObject({
+  ...ufsChanges,
+  shared: mount.shape.shared.optional(),
+  overlap: overlap.optional(),
+  layers: z
+    .array(z.strictObject({ name: z.string(), uri: uri.optional(), ...ufsChanges }))
+    .optional()
+    .describe("All layers of a union in their new order. Only new layers need `uri`."),
+});
+
+/** Query of `DELETE /api/v1/mounts` */
+export const unmountQuery = atPath.extend({ force: flag.describe("Discard unpersisted changes") });
+export const unmounted = z.object({ discarded: count.describe("Write-back operations") });

@@ -1,0 +1,72 @@
+/** Schemas for the write-back queue and for conflicts with changes made directly in a UFS. */
+import { z } from "zod";
+import { count, epochMs, flag, nextCursor, pageLimit, positive, shownPath } from "./fields.ts";
+
+const operation = z.object({
+  id: count,
+  mountId: count,
+  kind: z.enum(["persist", "delete", "rename", "mkdir", "symlink", "migrate", "setAttributes"]),
+  path: shownPath,
+  to: shownPath.optional().describe("The target of a rename"),
+  state: z.enum(["waiting", "inFlight", "failed"]).describe("`failed` needs a retry or discard"),
+  attempts: count.describe("Failed attempts"),
+  error: z.string().optional().describe("The error of the last attempt"),
+  ageMs: count.optional().describe("Time since it was queued"),
+});
+export type WritebackOperation = z.infer<typeof operation>;
+
+/** `GET /api/v1/writeback` */
+export const writebackQuery = z.object({
+  failed: flag.describe("List only failed operations"),
+  after: z
+    .string()
+    .regex(/^[0-9]{1,9}-[0-9]{1,15}$/)
+    .optional(),
+  limit: pageLimit,
+});
+export const writebackPage = z.object({
+  total: count.describe("Length of the whole queue"),
+  operations: z.array(operation),
+  next: nextCursor,
+});
+export type WritebackPage = z.infer<typeof writebackPage>;
+
+const all = z.strictObject({ all: z.literal(true) });
+
+/** Body of `POST /api/v1/writeback/retry` and `POST /api/v1/writeback/discard` */
+export const operationChoice = z.union([z.strictObject({ ids: z.array(positive).max(1000) }), all]);
+export const affected = z.object({ count });
+
+const conflictId = z.string().regex(/^[A-Za-z0-9_-]+$/);
+const conflict = z.object({
+  id: conflictId,
+  kind: z.enum([
+    "copy",
+    "partialCopy",
+    "interrupted",
+    "notDeleted",
+    "notRenamed",
+    "notLinked",
+    "refused",
+  ]),
+  path: shownPath,
+  detail: z.string(),
+  atMs: epochMs,
+});
+export type Conflict = z.infer<typeof conflict>;
+
+/** `GET /api/v1/conflicts` */
+export const conflictQuery = z.object({ after: conflictId.optional() });
+export const conflictPage = z.object({ conflicts: z.array(conflict), next: nextCursor });
+export type ConflictPage = z.infer<typeof conflictPage>;
+
+/** Body of `POST /api/v1/conflicts/dismiss` */
+export const conflictChoice = z.union([
+  z.strictObject({ ids: z.array(conflictId).max(1000) }),
+  all,
+]);
+
+/** `POST /api/v1/writeback/revert` with the body `{"path": ...}` */
+export const reverted = z.object({
+  finished: z.boolean().describe("If false, it completes after earlier write-back"),
+});

@@ -5,8 +5,11 @@
  * 1. Log lines are only formatted while the log has a reader.
  * 2. A slow reader's queue is bounded. Further lines are dropped, and their count is logged.
  */
+import { constants } from "node:os";
 import { getSystemErrorName } from "node:util";
 import type { Clock } from "../lib/clock.ts";
+import type { LatencyHistogram } from "../metrics/histogram.ts";
+import type { Metrics } from "../metrics/registry.ts";
 
 /** Access log fields in addition to the operation's name, result and duration. */
 export interface AccessDetails {
@@ -26,6 +29,12 @@ interface Counters {
   longestMs: number;
 }
 
+const errnoNames = new Map(
+  Object.entries(constants.errno)
+    .reverse()
+    .map(([name, errno]) => [errno, name]),
+);
+
 /** Maximum size of one reader's queue. */
 const waitingLimitBytes = 1024 * 1024;
 
@@ -37,10 +46,17 @@ export class Activity {
   readonly #kinds = new Map<string, Counters>();
   readonly #bytes = { read: 0, write: 0 };
   readonly #readers = new Set<AccessLog>();
+  readonly #durations: LatencyHistogram | undefined;
+  /** Failed operations by errno name. */
+  readonly #errors: Record<string, number> = { EIO: 0 };
 
-  constructor(clock: Clock) {
+  constructor(clock: Clock, metrics?: Metrics) {
     this.#clock = clock;
     this.#sinceMs = clock.wallMs();
+    this.#durations = metrics?.histogram("weir_fuse_duration_seconds");
+    metrics?.collect("weir_fuse_errors_total", () => this.#errors);
+    metrics?.collect("weir_fuse_read_bytes_total", () => this.#bytes.read);
+    metrics?.collect("weir_fuse_written_bytes_total", () => this.#bytes.write);
   }
 
   nowMs(): number {
@@ -58,8 +74,12 @@ export class Activity {
     kind.count++;
     kind.totalMs += ms;
     if (ms > kind.longestMs) kind.longestMs = ms;
-    if (errno !== 0) kind.errors++;
-    else if (operation === "read" || operation === "write") this.#bytes[operation] += size;
+    this.#durations?.observe(ms, operation);
+    if (errno !== 0) {
+      const name = errnoNames.get(-errno) ?? "other";
+      this.#errors[name] = (this.#errors[name] ?? 0) + 1;
+      kind.errors++;
+    } else if (operation === "read" || operation === "write") this.#bytes[operation] += size;
     if (this.#readers.size === 0) return;
     const line = {
       time: new Date(this.#clock.wallMs()).toISOString(),

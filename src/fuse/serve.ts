@@ -7,12 +7,14 @@ import { randomUUID } from "node:crypto";
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { WeirClient } from "../client/client.ts";
+import { whyUnusable } from "../client/readiness.ts";
 import type { SessionTicket } from "../client/session.ts";
 import { exitCodeOf, toWeirError } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
 import { settingsOfMasters, settingsOfOptions } from "../lib/config/mount-options.ts";
 import { announceMount } from "../lib/os/mount-presence.ts";
 import { printErrorLine, configOfProcess, die, stopOnSignals } from "../lib/os/process.ts";
+import { serveMonitor } from "../metrics/server.ts";
 import { intactDrafts } from "./kernel/saved-handles.ts";
 import { SavedState } from "./saved-state.ts";
 import { type RunningMount, startFuse } from "./server.ts";
@@ -48,6 +50,8 @@ async function main(): Promise<void> {
     ...settingsOfOptions(values.options ?? "", values.sloppy),
   });
   const logger = createLogger("fuse", config.logLevel);
+  const monitor = await serveMonitor({ role: "mount", config, logger });
+  monitor.whyNotReady = () => "not mounted yet";
   const name = `fuse ${config.fuse.mountPoint} ${randomUUID()}`;
   let onSession: (ticket: SessionTicket) => void = () => undefined;
   const client = await WeirClient.connect({
@@ -61,6 +65,8 @@ async function main(): Promise<void> {
   await client.stat("/");
 
   const { hasDevice, entries, backlog } = await awaitTurn();
+  // After a restart, the previous process has only now released the port.
+  await monitor.listen();
   const state = new SavedState(entries, saveLine);
   const savedSession = state.value<SessionTicket & { clientName: string }>("session");
   const { inherited } = savedSession;
@@ -91,9 +97,12 @@ async function main(): Promise<void> {
   }
   const mounted = await startFuse(config, client.inodes, logger, {
     ...{ state, backlog, keepsDeadMount: values["keep-dead-mount"] },
+    metrics: monitor.metrics,
     descriptor: hasDevice ? inheritedDescriptor.device : undefined,
   });
   connection = mounted.connection;
+  monitor.whyNotReady = () => whyUnusable(client.masters);
+  monitor.warnIfMoved();
 
   /**
    * Set while this process is stopping or handing the mount to a new process, so that the two never
@@ -114,7 +123,7 @@ async function main(): Promise<void> {
   };
   // Stopping flushes the open files, so its time limit must exceed the timeout of a write.
   const limitMs = config.client.operationTimeoutMs + 5000;
-  const end = stopOnSignals({ stop, limitMs, logger, operation });
+  const end = stopOnSignals({ stop, limitMs, monitor, logger, operation });
   const endBadly = (thrown: unknown) => {
     const detail = thrown instanceof Error ? thrown.message : String(thrown);
     logger.error({ error: thrown instanceof Error ? thrown.stack : detail }, "uncaught");
@@ -135,7 +144,7 @@ async function main(): Promise<void> {
       logger.warn({ error: String(error) }, "`weir fuse list` will not show this mount");
     });
   }
-  const serving = { mountPoint, transport, device, pid: process.pid };
+  const serving = { mountPoint, transport, device, pid: process.pid, metricsUrl: monitor.url };
   await notifySupervisor({ kind: "serving", serving });
 }
 

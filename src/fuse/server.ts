@@ -11,6 +11,7 @@ import { sleep, systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
+import type { Metrics } from "../metrics/registry.ts";
 import { Activity } from "./activity.ts";
 import { emptyBacklog } from "./kernel/handover.ts";
 import {
@@ -47,6 +48,7 @@ export interface StartOptions extends Supervision {
    * instead of unmounting the old mount.
    */
   readonly keepsDeadMount?: boolean | undefined;
+  readonly metrics?: Metrics | undefined;
 }
 
 export interface RunningMount {
@@ -83,7 +85,7 @@ export async function startFuse(
   await checkMachine();
   const shown = await viewOf(fileSystem, config, processCaller(), start.state);
   if (options.inherited === undefined) await prepareMountPoint(mountPoint, logger, "cover");
-  const activity = new Activity(systemClock);
+  const activity = new Activity(systemClock, start.metrics);
   const operationsBy = (transport: Transport): PosixOperations => {
     const more = (): Readonly<Record<string, unknown>> => {
       const { local, remote } = fileSystem.readBytes;
@@ -108,6 +110,7 @@ export async function startFuse(
   };
   const mounting = { operationsBy, activity, onLost, logger, start };
   const { transport, operations, connection } = await mount(config, mounting);
+  start.metrics?.collect("weir_fuse_open_files", () => operations.openHandles);
   options.set({ ...config.fuse, transport });
   const device = (connection ?? (await mountedAt(mountPoint)))?.device;
   if (device !== undefined) await widenReadAhead(device, readAheadKiB[transport], logger);

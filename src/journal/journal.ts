@@ -43,6 +43,8 @@ export interface JournalOptions {
   readonly openFiles?: (directory: string) => Promise<JournalFiles>;
   /** Returns a random 32-bit checksum salt for a new segment. */
   readonly newSalt?: () => number;
+  /** Called after each batch of records is written and synced. */
+  readonly onSynced?: ((durationMs: number) => void) | undefined;
 }
 
 /**
@@ -113,6 +115,7 @@ class FileJournal implements Journal {
   readonly #reservedDiskBytes: number;
   readonly #clock: Clock;
   readonly #logger: Logger;
+  readonly #onSynced: JournalOptions["onSynced"];
   readonly #space: DiskSpace;
   readonly #segments: Segments;
   #state: JournalState;
@@ -150,6 +153,7 @@ class FileJournal implements Journal {
     this.#reservedDiskBytes = options.reservedDiskBytes;
     this.#clock = options.clock;
     this.#logger = options.logger;
+    this.#onSynced = options.onSynced;
     this.#space = options.space;
     this.#segments = options.segments;
     const { state } = options;
@@ -275,6 +279,7 @@ class FileJournal implements Journal {
         this.#fail(thrown, group);
         break;
       }
+      this.#onSynced?.(this.#clock.monotonicMs() - this.#writingSinceMs);
       this.#lastWriteMs = this.#writingSinceMs;
       this.#writingSinceMs = undefined;
       for (const job of group) job.resolve();

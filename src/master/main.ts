@@ -3,6 +3,7 @@ import { parseArgs } from "node:util";
 import { createLogger } from "../lib/logger.ts";
 import { configOfProcess, die, reportReady, stopOnSignals } from "../lib/os/process.ts";
 import { lowerHelpers } from "../lib/os/thread-priority.ts";
+import { serveMonitor } from "../metrics/server.ts";
 import { startMaster } from "./server.ts";
 
 const operation = "Cannot continue as a master";
@@ -20,12 +21,15 @@ async function main(): Promise<void> {
   await lowerHelpers();
   const name = values.name ?? config.masters[0]!.name;
   const logger = createLogger(name, config.logLevel);
-  const master = await startMaster(config, name, logger);
-  stopOnSignals({ stop: () => master.stop(), logger, operation });
+  const monitor = await serveMonitor({ role: "master", config, logger });
+  monitor.whyNotReady = () => "opening the journal and the metastore";
+  const master = await startMaster(config, name, logger, monitor);
+  monitor.warnIfMoved();
+  stopOnSignals({ stop: () => master.stop(), monitor, logger, operation });
   void master.failure.then(dieAsMaster);
   // A master that is waiting to join a cluster is not ready until it has been added.
   await master.ready;
-  reportReady({ port: master.rpcPort, raftPort: master.raftPort, name });
+  reportReady({ port: master.rpcPort, raftPort: master.raftPort, name, metricsUrl: monitor.url });
 }
 
 process.on("uncaughtException", dieAsMaster);

@@ -55,6 +55,9 @@ import { BlockTokens } from "../security/block-tokens.ts";
 import { serveBlockTokens } from "./handlers/block-tokens.ts";
 import { ifVisible } from "./auth/visible-reads.ts";
 import { TokenKeys } from "./auth/token-keys.ts";
+import type { Monitor } from "../metrics/monitor.ts";
+import { rpcObserver } from "../metrics/requests.ts";
+import { monitorMaster } from "./metrics.ts";
 
 /**
  * At shutdown, how long to wait for the next leader to commit or replace the log entries in flight.
@@ -86,6 +89,7 @@ export async function startMaster(
   config: Config,
   name: string,
   logger: Logger,
+  monitor?: Monitor,
 ): Promise<RunningMaster> {
   const own = config.masters.find((master) => master.name === name);
   if (own === undefined) {
@@ -98,7 +102,7 @@ export async function startMaster(
   const secret = loadSecret(config);
   const opened: { close(): Promise<void> }[] = [];
   try {
-    return await start({ config, own, secret, logger }, opened);
+    return await start({ config, own, secret, logger, monitor }, opened);
   } catch (error) {
     for (const each of opened.reverse()) await each.close().catch(() => undefined);
     throw error;
@@ -111,10 +115,15 @@ async function start(
     readonly own: MasterAddress;
     readonly secret: ClusterSecret | undefined;
     readonly logger: Logger;
+    readonly monitor: Monitor | undefined;
   },
   opened: { close(): Promise<void> }[],
 ): Promise<RunningMaster> {
-  const { config, own, secret, logger } = options;
+  const { config, own, secret, logger, monitor } = options;
+  const metrics = monitor?.metrics;
+  const syncs = metrics?.histogram("weir_journal_sync_duration_seconds");
+  const commits = metrics?.histogram("weir_raft_commit_duration_seconds");
+  const observeCall = metrics && rpcObserver(metrics);
   const credentials = loadCredentials(config, "master");
   const clock: Clock = systemClock;
   let fail: (error: Error) => void = () => undefined;
@@ -132,6 +141,7 @@ async function start(
   const journal = await openJournal({
     directory: join(directory, "journal"),
     openFiles: openThreadedFiles,
+    onSynced: syncs && ((durationMs) => syncs.observe(durationMs)),
     segmentBytes: config.master.segmentBytes,
     reservedDiskBytes: config.master.reservedDiskBytes,
     clock,
@@ -208,6 +218,7 @@ async function start(
       return late.raft.propose(payload);
     },
     contentOf: (command) => contentOf(command, metastore),
+    onCommitted: commits && ((durationMs) => commits.observe(durationMs)),
     isMetastoreFull: () => metastore.full,
     isHandingOver: () => late.raft?.isHandingOver ?? false,
     beforeTurn: (callback) => {
@@ -260,7 +271,10 @@ async function start(
     credentials,
     authorize: (method, request, call) => authorize(identities, call.principal, method, request),
     intercept: (request, call, run) => ifVisible(parts, request, call, run),
-    onOutcome: (call) => auditCall(audit, metastore, call),
+    onOutcome: (call) => {
+      observeCall?.(call);
+      auditCall(audit, metastore, call);
+    },
     verifyToken: (token, signal) => verifyToken(parts, token, signal),
     isRevoked: (principal) => isRevoked(metastore, principal),
   });
@@ -307,6 +321,7 @@ async function start(
   serveNatsLogins(server, parts);
   serveBackup(server, parts);
   serveFsck(server, parts);
+  if (monitor !== undefined) monitorMaster(monitor, parts);
 
   return {
     rpcPort: server.port,

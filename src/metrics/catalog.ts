@@ -41,10 +41,6 @@ const rpc = {
 };
 
 const master = {
-  weir_metadata_operations_total: counter(
-    "Namespace queries (read) and commands (write) that this master served.",
-    "kind",
-  ),
   weir_raft_is_leader: gauge("1 if this master is the leader."),
   weir_raft_has_leader: gauge("1 if this master knows of a leader."),
   weir_raft_term: gauge("Current Raft term. It grows with each election."),
@@ -68,10 +64,8 @@ const leader = {
 };
 
 const worker = {
-  weir_worker_read_bytes_total: counter(
-    "Bytes served to readers, as a stream or by short_circuit. Includes cache misses.",
-    "via",
-  ),
+  weir_worker_streamed_bytes_total: counter("Bytes sent to readers, except by short-circuit I/O."),
+  weir_worker_loaded_bytes_total: counter("Bytes loaded from a UFS."),
   weir_worker_written_bytes_total: counter("Bytes written to this worker, including replicas."),
   weir_worker_tier_capacity_bytes: gauge("Capacity of the cache tiers.", "medium"),
   weir_worker_tier_used_bytes: gauge("Space in use in the cache tiers.", "medium"),
@@ -82,14 +76,12 @@ const worker = {
   weir_worker_damaged_blocks_total: counter("Blocks found to be corrupt or unreadable."),
   weir_worker_evictions_total: counter("Block files evicted from the cache."),
   weir_worker_jobs_total: counter("Lineage jobs run."),
-  weir_ufs_read_bytes_total: counter("Bytes loaded from a UFS because they were not cached."),
-  weir_ufs_written_bytes_total: counter("Bytes sent to a UFS, including failed uploads."),
   weir_ufs_duration_seconds: histogram(
     "Duration of UFS calls. For a read, the time until its first bytes.",
     "scheme",
     "operation",
   ),
-  weir_ufs_errors_total: counter("UFS calls that failed, by Weir error code.", "scheme", "code"),
+  weir_ufs_errors_total: counter("UFS calls that failed, by Weir error code.", "code"),
 };
 
 const mount = {

@@ -33,12 +33,15 @@ type Answer = readonly [status: number, body: string, headers?: Readonly<Record<
 export class Monitor {
   /** Undefined if `metrics.enabled` is false. */
   readonly metrics: Metrics | undefined;
-  /** Base URL of the endpoints, once `serveMonitor` listens. */
+  /** Base URL of the endpoints, if they have a listener of their own. */
   url: string | undefined;
   /** Returns why the process cannot serve requests, or undefined if it can. Must return quickly. */
   whyNotReady: () => string | undefined | Promise<string | undefined> = () => "starting";
+  /** Makes /readyz fail from now on. */
+  isStopping = false;
   readonly #config: Config;
   readonly #logger: Logger;
+  #checking: Promise<string | undefined> | undefined;
 
   /** @throws WeirError `ConfigInvalid` for an unusable `metrics.tokenFile` */
   constructor({ role, config, logger, credentials }: MonitorOptions) {
@@ -50,7 +53,7 @@ export class Monitor {
     this.metrics = metrics;
     metrics.addRuntimeMetrics();
     metrics.gauge("weir_build_info").set({ role, version: packageVersion() }, 1);
-    metrics.collect("weir_ready", async () => (await this.whyNotReady()) === undefined);
+    metrics.collect("weir_ready", async () => (await this.#readiness()) === undefined);
     metrics.collect(
       "weir_event_loop_busy_seconds_total",
       () => performance.eventLoopUtilization().active / 1000,
@@ -74,6 +77,14 @@ export class Monitor {
     response.end(body);
   }
 
+  /** Concurrent probes share one check, which limits the load that anonymous peers can cause. */
+  async #readiness(): Promise<string | undefined> {
+    if (this.isStopping) return "stopping";
+    return (this.#checking ??= Promise.resolve(this.whyNotReady()).finally(() => {
+      this.#checking = undefined;
+    }));
+  }
+
   async #answer(request: IncomingMessage): Promise<Answer> {
     if (request.method !== "GET" && request.method !== "HEAD") {
       return [405, "Use GET\n", { allow: "GET, HEAD" }];
@@ -81,7 +92,7 @@ export class Monitor {
     const path = request.url?.split("?")[0];
     if (path === "/livez") return [200, "ok\n"];
     if (path === "/readyz") {
-      const reason = await this.whyNotReady();
+      const reason = await this.#readiness();
       return reason === undefined ? [200, "ok\n"] : [503, `not ready: ${reason}\n`];
     }
     if (path !== "/metrics") return [404, `This port serves ${monitorPaths.join(", ")}\n`];

@@ -2,7 +2,7 @@
  * The metrics of one process. Most values are read from their components during a scrape, and so
  * cost nothing between scrapes.
  */
-import { collectDefaultMetrics, Counter, Gauge, type Metric, Registry } from "prom-client";
+import { collectDefaultMetrics, Gauge, type Metric, Registry } from "prom-client";
 import type { Logger } from "../lib/logger.ts";
 import { catalog, type MetricName, runtimeMetrics } from "./catalog.ts";
 import { LatencyHistogram } from "./histogram.ts";
@@ -38,11 +38,6 @@ export class Metrics {
     const histogram = new LatencyHistogram(name, catalog[name]);
     this.#registry.registerMetric(histogram as unknown as Metric);
     return histogram;
-  }
-
-  /** Adds a counter for events that are not on a hot path. */
-  counter(name: MetricName<"counter">): Counter {
-    return new Counter({ name, ...catalog[name], registers: [this.#registry] });
   }
 
   gauge(name: MetricName<"gauge">): Gauge {

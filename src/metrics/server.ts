@@ -13,53 +13,92 @@ import { isLoopback } from "./scrape-access.ts";
 const maxPlainConnections = 256;
 const requestTimeoutMs = 10_000;
 
+type ServerOptions = MonitorOptions & { readonly role: "master" | "worker" | "mount" };
+
 /**
  * Creates the monitor of this process and serves it until the process exits. If the configured port
  * is taken, uses a free one, so that several processes of one role can share a configuration.
  * @throws WeirError `ConfigInvalid` for an unusable address or token file; `Unauthenticated`
  */
 export async function serveMonitor(
-  options: Pick<MonitorOptions, "config" | "logger"> & { role: "master" | "worker" | "mount" },
-): Promise<Monitor> {
-  const { role, config, logger } = options;
-  const credentials = loadCredentials(config, role);
-  const monitor = new Monitor({ ...options, credentials });
-  let { host } = config.metrics;
-  if (credentials !== undefined && credentials.role === undefined && !isLoopback(host)) {
-    logger.warn({}, "serving metrics on loopback only: TLS needs a certificate, not a token");
-    host = "127.0.0.1";
-  }
-  const http = createServer({ requestTimeout: requestTimeoutMs }, (request, response) => {
-    response.setHeader("connection", "close");
-    void monitor.handle(request, response);
-  });
-  http.setTimeout(requestTimeoutMs).maxConnections = maxPlainConnections;
-  const usesTls = credentials !== undefined && !isLoopback(host);
-  // No connection is ever admitted, so the listener limits the number and age of all of them.
-  const server: Server = !usesTls
-    ? http
-    : new Listener(credentials, (socket) => {
-        const isPrivate = socket instanceof TLSSocket || isLoopback(socket.remoteAddress);
-        if (isPrivate) http.emit("connection", socket);
-        else socket.end("HTTP/1.0 400 Bad Request\r\n\r\nThis port requires HTTPS\n");
-      });
-  const wantedPort = config.metrics[`${role}Port`];
-  const port = await listen(server.unref(), host, wantedPort);
-  server.on("error", (err) => logger.error({ err }, "metrics server"));
-  const url = `${usesTls ? "https" : "http"}://${urlHost(host)}:${port}`;
-  if (wantedPort === 0 || port === wantedPort) logger.info({ url }, "serving metrics");
-  else logger.warn({ url }, `metrics.${role}Port ${wantedPort} is taken; using a free port`);
-  monitor.url = url;
+  options: Omit<ServerOptions, "credentials">,
+): Promise<ServedMonitor> {
+  const credentials = loadCredentials(options.config, options.role);
+  const monitor = new ServedMonitor({ ...options, credentials });
+  await monitor.listen();
   return monitor;
 }
 
-async function listen(server: Server, host: string, port: number): Promise<number> {
+export class ServedMonitor extends Monitor {
+  readonly #options: ServerOptions;
+  readonly #host: string;
+  #server: Server | undefined;
+  #hasWantedPort = false;
+
+  constructor(options: ServerOptions) {
+    super(options);
+    const { config, credentials, logger } = options;
+    this.#options = options;
+    this.#host = config.metrics.host;
+    if (this.#usesTls && credentials?.role === undefined) {
+      logger.warn({}, "serving metrics on loopback only: TLS needs a certificate, not a token");
+      this.#host = "127.0.0.1";
+    }
+  }
+
+  /** Starts listening. Call it again to move to the configured port once that is free. */
+  async listen(): Promise<void> {
+    if (this.#hasWantedPort) return;
+    const { role, config, logger } = this.#options;
+    const wantedPort = config.metrics[`${role}Port`];
+    const server = this.#createServer().unref();
+    const port = await listenOn(server, this.#host, wantedPort);
+    server.on("error", (err) => logger.error({ err }, "metrics server"));
+    this.close();
+    this.#server = server;
+    this.#hasWantedPort = wantedPort === 0 || port === wantedPort;
+    this.url = `${this.#usesTls ? "https" : "http"}://${urlHost(this.#host)}:${port}`;
+  }
+
+  /** Logs where the endpoints are, if that is not where the configuration puts them. */
+  warnIfMoved(): void {
+    const { role, logger } = this.#options;
+    if (this.#hasWantedPort) return;
+    logger.warn({ url: this.url }, `metrics.${role}Port is taken; serving metrics on a free port`);
+  }
+
+  close(): void {
+    this.#server?.close();
+  }
+
+  get #usesTls(): boolean {
+    return this.#options.credentials !== undefined && !isLoopback(this.#host);
+  }
+
+  #createServer(): Server {
+    const http = createServer({ requestTimeout: requestTimeoutMs }, (request, response) => {
+      response.setHeader("connection", "close");
+      void this.handle(request, response);
+    });
+    http.setTimeout(requestTimeoutMs);
+    http.maxConnections = maxPlainConnections;
+    if (!this.#usesTls) return http;
+    // No connection is ever admitted, so the listener limits the number and age of all of them.
+    return new Listener(this.#options.credentials, (socket) => {
+      const isPrivate = socket instanceof TLSSocket || isLoopback(socket.remoteAddress);
+      if (isPrivate) http.emit("connection", socket);
+      else socket.end("HTTP/1.0 400 Bad Request\r\n\r\nThis port requires HTTPS\n");
+    });
+  }
+}
+
+async function listenOn(server: Server, host: string, port: number): Promise<number> {
   try {
     await once(server.listen({ host, port }), "listening");
     return (server.address() as AddressInfo).port;
   } catch (cause) {
     const { code, message } = cause as NodeJS.ErrnoException;
-    if (code === "EADDRINUSE" && port !== 0) return listen(server, host, 0);
+    if (code === "EADDRINUSE" && port !== 0) return listenOn(server, host, 0);
     const text = `Cannot serve metrics: ${message}. Hint: check metrics.host and the port`;
     throw new WeirError("ConfigInvalid", text, { cause });
   }

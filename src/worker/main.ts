@@ -14,6 +14,7 @@ import {
   reportReady,
   stopOnSignals,
 } from "../lib/os/process.ts";
+import { serveMonitor } from "../metrics/server.ts";
 import { startWorker } from "./server.ts";
 
 const operation = "Cannot run the worker";
@@ -29,12 +30,15 @@ async function main(): Promise<void> {
   }
   const logger = createLogger("worker", config.logLevel);
   const threads = Number(process.env["UV_THREADPOOL_SIZE"] ?? 4);
-  const starting = startWorker(config, logger, { threads });
+  const monitor = await serveMonitor({ role: "worker", config, logger });
+  monitor.whyNotReady = () => "opening the tiers";
+  const starting = startWorker(config, logger, { threads, monitor });
   const skipWriteback = new AbortController();
   // Handle signals during startup too: memory tiers may still hold dirty data from the last run.
   const end = stopOnSignals({
     prepare: async () => (await starting).prepareStop(skipWriteback.signal),
     stop: async () => (await starting).stop(),
+    monitor,
     logger,
     operation,
   });
@@ -43,6 +47,7 @@ async function main(): Promise<void> {
     end(0);
   });
   const worker = await starting;
+  monitor.warnIfMoved();
   process.on("exit", () => {
     // If a disk hangs, exit through SIGKILL. A normal exit waits for the I/O threads, which that
     // disk can block forever.
@@ -56,7 +61,7 @@ async function main(): Promise<void> {
   const { port, uuid } = worker;
   const id = await worker.registered.catch(() => undefined);
   if (id === undefined) return;
-  if (await worker.checkRoot()) reportReady({ port, worker: id, uuid });
+  if (await worker.checkRoot()) reportReady({ port, worker: id, uuid, metricsUrl: monitor.url });
 }
 
 process.on("uncaughtException", dieAsWorker);

@@ -49,6 +49,9 @@ import { BlockTokens } from "../security/block-tokens.ts";
 import { BlockGuard, withOwnTokens } from "./block-guard.ts";
 import { authorizeControl } from "./control-access.ts";
 import { AuditLog } from "../security/audit-log.ts";
+import type { Monitor } from "../metrics/monitor.ts";
+import { rpcObserver } from "../metrics/requests.ts";
+import { collectWorker, ufsObserver } from "./metrics.ts";
 
 export interface RunningWorker {
   /** Port of the control RPC. */
@@ -100,7 +103,7 @@ const threadsByDefault = 4;
 export async function startWorker(
   config: Config,
   logger: Logger,
-  { threads }: { readonly threads: number } = { threads: threadsByDefault },
+  { threads = threadsByDefault, monitor }: { threads?: number; monitor?: Monitor } = {},
 ): Promise<RunningWorker> {
   const { clusterName, worker: own } = config;
   const secret = loadSecret(config);
@@ -140,6 +143,8 @@ export async function startWorker(
     { name: `worker-${uuid}`, directory: stateDir },
     logger,
   );
+  const metrics = monitor?.metrics;
+  const observeCall = metrics && rpcObserver(metrics);
   let rpc: RpcServer;
   let ownRunner: OwnRunner | undefined;
   let connection: BlockConnection | undefined;
@@ -156,8 +161,11 @@ export async function startWorker(
       credentials,
       ...tokenChecks(() => masters, systemClock),
       authorize: authorizeControl,
-      onOutcome: ({ principal, peer, method, result }) =>
-        audit.recordIfDenied({ principal, peer, operation: method }, result),
+      onOutcome: (call) => {
+        const { principal, peer, method, result } = call;
+        observeCall?.(call);
+        audit.recordIfDenied({ principal, peer, operation: method }, result);
+      },
     });
   } catch (error) {
     await connection?.close();
@@ -191,6 +199,7 @@ export async function startWorker(
       }),
     clock: systemClock,
     localInFlight: threadsPerDevice,
+    observe: metrics && ufsObserver(metrics),
   });
   const loader = new BlockLoader({ blockStore, mounts, logger });
   const writers = new BlockFileWriters(blockStore);
@@ -304,6 +313,16 @@ export async function startWorker(
     logger,
     onFatal: fail,
   });
+
+  if (metrics) collectWorker(metrics, { blockStore, service, loader, writers, executor });
+  if (monitor !== undefined) {
+    monitor.whyNotReady = () => {
+      if (id === undefined) return "waiting for a leader to register with";
+      if (heartbeat.leaderSilentMs > config.master.workerTimeoutMs) return "no leader answers";
+      if (!blockStore.isScanned) return "scanning the tiers";
+      return connection.connected ? undefined : "NATS is unreachable";
+    };
+  }
 
   let served: { close(): Promise<void> } | undefined;
   let stopped = false;

@@ -44,7 +44,7 @@ export interface LocalClusterOptions {
   readonly workers?: number;
   /** Configuration overrides for all processes, by section. */
   readonly overrides?: {
-    readonly [Section in "master" | "worker" | "client" | "fuse" | "security"]?: object;
+    readonly [Section in "master" | "worker" | "client" | "fuse" | "security" | "metrics"]?: object;
   };
   /** Two ports per master (RPC first), then one for nats-server. Default: free ports. */
   readonly ports?: readonly number[] | undefined;
@@ -125,6 +125,7 @@ export class LocalCluster {
       master: { rootUri: `file://${join(options.directory, "root")}`, ...master },
       worker: { localRoots: ["/"], ...worker },
       client: { ...client },
+      metrics: { masterPort: 0, workerPort: 0, mountPort: 0, ...options.overrides?.metrics },
       security: { certsDir, ...security },
       fuse: { mountPoint: join(options.directory, "mnt"), ...fuse },
     });

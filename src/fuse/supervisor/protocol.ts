@@ -17,6 +17,7 @@ export interface Serving {
   /** `major:minor` of the mount; undefined if it was unmounted at once. */
   readonly device: string | undefined;
   readonly pid: number;
+  readonly metricsUrl?: string | undefined;
 }
 
 export interface Inheritance {

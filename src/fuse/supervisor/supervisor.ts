@@ -157,14 +157,14 @@ export class Supervisor {
 
   async #onMounted(mount: Serving): Promise<void> {
     this.#mount = mount;
-    const { mountPoint, transport, device, pid } = mount;
+    const { mountPoint, transport, device, pid, metricsUrl } = mount;
     if (transport === "native") this.#closeDevice();
     else if (device !== undefined) {
       await listenForRestarts(device, () => this.#restart()).catch((error: unknown) => {
         this.#options.logger.warn({ error: String(error) }, "`weir fuse restart` is unavailable");
       });
     }
-    reportReady({ mountPoint, transport, pid, supervisorPid: process.pid });
+    reportReady({ mountPoint, transport, pid, supervisorPid: process.pid, metricsUrl });
   }
 
   #onExit(server: Server, status: number | null, signal: string | null): void {

@@ -54,6 +54,8 @@ export function stopOnSignals(options: {
   stop: () => Promise<void>;
   /** Time limit of `stop`; 4.5 s by default. */
   limitMs?: number;
+  /** Told when the stop begins, so that the readiness check fails. */
+  monitor?: { isStopping: boolean };
   logger: Logger;
   operation: string;
 }): (exitCode: number) => void {
@@ -61,6 +63,7 @@ export function stopOnSignals(options: {
   const end = (exitCode: number): void => {
     if (stopping) return;
     stopping = true;
+    if (options.monitor !== undefined) options.monitor.isStopping = true;
     options.logger.info({}, "stopping");
     const stop = async () => {
       try {

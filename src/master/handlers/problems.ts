@@ -57,20 +57,27 @@ const finders: readonly Finder[] = [
 ];
 
 export function serveProblems(server: RpcServer, parts: MasterParts): void {
-  const { metastore: reader, registry, config } = parts;
-  const { workerTimeoutMs } = config.master;
+  const { metastore: reader } = parts;
   server.handle(masterApi.conflicts, async ({ caller, after }, { signal }) => {
     requireSuperuser(caller, "Cannot list conflicts");
     await readBarrier(parts, "linearizable", { signal });
     return conflictsPage(reader, after);
   });
   server.handle(masterApi.problems, async ({ caller }, { signal }) => {
-    const { writeback, staging } = await confirmedLeader(parts, signal);
-    const problems = await findProblems({ reader, registry, writeback, staging, workerTimeoutMs });
-    if (config.security.insecure) problems.push(insecure);
+    const problems = await leaderProblems(parts, await confirmedLeader(parts, signal));
     if (caller === undefined) return { problems };
     return { problems: problems.flatMap((problem) => redacted(reader, caller, problem) ?? []) };
   });
+}
+
+/** Returns the problems for `weir status` and for the metric `weir_cluster_problems`. */
+export async function leaderProblems(
+  { metastore: reader, registry, config }: MasterParts,
+  { writeback, staging }: Pick<ProblemSources, "writeback" | "staging">,
+): Promise<Problem[]> {
+  const { workerTimeoutMs } = config.master;
+  const problems = await findProblems({ reader, registry, writeback, staging, workerTimeoutMs });
+  return config.security.insecure ? [...problems, insecure] : problems;
 }
 
 /** Returns a problem as an ordinary user may see it, or undefined if its mount is private. */

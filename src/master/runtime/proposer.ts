@@ -45,6 +45,7 @@ export interface Outcome {
 interface Undecided {
   readonly term: number;
   readonly requests: readonly Waiting[];
+  readonly proposedMs: number;
 }
 
 interface Waiting {
@@ -66,6 +67,8 @@ interface ProposerOptions {
   isHandingOver: () => boolean;
   /** Schedules a callback after pending input is read and before the next Raft iteration. */
   beforeTurn: (callback: () => void) => void;
+  /** Called with the time from the proposal of an entry until it was applied. */
+  onCommitted?: ((durationMs: number) => void) | undefined;
 }
 
 export class Proposer {
@@ -175,6 +178,7 @@ export class Proposer {
       for (const waiting of entry.requests) waiting.reject(this.#leadership.error());
       return;
     }
+    this.#options.onCommitted?.(this.#clock.monotonicMs() - entry.proposedMs);
     entry.requests.forEach((waiting, i) => {
       waiting.resolve({ position: applied.positions[i]!, results: applied.results[i]! });
     });
@@ -282,7 +286,7 @@ export class Proposer {
       for (const lost of this.#undecided.get(index)?.requests ?? []) {
         lost.reject(this.#leadership.error());
       }
-      this.#undecided.set(index, { term, requests: group });
+      this.#undecided.set(index, { term, requests: group, proposedMs: this.#clock.monotonicMs() });
     } catch (thrown) {
       const error = toWeirError(thrown, "Cannot propose");
       // The entry is too large or cannot be encoded. Split it, so that only a bad request fails.

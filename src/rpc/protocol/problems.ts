@@ -17,7 +17,7 @@ import { mountId, workerId } from "./ids.ts";
  * The kinds of problem. `noQuorum`, `deadMount` and `expiringCertificate` are detected by the
  * client itself; all others are reported by the leader.
  */
-const problemKind = word(
+export const problemKinds = [
   "noQuorum",
   "noWorkers",
   "lostWorker",
@@ -29,7 +29,8 @@ const problemKind = word(
   "deadMount",
   "insecure",
   "expiringCertificate",
-);
+] as const;
+const problemKind = word(...problemKinds);
 
 /** A problem lists at most this many of the paths that it affects. */
 export const maxExamples = 5;

@@ -102,6 +102,8 @@ export interface CallOutcome {
   readonly request: unknown;
   /** The response or a `WeirError`. Undefined at the end of a stream. */
   readonly result: unknown;
+  /** Arrival on the `performance.now` clock. Undefined for streams and unauthenticated calls. */
+  readonly receivedMs?: number | undefined;
 }
 
 type Handler =
@@ -296,6 +298,7 @@ class ServedCall implements CallContext {
   credit = streamWindow;
   /** The bytes reserved for this call in its user's memory limit, until the handler ends. */
   reservedBytes = 0;
+  receivedMs: number | undefined;
   request: unknown;
   wake: (() => void) | undefined;
   #controller: AbortController | undefined;
@@ -585,6 +588,7 @@ class ServedConnection {
         void this.#stream(handler, frame.body, call);
         return;
       }
+      call.receivedMs = this.#connection.receivedMs;
       const response = handler.run(frame.body, call);
       if (response instanceof Promise) {
         response.then(
@@ -666,9 +670,10 @@ class ServedConnection {
     this.#budget?.release(call.reservedBytes);
   }
 
-  #report({ method, request }: { method: string; request?: unknown }, result: unknown): void {
+  #report(call: Pick<ServedCall, "method"> & Partial<ServedCall>, result: unknown): void {
+    const { method, request, receivedMs } = call;
     const principal = this.identity instanceof WeirError ? undefined : this.identity;
-    this.onOutcome?.({ method, peer: this.peer, principal, request, result });
+    this.onOutcome?.({ method, peer: this.peer, principal, request, result, receivedMs });
   }
 
   #late(call: ServedCall): void {

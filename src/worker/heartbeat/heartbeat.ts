@@ -75,6 +75,7 @@ export class WorkerHeartbeat {
   readonly #reporting = new Map<string, Reporting>();
   #registration: Registration | undefined;
   #registering: Promise<void> | undefined;
+  #leaderAnsweredMs = Number.NEGATIVE_INFINITY;
   #wakeResults: (() => void) | undefined;
 
   constructor(options: HeartbeatOptions) {
@@ -92,6 +93,11 @@ export class WorkerHeartbeat {
   async register(): Promise<Registration> {
     await this.#register();
     return this.#registration!;
+  }
+
+  /** Time since a leader last answered this worker. */
+  get leaderSilentMs(): number {
+    return performance.now() - this.#leaderAnsweredMs;
   }
 
   /** Starts reporting and accepting tasks. Call once the worker is ready to serve. */
@@ -136,6 +142,7 @@ export class WorkerHeartbeat {
           );
         }
         this.#registration ??= response;
+        this.#leaderAnsweredMs = performance.now();
         this.#tasks.follow(response.term ?? 0);
         logger.info(response, "registered");
         return;
@@ -244,6 +251,7 @@ export class WorkerHeartbeat {
           { deadlineMs: waitMs + 5000, signal },
         );
         silent = false;
+        if (reply.leader) this.#leaderAnsweredMs = performance.now();
         if (report.slot === "wanted") reporter.slotAnswered(reply.slot);
         else if (reply.resync) reporter.reset();
         else reporter.acknowledged();

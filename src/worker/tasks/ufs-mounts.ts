@@ -7,6 +7,7 @@ import { WeirError, hasCode } from "../../lib/errors.ts";
 import { type MountId, rootMountId } from "../../lib/ids.ts";
 import type { MountTarget, UnhealthyMount } from "../../rpc/protocol/tasks.ts";
 import { defaultLimits, GuardedUfs, type GuardLimits } from "../../ufs/guarded.ts";
+import { TimedUfs, type UfsObserver } from "../../ufs/timed.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 
@@ -20,6 +21,7 @@ export interface UfsMountsOptions {
   readonly clock: Clock;
   /** Concurrent reads and stats per local UFS. Each can block an I/O thread. */
   readonly localInFlight: number;
+  readonly observe?: UfsObserver | undefined;
   /** Overrides for the default limits. */
   readonly limits?: Partial<GuardLimits>;
 }
@@ -137,14 +139,15 @@ export class UfsMounts {
   }
 
   #guard(target: UfsTarget, limits: Partial<GuardLimits> | undefined): GuardedUfs {
-    const { open, clock, localInFlight } = this.#options;
+    const { open, clock, localInFlight, observe } = this.#options;
     const { uri, readOnly } = target;
     const inFlight = uri.startsWith("file:") ? localInFlight : remoteInFlight;
-    return new GuardedUfs({
+    const options = {
       ...{ uri, readOnly, clock },
       open: () => open(target),
       limits: { ...defaultLimits, inFlight, ...limits },
-    });
+    };
+    return observe === undefined ? new GuardedUfs(options) : new TimedUfs(options, observe);
   }
 
   #refreshIfOld(): void {

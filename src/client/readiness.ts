@@ -1,0 +1,20 @@
+/** The readiness check of the processes that serve through a client. */
+import { hasCode } from "../lib/errors.ts";
+import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import { masterApi } from "../rpc/protocol/master-api.ts";
+
+/** Shorter than one second, the default timeout of a Kubernetes probe. */
+const deadlineMs = 800;
+
+/** Returns why files cannot be used through `masters` now, or undefined if they can. */
+export async function whyUnusable(masters: MasterConnection): Promise<string | undefined> {
+  try {
+    const request = { consistency: "linearizable" } as const;
+    await masters.call(masterApi.workers, request, { deadlineMs, idempotent: true });
+    return undefined;
+  } catch (error) {
+    return hasCode(error, "Unauthenticated")
+      ? "the masters reject the certificate or token of this process"
+      : "no leader: a majority of the masters is down or unreachable";
+  }
+}

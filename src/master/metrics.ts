@@ -1,0 +1,76 @@
+/** The metrics and the readiness check of a master. */
+import { statfs } from "node:fs/promises";
+import { timeoutSignal } from "../lib/clock.ts";
+import type { Monitor } from "../metrics/monitor.ts";
+import type { Metrics, Reading } from "../metrics/registry.ts";
+import { problemKinds } from "../rpc/protocol/problems.ts";
+import { type MasterParts, readBarrier } from "./handlers/context.ts";
+import { leaderProblems } from "./handlers/problems.ts";
+import { clusterOf, inodeCount, mountsOf, workersOf } from "./state/core/queries.ts";
+
+/** Shorter than one second, the default timeout of a Kubernetes probe. */
+const readinessTimeoutMs = 800;
+
+export function monitorMaster(monitor: Monitor, parts: MasterParts): void {
+  monitor.whyNotReady = () => whyNotReady(parts);
+  const { metrics } = monitor;
+  if (metrics === undefined) return;
+  const { raft, metastore, config } = parts;
+  metrics.collect("weir_raft_is_leader", () => raft.status.role === "leader");
+  metrics.collect("weir_raft_has_leader", () => raft.status.leaderName !== undefined);
+  metrics.collect("weir_raft_term", () => raft.status.term);
+  metrics.collect("weir_raft_commit_index", () => raft.status.commitIndex);
+  metrics.collect("weir_raft_applied_index", () => metastore.appliedIndex);
+  metrics.collect("weir_master_disk_reserved_bytes", () => config.master.reservedDiskBytes);
+  metrics.collect("weir_master_disk_available_bytes", async () => {
+    const { bavail, bsize } = await statfs(config.master.dataDir);
+    return bavail * bsize;
+  });
+  collectCluster(metrics, parts);
+}
+
+/** A master is ready if it can serve a linearizable read, as in etcd. */
+async function whyNotReady(parts: MasterParts): Promise<string | undefined> {
+  const { stage, leaderName } = parts.raft.status;
+  if (stage === "joining") return "waiting to be added to the cluster";
+  if (leaderName === undefined) {
+    return clusterOf(parts.metastore) === undefined
+      ? "waiting for the other masters to form the cluster"
+      : "no leader: a majority of the masters is down or unreachable";
+  }
+  return readBarrier(parts, "linearizable", { signal: timeoutSignal(readinessTimeoutMs) }).then(
+    () => undefined,
+    () => "cannot confirm with a majority that this master is up to date",
+  );
+}
+
+/** Adds the metrics that only the leader exports, so that each has one series per cluster. */
+function collectCluster(metrics: Metrics, parts: MasterParts): void {
+  const { raft, metastore } = parts;
+  const collect: Metrics["collect"] = (name, read) =>
+    metrics.collect(name, () => (parts.leading() === undefined ? undefined : read()));
+  collect("weir_cluster_problems", async () => {
+    const found = (await leaderProblems(parts, parts.leading()!)).map(({ kind }) => kind);
+    return countEach(problemKinds, found);
+  });
+  collect("weir_cluster_workers", () => {
+    const states = workersOf(metastore).map(({ state }) => state);
+    return countEach(["live", "lost"], states);
+  });
+  collect("weir_cluster_inodes", () => inodeCount(metastore));
+  collect("weir_cluster_writeback_operations", () =>
+    mountsOf(metastore).reduce((sum, { pendingOps }) => sum + pendingOps, 0),
+  );
+  collect("weir_raft_member_up", () =>
+    Object.fromEntries(raft.members().map(({ name, isActive = false }) => [name, isActive])),
+  );
+  collect("weir_raft_member_lag_entries", () =>
+    Object.fromEntries(
+      raft.members().map(({ name, matchIndex = 0 }) => [name, raft.status.lastIndex - matchIndex]),
+    ),
+  );
+}
+
+function countEach(keys: readonly string[], found: readonly string[]): Reading {
+  return Object.fromEntries(keys.map((key) => [key, found.filter((each) => each === key).length]));
+}

@@ -1,0 +1,53 @@
+/** The metrics of a worker. */
+import { toWeirError } from "../lib/errors.ts";
+import type { Metrics } from "../metrics/registry.ts";
+import type { UfsObserver } from "../ufs/timed.ts";
+import type { WorkerBlockService } from "./block-service.ts";
+import type { BlockLoader } from "./read/block-loader.ts";
+import type { BlockStore } from "./storage/block-store.ts";
+import type { BlockFileWriters } from "./storage/sink.ts";
+import type { TaskExecutor } from "./tasks/executor.ts";
+
+interface WorkerParts {
+  readonly blockStore: BlockStore;
+  readonly service: WorkerBlockService;
+  readonly loader: BlockLoader;
+  readonly writers: BlockFileWriters;
+  readonly executor: TaskExecutor;
+}
+
+export function collectWorker(metrics: Metrics, parts: WorkerParts): void {
+  const { blockStore, service, loader, writers, executor } = parts;
+  const byMedium = (field: "quotaBytes" | "usedBytes") => () => {
+    const sums: Record<string, number> = {};
+    for (const tier of blockStore.usage) sums[tier.medium] = (sums[tier.medium] ?? 0) + tier[field];
+    return sums;
+  };
+  metrics.collect("weir_worker_streamed_bytes_total", () => service.streamedBytes);
+  metrics.collect("weir_worker_written_bytes_total", () => writers.writtenBytes);
+  metrics.collect("weir_worker_loaded_bytes_total", () => loader.storeBytes);
+  metrics.collect("weir_worker_tier_capacity_bytes", byMedium("quotaBytes"));
+  metrics.collect("weir_worker_tier_used_bytes", byMedium("usedBytes"));
+  metrics.collect("weir_worker_unpersisted_bytes", () => blockStore.dirtyBytes);
+  metrics.collect("weir_worker_block_files", () => blockStore.count);
+  metrics.collect("weir_worker_full", () => blockStore.isFull);
+  metrics.collect(
+    "weir_worker_failing_directories",
+    () => blockStore.diskTrouble?.failing.length ?? 0,
+  );
+  metrics.collect("weir_worker_damaged_blocks_total", () => blockStore.checks.damagedBlocks);
+  metrics.collect("weir_worker_evictions_total", () => blockStore.space.evictions);
+  metrics.collect("weir_worker_jobs_total", () => executor.jobsRun);
+}
+
+export function ufsObserver(metrics: Metrics): UfsObserver {
+  const durations = metrics.histogram("weir_ufs_duration_seconds");
+  const errors: Record<string, number> = { PermissionDenied: 0, Unavailable: 0 };
+  metrics.collect("weir_ufs_errors_total", () => errors);
+  return ({ scheme, operation, durationMs, error }) => {
+    durations.observe(durationMs, scheme, operation);
+    if (error === undefined) return;
+    const { code } = toWeirError(error, operation);
+    errors[code] = (errors[code] ?? 0) + 1;
+  };
+}

@@ -47,6 +47,7 @@ const context: CliContext = {
     process.argv = [process.execPath, programFile(`${part}/main`), ...args];
     if (part === "master") await import("../master/main.ts");
     else if (part === "worker") await import("../worker/main.ts");
+    else if (part === "gateway") await import("../gateway/main.ts");
     else await import("../fuse/main.ts");
   },
   setExitCode: () => undefined,

@@ -248,7 +248,7 @@ export const exitCodeOf: Readonly<Record<ErrorCode, number>> = {
   Internal: 70,
 };
 
-/** HTTP status for the gateways and the web interface. */
+/** HTTP status in the REST API. 5xx is reserved for failures of the cluster itself. */
 export const httpStatusOf: Readonly<Record<ErrorCode, number>> = {
   NotFound: 404,
   AlreadyExists: 409,
@@ -275,21 +275,22 @@ export const httpStatusOf: Readonly<Record<ErrorCode, number>> = {
   Deadlock: 409,
   TooManyLocks: 409,
   VersionConflict: 412,
-  SessionExpired: 401,
+  // The session is the gateway's, so the caller should retry and not sign in again.
+  SessionExpired: 503,
   SequenceForgotten: 409,
   Stale: 409,
   Lost: 410,
-  NotSupported: 501,
+  NotSupported: 422,
   NotLeader: 503,
-  Busy: 503,
+  Busy: 409,
   DiskFull: 507,
   Unavailable: 503,
   DeadlineExceeded: 504,
-  Cancelled: 499,
+  Cancelled: 409,
   Corrupt: 500,
   ProtocolError: 400,
   ConfigInvalid: 400,
-  JobFailed: 500,
+  JobFailed: 422,
   Internal: 500,
 };
 

@@ -51,7 +51,7 @@ export function refusedToken(reason: string): WeirError {
   );
 }
 
-export const insecurePrincipal: Principal = { kind: "insecure", role: "admin", name: "anonymous" };
+export const insecurePrincipal = { kind: "insecure", role: "admin", name: "anonymous" } as const;
 
 /** Returns whether the principal has one of the roles. Always true if security is disabled. */
 export function hasRole(principal: Principal, ...roles: Principal["role"][]): boolean {

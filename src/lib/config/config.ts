@@ -263,6 +263,24 @@ export const configSchema = z
         host: host.default("127.0.0.1"),
         /** TCP port of the REST API, the dashboard and the gateway's own metrics. */
         port: port.default(19999),
+        /**
+         * PEM certificate chain for HTTPS, for example from a CA that browsers trust. Setting it
+         * turns on TLS on loopback too. Default: the gateway's cluster certificate.
+         */
+        certFile: z.string().startsWith("/").optional(),
+        /** PEM private key for `certFile`, if it is not in that file. */
+        keyFile: z.string().startsWith("/").optional(),
+        /**
+         * With `security.insecure`, the names by which callers may address the API, besides IP
+         * addresses, `localhost` and the host's own name. This prevents DNS rebinding.
+         */
+        allowedHosts: z.array(host).default([]),
+        /** Maximum number of tokens in use at once. Each has its own connections and caches. */
+        maxClients: z.int().min(1).max(4096).default(256),
+        /** Time without progress after which an upload or download is aborted. */
+        idleTimeoutMs: milliseconds.default(300_000),
+        /** How long a stopping gateway waits for running requests. */
+        shutdownTimeoutMs: milliseconds.default(5000),
       })
       .prefault({}),
     /**

@@ -115,7 +115,9 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   writeState: workers,
   handOff: workers,
   mountTargets: workers,
-  verifyToken: workers,
+
+  verifyToken: ["worker", "gateway"],
+  tokenKey: ["gateway"],
 };
 
 const commandRoles: Record<ClientCommand["kind"], Roles> = {

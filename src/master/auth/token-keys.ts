@@ -12,7 +12,7 @@ import {
 } from "node:crypto";
 import type { ClusterSecret } from "../../lib/config/cluster-secret.ts";
 import type { User } from "../../rpc/protocol/users.ts";
-import { refusedToken } from "../../security/principal.ts";
+import { tokenIssuer, verifyClaims } from "../../security/token-claims.ts";
 
 /** Prepended to a 32-byte Ed25519 seed to form a PKCS #8 private key (RFC 8410, section 7). */
 const pkcs8Prefix = Buffer.from("302e020100300506032b657004220420", "hex");
@@ -20,14 +20,14 @@ const pkcs8Prefix = Buffer.from("302e020100300506032b657004220420", "hex");
 export class TokenKeys {
   readonly publicKey: KeyObject;
   readonly #privateKey: KeyObject;
-  readonly #issuer: string;
+  readonly #clusterName: string;
 
   constructor(secret: ClusterSecret, clusterName: string) {
     const seed = hkdfSync("sha256", secret, "", "weir user tokens", 32);
     const key = Buffer.concat([pkcs8Prefix, Buffer.from(seed)]);
     this.#privateKey = createPrivateKey({ key, format: "der", type: "pkcs8" });
     this.publicKey = createPublicKey(this.#privateKey);
-    this.#issuer = `weir://${clusterName}`;
+    this.#clusterName = clusterName;
   }
 
   /** Returns a new token and the record to store. The expiry is rounded up to a second. */
@@ -35,7 +35,8 @@ export class TokenKeys {
     const { SignJWT } = await import("jose/jwt/sign");
     const id = `${name}-${randomBytes(6).toString("hex")}`;
     const exp = Math.ceil(untilMs / 1000);
-    const token = await new SignJWT({ ...claims, iss: this.#issuer, sub: name, jti: id, exp })
+    const iss = tokenIssuer(this.#clusterName);
+    const token = await new SignJWT({ ...claims, iss, sub: name, jti: id, exp })
       .setProtectedHeader({ alg: "EdDSA" })
       .sign(this.#privateKey);
     return { token, stored: { id, expiresAtMs: exp * 1000, hash: hashOf(token) } };
@@ -43,14 +44,7 @@ export class TokenKeys {
 
   /** Checks signature and expiry. Returns the user's name. @throws WeirError `Unauthenticated` */
   async verify(token: string): Promise<string> {
-    const { jwtVerify } = await import("jose/jwt/verify");
-    try {
-      const options = { algorithms: ["EdDSA"], issuer: this.#issuer };
-      return (await jwtVerify(token, this.publicKey, options)).payload.sub!;
-    } catch (error) {
-      const isExpired = (error as { code?: string }).code === "ERR_JWT_EXPIRED";
-      throw refusedToken(isExpired ? "has expired" : "was not issued by this cluster");
-    }
+    return (await verifyClaims(token, this.publicKey, this.#clusterName)).name;
   }
 }
 

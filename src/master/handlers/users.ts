@@ -21,6 +21,10 @@ export function serveUsers(server: RpcServer, parts: MasterParts): void {
     principal.kind === "token" ? { ...principal, user: principal } : principal,
   );
 
+  server.handle(masterApi.tokenKey, () => ({
+    pem: requireTokenKeys(parts).publicKey.export({ type: "spki", format: "pem" }).toString(),
+  }));
+
   server.handle(masterApi.verifyToken, ({ token }, { signal }) =>
     verifyToken(parts, token, signal),
   );

@@ -602,9 +602,9 @@ export const masterApi = {
     struct({ name: text, ttlMs: unsigned(), caller: optionalCaller }),
     struct({ id: text, token: text, expiresAtMs: unsigned() }),
   ),
-  /**
-   * Lets a worker check a user's access token. Returns the user, or fails with `Unauthenticated`.
-   */
+  /** Returns the public key that verifies users' tokens. Needs no leader. */
+  tokenKey: method("tokenKey", nothing, struct({ pem: text })),
+  /** Checks a token for a worker or gateway. Returns the user, or fails with `Unauthenticated`. */
   verifyToken: method(
     "verifyToken",
     struct({ token: text }),

@@ -1,4 +1,4 @@
-/** `weir master` and `weir worker`: run a single server process in the foreground. */
+/** `weir master`, `worker` and `gateway`: run a single server process in the foreground. */
 import type { Command } from "commander";
 import { type CliContext, configOption, insecureOption } from "../../context.ts";
 import { findConfig } from "../../../lib/config/find-config.ts";
@@ -9,7 +9,7 @@ interface ServerOptions {
 }
 
 export function registerServers(program: Command, context: CliContext): void {
-  const part = (name: "master" | "worker", description: string) =>
+  const part = (name: "master" | "worker" | "gateway", description: string) =>
     program
       .command(name)
       .description(description)
@@ -30,4 +30,15 @@ export function registerServers(program: Command, context: CliContext): void {
   part("worker", "Run one worker in the foreground, until SIGTERM")
     .addHelpText("after", "\nExamples:\n  $ weir worker --config weir.yaml")
     .action((options: ServerOptions) => context.runPart("worker", argsOf(options)));
+  part("gateway", "Serve the REST API and the dashboard in the foreground, until SIGTERM")
+    .option("--host <address>", "Address to listen on (default: gateway.host)")
+    .option("--port <port>", "Port to listen on (default: gateway.port)")
+    .addHelpText("after", "\nExamples:\n  $ weir gateway --config weir.yaml --host 0.0.0.0")
+    .action(({ host, port, ...options }: ServerOptions & { host?: string; port?: string }) =>
+      context.runPart("gateway", [
+        ...argsOf(options),
+        ...(host === undefined ? [] : [`--host=${host}`]),
+        ...(port === undefined ? [] : [`--port=${port}`]),
+      ]),
+    );
 }

@@ -1,0 +1,70 @@
+/** Builds the gateway's HTTP application: the REST API under `/api/v1`, and the dashboard. */
+import type { Server } from "node:http";
+import { parse } from "node:querystring";
+import { fastify, type FastifyInstance, type FastifyReply, type FastifyRequest } from "fastify";
+import { serializerCompiler, validatorCompiler } from "fastify-type-provider-zod";
+import { WeirError } from "../../lib/errors.ts";
+import type { Gateway } from "../context.ts";
+import type { Api } from "./api.ts";
+import { requireCaller } from "./auth.ts";
+import { securityHeaders } from "./browser-policy.ts";
+import { serveDashboard } from "./dashboard.ts";
+import { serveOpenApi } from "./openapi.ts";
+import { decodeQueryValue } from "./paths.ts";
+import { sendProblem, sendThrown } from "./problem.ts";
+import { whoamiRoutes } from "./routes/whoami.ts";
+
+const areas: readonly ((api: Api, gateway: Gateway) => void)[] = [
+  // In the order of the OpenAPI document.
+  whoamiRoutes,
+];
+
+/** Returns an application that answers the requests of `server`. */
+export async function buildApp(gateway: Gateway, server: Server): Promise<FastifyInstance> {
+  const onError = (error: unknown, _request: unknown, reply: FastifyReply) =>
+    sendThrown(reply, error, gateway.logger);
+  const app = fastify({
+    serverFactory: (handler) => server.on("request", handler),
+    frameworkErrors: onError,
+    exposeHeadRoutes: false,
+    routerOptions: {
+      querystringParser: (query) =>
+        parse(query, "&", "=", { decodeURIComponent: decodeQueryValue }),
+    },
+  });
+  app.setValidatorCompiler(validatorCompiler);
+  app.setSerializerCompiler(serializerCompiler);
+  app.setErrorHandler(onError);
+  app.setNotFoundHandler(refuseUnknownRoute);
+  app.addHook("onRequest", (_request, reply, done) => {
+    reply.headers(securityHeaders);
+    done();
+  });
+  await serveOpenApi(app);
+  serveDashboard(app);
+  for (const addRoutes of areas) {
+    // Each area is a plugin of its own, so that its body parsers and hooks affect no other.
+    const plugin = (api: Api, _options: unknown, done: () => void) => {
+      requireCaller(api, gateway);
+      addRoutes(api, gateway);
+      done();
+    };
+    await app.register(plugin, { prefix: "/api/v1" });
+  }
+  await app.ready();
+  return app;
+}
+
+function refuseUnknownRoute(request: FastifyRequest, reply: FastifyReply): void {
+  const { server } = request;
+  const url = request.url.split("?", 1)[0]!;
+  const operation = `Cannot ${request.method} "${url}"`;
+  const allowed = server.supportedMethods.filter((method) => server.findRoute({ method, url }));
+  if (allowed.length === 0 || allowed.includes(request.method)) {
+    const reason = "there is no such route. Hint: /api/v1/openapi.json lists the routes";
+    sendProblem(reply, new WeirError("NotFound", `${operation}: ${reason}`));
+  } else {
+    const error = new WeirError("NotSupported", `${operation}: expected ${allowed.join(" or ")}`);
+    sendProblem(reply.header("allow", allowed.join(", ")), error, 405);
+  }
+}

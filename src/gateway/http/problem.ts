@@ -1,0 +1,44 @@
+/** Reports errors as `application/problem+json` (RFC 9457) with Weir's error code. */
+import { STATUS_CODES } from "node:http";
+import type { FastifyError, FastifyReply } from "fastify";
+import { httpStatusOf, WeirError } from "../../lib/errors.ts";
+import type { Logger } from "../../lib/logger.ts";
+import { securityHeaders } from "./browser-policy.ts";
+import { toApiMessage } from "./paths.ts";
+import type { ProblemDetails } from "./schemas/common.ts";
+
+export const problemType = "application/problem+json";
+
+export function sendProblem(
+  reply: FastifyReply,
+  { code, message, outcome }: WeirError,
+  status = httpStatusOf[code],
+): void {
+  const title = STATUS_CODES[status] ?? code;
+  const problem: ProblemDetails = { title, status, code, detail: toApiMessage(message), outcome };
+  if (status === 401) reply.header("www-authenticate", 'Bearer realm="weir"');
+  if (status === 503) reply.header("retry-after", "1");
+  reply.code(status).headers(securityHeaders).type(problemType);
+  reply.send(Buffer.from(JSON.stringify(problem)));
+}
+
+/** Responds to anything that a route or the framework throws. */
+export function sendThrown(reply: FastifyReply, thrown: unknown, logger: Logger): void {
+  if (reply.raw.destroyed) return;
+  const { statusCode = 500, message } = thrown as FastifyError;
+  if (statusCode < 500) {
+    const code = statusCode === 413 ? "TooLarge" : "InvalidArgument";
+    sendProblem(reply, new WeirError(code, `Cannot accept the request: ${message}`), statusCode);
+    return;
+  }
+  const unexpected = "Cannot serve the request: see the gateway's log";
+  const error =
+    thrown instanceof WeirError
+      ? thrown
+      : new WeirError("Internal", unexpected, { outcome: "unknown" });
+  if (httpStatusOf[error.code] === 500) {
+    const { method, routeOptions } = reply.request;
+    logger.error({ err: thrown, method, route: routeOptions.url }, "request failed");
+  }
+  sendProblem(reply, error);
+}

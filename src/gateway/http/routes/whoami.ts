@@ -1,0 +1,25 @@
+/** Tells callers who their token says they are. */
+import type { Gateway } from "../../context.ts";
+import type { Api } from "../api.ts";
+import { whoami } from "../schemas/whoami.ts";
+
+export function whoamiRoutes(api: Api, { config, quorum }: Gateway): void {
+  api.get(
+    "/whoami",
+    {
+      config: { health: true },
+      schema: {
+        operationId: "whoami",
+        summary: "Describe the caller",
+        tags: ["cluster"],
+        response: { 200: whoami },
+      },
+    },
+    ({ user }) => ({
+      ...user,
+      insecure: config.security.insecure,
+      clusterName: config.clusterName,
+      hasQuorum: quorum.state !== "lost",
+    }),
+  );
+}

@@ -1,0 +1,132 @@
+/** Files and directories. Sizes are in bytes, and times in milliseconds since the Unix epoch. */
+import * as z from "zod";
+import { apiPath, pathQuery, queryFlag } from "./common.ts";
+
+const mode = z
+  .string()
+  .regex(/^[0-7]{3,4}$/, 'expected octal digits, such as "644"')
+  .describe("Permission bits in octal");
+const userId = z.int().min(0).max(0xffff_fffe);
+const timeMs = z.number().min(-8.64e15).max(8.64e15);
+const writeType = z.enum(["MUST_CACHE", "ASYNC_THROUGH", "CACHE_THROUGH", "THROUGH"]);
+const parents = "Create missing parent directories";
+const cache = queryFlag.describe("Also return `cachedBytes` and `pinned`");
+
+export const fileInfo = z
+  .object({
+    path: z.string(),
+    name: z.string(),
+    kind: z.enum(["file", "directory", "symlink", "fifo", "socket", "charDevice", "blockDevice"]),
+    size: z.int().describe("Bytes in a file, or known entries in a directory"),
+    inode: z.int(),
+    mode,
+    uid: z.int(),
+    gid: z.int(),
+    nlink: z.int(),
+    atimeMs: z.number(),
+    mtimeMs: z.number(),
+    ctimeMs: z.number(),
+    etag: z.string().optional().describe("Identifies a file's content; includes the quotes"),
+    persistence: z.enum(["none", "pending", "persisted"]),
+    mountPoint: z.boolean(),
+    target: z.string().optional().describe("The target of a symbolic link"),
+    lineageId: z.int().optional().describe("The job that produces the file"),
+    writeType: writeType.optional(),
+    attributesPending: z.boolean().optional().describe("Mode, owner and times are placeholders"),
+    cachedBytes: z.int().optional().describe("Bytes of a file that are readable without the UFS"),
+    pinned: z.boolean().optional().describe("A pin applies, possibly from a parent directory"),
+  })
+  .meta({ id: "FileInfo" });
+export type FileInfo = z.infer<typeof fileInfo>;
+
+/** `GET /files/stat` returns `fileInfo`. */
+export const statQuery = pathQuery.extend({
+  follow: queryFlag.describe("Follow a final symbolic link"),
+  cache,
+});
+
+/** `GET /files/list` returns `fileList`. */
+export const listQuery = pathQuery.extend({
+  after: z.string().max(765).optional().describe("Start after this name, which need not exist"),
+  limit: z.coerce.number().int().min(1).max(5000).default(500),
+  namesOnly: queryFlag.describe("Skip attributes that cost one UFS request per entry"),
+  cache,
+});
+
+export const fileList = z.object({
+  entries: z.array(fileInfo).describe("In the byte order of their names"),
+  next: z.string().optional().describe("`after` for the next page; absent on the last one"),
+});
+export type FileList = z.infer<typeof fileList>;
+
+/** `POST /files/append` takes the bytes as its body, and returns `fileInfo`. */
+export const writeQuery = pathQuery.extend({
+  parents: queryFlag.describe(parents),
+  mode: mode.optional(),
+  writeType: writeType.optional(),
+  writeReplicas: z.coerce.number().int().min(1).max(8).optional(),
+});
+
+/** `PUT /files/content` also takes `writeQuery` and returns `fileInfo`. */
+export const writeHeaders = z.looseObject({
+  "if-match": z.string().optional(),
+  "if-none-match": z.string().optional(),
+  "if-unmodified-since": z.string().optional(),
+});
+
+/** `GET` and `HEAD /files/content?path=` */
+export const readHeaders = writeHeaders.extend({
+  range: z.string().optional(),
+  "if-range": z.string().optional(),
+  "if-modified-since": z.string().optional(),
+});
+
+/** `POST /files/download?path=` takes this HTML form, and returns the file as an attachment. */
+export const downloadForm = z.object({ token: z.string().optional() });
+
+/** `DELETE /files` */
+export const deleteQuery = pathQuery.extend({ recursive: queryFlag });
+
+/** `POST /files/mkdir` returns `fileInfo`. */
+export const mkdirRequest = z.strictObject({
+  path: apiPath,
+  parents: z.boolean().default(false).describe(`${parents}, and accept an existing directory`),
+  mode: mode.optional(),
+});
+
+/** `POST /files/rename` */
+export const renameRequest = z.strictObject({
+  from: apiPath,
+  to: apiPath,
+  noReplace: z.boolean().default(false).describe("Fail if the target exists"),
+});
+
+/** `PATCH /files/attributes?path=` returns `fileInfo`. */
+export const attributeChanges = z
+  .strictObject({ mode, uid: userId, gid: userId, atimeMs: timeMs, mtimeMs: timeMs })
+  .partial();
+
+/** `GET /files/locations` returns `fileLocations`. */
+export const locationsQuery = pathQuery.extend({
+  offset: z.coerce.number().int().min(0).default(0),
+  length: z.coerce.number().int().min(0).optional(),
+});
+
+export const fileLocations = z.object({
+  size: z.int(),
+  etag: z.string(),
+  blockSizeBytes: z.int(),
+  persistence: fileInfo.shape.persistence,
+  blocks: z.array(
+    z.object({
+      offset: z.int(),
+      length: z.int(),
+      hosts: z.array(z.string()).describe("Empty for a hole, or a range that is not cached"),
+      workers: z.array(z.int()),
+    }),
+  ),
+  workers: z
+    .array(z.object({ id: z.int(), host: z.string(), address: z.string(), bytes: z.int() }))
+    .describe("The workers in `blocks`, with the number of bytes that each one has"),
+});
+export type FileLocations = z.infer<typeof fileLocations>;

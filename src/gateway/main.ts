@@ -1,0 +1,32 @@
+/** Runs one gateway as a process: `node … main.js --config weir.yaml`. SIGTERM stops it. */
+import { parseArgs } from "node:util";
+import { createLogger } from "../lib/logger.ts";
+import { configOfProcess, die, reportReady, stopOnSignals } from "../lib/os/process.ts";
+import { startGateway } from "./server.ts";
+
+const operation = "Cannot run the gateway";
+const dieAsGateway = (thrown: unknown) => die(thrown, operation);
+
+async function main(): Promise<void> {
+  const { values } = parseArgs({
+    options: {
+      config: { type: "string" },
+      insecure: { type: "boolean" },
+      host: { type: "string" },
+      port: { type: "string" },
+    },
+  });
+  const config = await configOfProcess(values.config, {
+    "security.insecure": values.insecure,
+    "gateway.host": values.host,
+    "gateway.port": /^\d+$/.test(values.port ?? "") ? Number(values.port) : values.port,
+  });
+  const logger = createLogger("gateway", config.logLevel);
+  const { url, port, drain, stop } = await startGateway(config, logger);
+  stopOnSignals({ prepare: drain, stop, logger, operation });
+  reportReady({ url, port });
+}
+
+process.on("uncaughtException", dieAsGateway);
+process.on("unhandledRejection", dieAsGateway);
+main().catch(dieAsGateway);

@@ -1,0 +1,110 @@
+/**
+ * Polls the masters to tell an election from an outage. Requests wait for an election to finish,
+ * but fail at once during an outage instead of running into their timeouts.
+ */
+import { EventEmitter, once } from "node:events";
+import { sleep, systemClock } from "../lib/clock.ts";
+import type { Config } from "../lib/config/config.ts";
+import { WeirError } from "../lib/errors.ts";
+import type { Logger } from "../lib/logger.ts";
+import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import { masterApi } from "../rpc/protocol/master-api.ts";
+import type { RpcClient } from "../rpc/transport/client.ts";
+
+export type QuorumState = "present" | "electing" | "lost";
+
+const pollMs: Record<QuorumState, number> = { present: 500, electing: 50, lost: 250 };
+const probeTimeoutMs = 2000;
+/** The quorum counts as lost after this many election timeouts without a leader. */
+const toleratedElections = 10;
+
+export function noQuorumError(): WeirError {
+  return new WeirError(
+    "Unavailable",
+    "Cannot serve the request: a majority of the masters is down or unreachable. " +
+      "Hint: run weir doctor",
+  );
+}
+
+/** Emits `change` when `state` changes, and `contact` with each master that answers a poll. */
+export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient] }> {
+  readonly #masters: MasterConnection;
+  readonly #logger: Logger;
+  #state: QuorumState = "electing";
+  #isClosed = false;
+
+  constructor(masters: MasterConnection, { master }: Config, logger: Logger) {
+    super();
+    this.#masters = masters;
+    this.#logger = logger;
+    this.setMaxListeners(0);
+    void this.#poll(toleratedElections * master.electionTicks * master.tickMs);
+  }
+
+  get state(): QuorumState {
+    return this.#state;
+  }
+
+  /** Waits for a running election. @throws WeirError `Unavailable` if the quorum is lost */
+  async require(): Promise<void> {
+    if (this.#state === "electing") await once(this, "change");
+    if (this.#state === "lost") throw noQuorumError();
+  }
+
+  /** Settles like `work`, but rejects as soon as the quorum is lost. `work` is not cancelled. */
+  unlessLost<T>(work: Promise<T>): Promise<T> {
+    return new Promise((resolve, reject) => {
+      const check = () => {
+        if (this.#state === "lost") reject(noQuorumError());
+      };
+      this.on("change", check);
+      check();
+      void work.then(resolve, reject).finally(() => this.off("change", check));
+    });
+  }
+
+  close(): void {
+    this.#isClosed = true;
+  }
+
+  async #poll(toleranceMs: number): Promise<void> {
+    let leaderlessSinceMs: number | undefined;
+    while (!this.#isClosed) {
+      const candidates = [...new Set([...this.#masters.each, this.#masters.leader])];
+      try {
+        this.#masters.noteLeader(await Promise.any(candidates.map((each) => this.#probe(each))));
+        leaderlessSinceMs = undefined;
+        this.#enter("present");
+      } catch (error) {
+        const nowMs = systemClock.monotonicMs();
+        leaderlessSinceMs ??= nowMs;
+        const reasons = (error as AggregateError).errors.map(String);
+        this.#enter(nowMs - leaderlessSinceMs < toleranceMs ? "electing" : "lost", reasons);
+      }
+      await sleep(pollMs[this.#state]);
+    }
+  }
+
+  /** Returns `master` if it leads, or the leader that it follows if that one is not configured. */
+  async #probe(master: RpcClient): Promise<RpcClient> {
+    const { role, leaderAddress } = await master.call(
+      masterApi.status,
+      { exact: false },
+      { deadlineMs: probeTimeoutMs },
+    );
+    this.emit("contact", master);
+    if (role === "leader") return master;
+    const { each } = this.#masters;
+    const leader = leaderAddress === undefined ? undefined : this.#masters.at(leaderAddress);
+    if (leader && each.includes(master) && !each.includes(leader)) return this.#probe(leader);
+    throw new WeirError("NotLeader", `${master.address} is a ${role}`);
+  }
+
+  #enter(state: QuorumState, reasons?: readonly string[]): void {
+    if (state === this.#state) return;
+    if (state === "lost") this.#logger.warn({ reasons }, "no quorum: serving only health routes");
+    if (this.#state === "lost") this.#logger.info({}, "the quorum is back");
+    this.#state = state;
+    this.emit("change");
+  }
+}

@@ -1,0 +1,61 @@
+/**
+ * Assembles a gateway, which serves the REST API and the dashboard. It stores nothing, so several
+ * can run behind a load balancer, and it starts even while the cluster is down.
+ */
+import { WeirClient } from "../client/client.ts";
+import { systemClock } from "../lib/clock.ts";
+import type { Config } from "../lib/config/config.ts";
+import type { Logger } from "../lib/logger.ts";
+import { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import { loadCredentials } from "../security/credentials.ts";
+import { ClientPool } from "./client-pool.ts";
+import { buildApp } from "./http/app.ts";
+import { Listener } from "./listener.ts";
+import { QuorumWatch } from "./quorum-watch.ts";
+import { TokenVerifier } from "./token-verifier.ts";
+
+export interface RunningGateway {
+  /** The base URL, such as `http://127.0.0.1:19999`. */
+  readonly url: string;
+  readonly port: number;
+  /** Refuses new connections, and waits up to `gateway.shutdownTimeoutMs` for running requests. */
+  readonly drain: () => Promise<void>;
+  /** Closes all clients. Call it after `drain`. */
+  readonly stop: () => Promise<void>;
+}
+
+/** @throws WeirError `Unauthenticated` for an unusable certificate; `ConfigInvalid` */
+export async function startGateway(config: Config, logger: Logger): Promise<RunningGateway> {
+  const credentials = loadCredentials(config, "gateway");
+  const listener = new Listener(config.gateway, credentials, logger);
+  const masters = new MasterConnection({
+    masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
+    clock: systemClock,
+    logger,
+    credentials,
+  });
+  const quorum = new QuorumWatch(masters, config, logger);
+  const tokens = new TokenVerifier(masters, quorum, config);
+  const clients = new ClientPool({
+    connect: (token) => connectWith(token, config, logger),
+    maxClients: config.gateway.maxClients,
+    clock: systemClock,
+    logger,
+  });
+  const app = await buildApp({ config, logger, masters, quorum, tokens, clients }, listener.server);
+  const { url, port } = await listener.listen(config.gateway.port);
+  logger.info({ url }, "gateway is listening");
+  const stop = async () => {
+    await app.close();
+    quorum.close();
+    await clients.close();
+    masters.close();
+  };
+  return { url, port, drain: () => listener.close(), stop };
+}
+
+async function connectWith(token: string, base: Config, logger: Logger): Promise<WeirClient> {
+  const config = { ...base, security: { ...base.security, token } };
+  const client = await WeirClient.connect({ config, logger, name: "gateway" });
+  return config.security.insecure ? client.as(undefined) : client;
+}

@@ -1,0 +1,92 @@
+/**
+ * Authenticates bearer tokens before a client is created for them. The signature is checked with
+ * the masters' public key, so a forged token costs the masters nothing, and a genuine one is
+ * recognized without a quorum. Only the masters know whether a token was revoked.
+ */
+import { createPublicKey, type KeyObject } from "node:crypto";
+import { LRUCache } from "lru-cache";
+import type { Config } from "../lib/config/config.ts";
+import { hasCode, undefinedOn, WeirError } from "../lib/errors.ts";
+import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import { masterApi } from "../rpc/protocol/master-api.ts";
+import type { RpcClient } from "../rpc/transport/client.ts";
+import { isRemote } from "../rpc/transport/wire.ts";
+import type { TokenPrincipal } from "../security/principal.ts";
+import { verifyClaims } from "../security/token-claims.ts";
+import type { QuorumWatch } from "./quorum-watch.ts";
+
+/** How long a verified token is trusted. The masters still check it on every call to them. */
+const recheckMs = 1000;
+const masterTimeoutMs = 1000;
+const maxRemembered = 4096;
+
+export class TokenVerifier {
+  readonly #masters: MasterConnection;
+  readonly #quorum: QuorumWatch;
+  readonly #clusterName: string;
+  readonly #accepted = new LRUCache<string, TokenPrincipal>({ max: maxRemembered, ttl: recheckMs });
+  /** The masters' refusals, by token. */
+  readonly #revoked = new LRUCache<string, WeirError>({ max: maxRemembered });
+  #key: KeyObject | undefined;
+  #isKeyCurrent = false;
+  #keyLoad: Promise<void> | undefined;
+
+  constructor(masters: MasterConnection, quorum: QuorumWatch, config: Config) {
+    this.#masters = masters;
+    this.#quorum = quorum;
+    this.#clusterName = config.clusterName;
+    if (config.security.insecure) return;
+    // The masters may return from an outage with a new cluster secret.
+    quorum.on("change", () => (this.#isKeyCurrent = false));
+    quorum.on("contact", (master) => {
+      if (!this.#isKeyCurrent) this.#keyLoad ??= this.#loadKey(master);
+    });
+  }
+
+  /**
+   * Returns the token's user.
+   * @throws WeirError `Unauthenticated`; `Unavailable` if no master has answered since the start
+   */
+  async verify(token: string): Promise<TokenPrincipal> {
+    const known = this.#accepted.get(token);
+    if (known !== undefined) return known;
+    const user = await verifyClaims(token, await this.#publicKey(), this.#clusterName);
+    if (this.#quorum.state === "present" && !this.#revoked.has(token)) {
+      const options = { deadlineMs: masterTimeoutMs, idempotent: true };
+      await this.#masters
+        .call(masterApi.verifyToken, { token }, options)
+        .catch((error: unknown) => {
+          if (hasCode(error, "Unauthenticated") && isRemote(error)) {
+            this.#revoked.set(token, error);
+          }
+        });
+    }
+    const refusal = this.#revoked.get(token);
+    if (refusal !== undefined) throw refusal;
+    this.#accepted.set(token, user);
+    return user;
+  }
+
+  async #publicKey(): Promise<KeyObject> {
+    if (this.#key === undefined) {
+      await this.#quorum.require().catch(undefinedOn("Unavailable"));
+      await this.#keyLoad;
+    }
+    if (this.#key !== undefined) return this.#key;
+    throw new WeirError(
+      "Unavailable",
+      "Cannot check the token: no master has answered since this gateway started. " +
+        "Hint: run weir doctor",
+    );
+  }
+
+  async #loadKey(master: RpcClient): Promise<void> {
+    const response = await master
+      .call(masterApi.tokenKey, {}, { deadlineMs: 5 * masterTimeoutMs })
+      .catch(() => undefined);
+    this.#keyLoad = undefined;
+    if (response === undefined) return;
+    this.#key = createPublicKey(response.pem);
+    this.#isKeyCurrent = true;
+  }
+}

@@ -1,0 +1,62 @@
+/** A real gateway process for a `LocalCluster`. */
+import type { ControlledProcess, LocalCluster } from "./local-cluster.ts";
+import { configOfUser } from "./users.ts";
+
+export interface GatewayRequest extends Omit<RequestInit, "headers"> {
+  readonly headers?: Readonly<Record<string, string>>;
+  /** Default: `adminToken`. The empty string sends no token. */
+  readonly token?: string | undefined;
+  /** A body to send as JSON. */
+  readonly json?: unknown;
+}
+
+export interface TestGateway {
+  /** The base URL, without a trailing slash. */
+  readonly url: string;
+  /** Empty on an insecure cluster. */
+  readonly adminToken: string;
+  readonly process: ControlledProcess;
+  /** Sends a request to a path such as `/api/v1/whoami`. */
+  readonly fetch: (path: string, request?: GatewayRequest) => Promise<Response>;
+  readonly stop: () => Promise<void>;
+}
+
+interface GatewayOptions {
+  readonly name?: string;
+  readonly environment?: Readonly<Record<string, string>>;
+  /** Default: a new token, which needs a quorum. */
+  readonly adminToken?: string;
+}
+
+/** Starts a gateway on a free port. The caller stops it before closing the cluster. */
+export async function startGateway(
+  cluster: LocalCluster,
+  options: GatewayOptions = {},
+): Promise<TestGateway> {
+  const { name = "gateway", environment } = options;
+  const adminToken = options.adminToken ?? (await newAdminToken(cluster));
+  const process = cluster.process(name, "gateway", [], { WEIR_GATEWAY_PORT: "0", ...environment });
+  process.start();
+  const ready = await process.ready().catch(async (error: unknown) => {
+    await process.kill();
+    throw error;
+  });
+  const url = String(ready["url"]);
+  const send: TestGateway["fetch"] = (path, { token = adminToken, json, ...request } = {}) =>
+    fetch(url + path, {
+      duplex: "half",
+      ...(json !== undefined && { body: JSON.stringify(json) }),
+      ...request,
+      headers: {
+        ...(token !== "" && { authorization: `Bearer ${token}` }),
+        ...(json !== undefined && { "content-type": "application/json" }),
+        ...request.headers,
+      },
+    });
+  return { url, adminToken, process, fetch: send, stop: () => process.kill() };
+}
+
+async function newAdminToken(cluster: LocalCluster): Promise<string> {
+  if (cluster.config.security.insecure) return "";
+  return (await configOfUser(cluster, { uid: 0, role: "admin" })).security.token!;
+}

@@ -29,6 +29,10 @@ export const problemKinds = [
   "deadMount",
   "insecure",
   "expiringCertificate",
+  "deadMaster",
+  "fullDisk",
+  "failingDisk",
+  "ufsAccessDenied",
 ] as const;
 const problemKind = word(...problemKinds);
 
@@ -36,7 +40,7 @@ const problemKind = word(...problemKinds);
 export const maxExamples = 5;
 
 export const problem = struct({
-  kind: problemKind,
+  kind: word(...problemKinds),
   /** Description of the problem. It contains no file names, because every user may read it. */
   message: text,
   /** How to fix it. */

@@ -3,22 +3,25 @@
 # If it cannot, it prints the commands to run and exits with 1. It prints nothing when everything is
 # installed.
 #
-#   setup.sh [--no-fuse] [--s3] [--programs] [--netns] [--slurm] [--dask]
+#   setup.sh [--no-fuse] [--s3] [--programs] [--netns] [--prometheus] [--slurm] [--dask]
 #   setup.sh --npm-only    installs no Debian package
 #     --no-fuse         skip the FUSE packages
 #     --s3              add the S3 test server
 #     --programs        add the programs that are tested on a mount
 #     --netns           add the tools for network namespaces and partitions
+#     --prometheus      add Prometheus and promtool
 #     --slurm, --dask   add that job engine
 set -u
 cd "$(dirname "$0")/.." || exit 1
 want_fuse=yes want_s3=no want_programs=no want_netns=no want_slurm=no want_dask=no
+want_prometheus=no
 for argument in "$@"; do
   case $argument in
     --no-fuse) want_fuse=no ;;
     --s3) want_s3=yes ;;
     --programs) want_programs=yes ;;
     --netns) want_netns=yes ;;
+    --prometheus) want_prometheus=yes ;;
     --slurm) want_slurm=yes ;;
     --dask) want_dask=yes ;;
   esac
@@ -98,6 +101,9 @@ missing_packages() {
     command -v nft >/dev/null 2>&1 || echo nftables
     command -v mkfs.ext4 >/dev/null 2>&1 || echo e2fsprogs
   fi
+  if [ "$want_prometheus" = yes ]; then
+    command -v prometheus >/dev/null 2>&1 || echo prometheus
+  fi
   if [ "$want_slurm" = yes ]; then
     command -v munged >/dev/null 2>&1 || echo munge
     command -v slurmctld >/dev/null 2>&1 || echo slurmctld
@@ -114,6 +120,7 @@ purpose_of() {
     libfuse2) echo "libfuse.so.2, used by the fuse-native package" ;;
     git | rsync | gcc | make | python3 | fio | libc6-dev) echo "run on a mount by the tests" ;;
     curl | jq) echo "used by the scripts in test/scenarios" ;;
+    prometheus) echo "checks metrics and alert rules in the monitoring tests" ;;
     strace) echo "sees which files a program opens (weir run --trace)" ;;
     iproute2 | nftables | e2fsprogs) echo "simulates hosts, disks and partitions in fault tests" ;;
     munge | slurmctld | slurmd | python3-distributed) echo "runs jobs in the Slurm and Dask tests" ;;
@@ -153,7 +160,7 @@ if [ -n "$missing" ]; then
     # These packages start system services that Weir does not use. One would occupy port 4222.
     for package in $missing; do
       case $package in
-        nats-server | munge | slurmctld | slurmd)
+        nats-server | prometheus | munge | slurmctld | slurmd)
           if [ -d /run/systemd/system ]; then
             $as_root systemctl disable --now "$package"
           else

@@ -5,7 +5,16 @@
 import { spawnSync } from "node:child_process";
 import { accessSync, constants, existsSync, readFileSync } from "node:fs";
 
-export const needs = ["root", "fuse", "programs", "s3", "netns", "slurm", "dask"] as const;
+export const needs = [
+  "root",
+  "fuse",
+  "programs",
+  "s3",
+  "netns",
+  "prometheus",
+  "slurm",
+  "dask",
+] as const;
 export type Need = (typeof needs)[number];
 
 export interface UnmetNeed {
@@ -84,6 +93,7 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
     spawnSync("unshare", ["--net", "true"], { stdio: "ignore" }).status === 0
       ? undefined
       : { problem: "network namespaces may not be made", hint: "sudo npm test" },
+  prometheus: () => withPackages(["prometheus"]),
   slurm: () => withPackages(["slurmctld", "slurmd"]),
   dask: () =>
     existsSync("/usr/lib/python3/dist-packages/distributed")

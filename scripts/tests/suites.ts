@@ -59,6 +59,7 @@ export const suites: readonly Suite[] = [
     summary: "long property and model tests, and the other unit tests tagged [slow]",
     speed: "slow",
   },
+  { name: "monitoring", summary: "metrics, health checks and alerts, with a real Prometheus" },
   { name: "engines", summary: "jobs on Slurm, Dask and Kubernetes" },
   { name: "tooling", summary: "the scripts and the npm package" },
   { name: "programs", summary: "git, rsync, gcc, SQLite and fio on a mount" },
@@ -92,6 +93,7 @@ function suiteOf(file: string): string {
   if (file.startsWith("test/scripts/")) return "tooling";
   if (file.startsWith("test/scenarios/")) return "scenarios";
   if (text.includes("[needs: ") && file.includes("/engine")) return "engines";
+  if (text.includes("[needs: prometheus]")) return "monitoring";
   if (text.includes("[needs: programs]")) return "programs";
   if (text.includes("[needs: s3]")) return "s3";
   if (text.includes("[needs: fuse]")) return "mount";

@@ -28,7 +28,13 @@ import {
   workerNames,
 } from "./local-config.ts";
 import { type Lock, takeLock } from "../../lib/os/pid-lock.ts";
-import { autoPorts, type ClusterPorts, requireFree, defaultClusterPorts } from "./ports.ts";
+import {
+  autoPorts,
+  type ClusterPorts,
+  metricsEnvironments,
+  requireFree,
+  defaultClusterPorts,
+} from "./ports.ts";
 import { requireFuse, requireNatsServer, requireRoot, requireSpace } from "./preflight.ts";
 import { addMasters, mastersToAdd, mastersWithData } from "./restored.ts";
 import { stopS3 } from "./s3-server.ts";
@@ -193,6 +199,11 @@ async function prepare(from: {
   const listen = `127.0.0.1:${ports.nats}`;
   replaceFile(layout.natsConfig, await natsServerConfig(config, { listen }));
   replaceFile(layout.config, text);
+  const metricsPorts = await metricsEnvironments(
+    config,
+    { master: config.masters.map(({ name }) => name), worker: workerNames, mount: ["fuse"] },
+    options.ports,
+  );
   const child = (
     part: "master" | "worker" | "fuse",
     name: string,
@@ -206,7 +217,11 @@ async function prepare(from: {
         program: process.execPath,
         args: [...nodeArguments(`${part}/main`), "--config", layout.config, ...more],
         // Silence the AWS SDK's warning about future Node version requirements.
-        environment: { AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED: "true", ...environment },
+        environment: {
+          AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED: "true",
+          ...metricsPorts.get(name),
+          ...environment,
+        },
         ready: /^READY (\{.*\})$/m,
         beforeStart,
       },

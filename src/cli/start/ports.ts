@@ -2,6 +2,7 @@
 import { createSocket } from "node:dgram";
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 import { createServer } from "node:net";
+import type { Config } from "../../lib/config/config.ts";
 import { WeirError } from "../../lib/errors.ts";
 
 export interface ClusterPorts {
@@ -9,10 +10,6 @@ export interface ClusterPorts {
   readonly masters: readonly { readonly rpc: number; readonly raft: number }[];
 }
 
-/**
- * The default ports. The masters' RPC ports are two apart, because the port after each one is
- * reserved for that master's web server.
- */
 export const defaultClusterPorts: ClusterPorts = {
   nats: 4222,
   masters: [
@@ -59,6 +56,29 @@ export async function freePorts(count: number): Promise<number[]> {
     );
   }
   return [...found];
+}
+
+/**
+ * Returns the environment variable that gives each master, worker and mount a metrics port of its
+ * own, by process name. The ports count up from the configured ones, or are free ones with `auto`.
+ */
+export async function metricsEnvironments(
+  { metrics }: Config,
+  names: Readonly<Record<"master" | "worker" | "mount", readonly string[]>>,
+  choice: "default" | "auto",
+): Promise<Map<string, Record<string, string>>> {
+  const environments = new Map<string, Record<string, string>>();
+  for (const role of ["master", "worker", "mount"] as const) {
+    const first = metrics[`${role}Port`];
+    const ports =
+      choice === "auto" || first === 0
+        ? await freePorts(names[role].length)
+        : names[role].map((_, index) => first + index);
+    for (const [index, name] of names[role].entries()) {
+      environments.set(name, { [`WEIR_METRICS_${role.toUpperCase()}_PORT`]: String(ports[index]) });
+    }
+  }
+  return environments;
 }
 
 export async function autoPorts(masters: number): Promise<ClusterPorts> {

@@ -1,0 +1,200 @@
+# Alert rules for Weir. Cluster-wide rules aggregate by the target label `cluster`, so that an alert
+# keeps its identity when another master becomes the leader.
+groups:
+  - name: weir
+    rules:
+      - alert: WeirNoQuorum
+        expr: |
+          count by (cluster) (up{job="weir-master"})
+          unless max by (cluster) (weir_raft_is_leader) == 1
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "No master is the leader, so files cannot be opened or changed"
+          runbook: docs/operations/monitoring.md#weirnoquorum
+
+      - alert: WeirMasterDown
+        expr: min by (cluster, member) (weir_raft_member_up) == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Master {{ $labels.member }} does not respond to the leader"
+          runbook: docs/operations/monitoring.md#weirmasterdown
+
+      - alert: WeirMasterLagging
+        expr: |
+          max by (cluster, member) (weir_raft_member_lag_entries) > 10000
+          and min by (cluster, member) (weir_raft_member_up) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Master {{ $labels.member }} is {{ $value }} log entries behind"
+          runbook: docs/operations/monitoring.md#weirmasterlagging
+
+      - alert: WeirFrequentElections
+        expr: max by (cluster) (changes(weir_raft_term[15m])) > 5
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The masters held {{ $value }} or more elections in 15 minutes"
+          runbook: docs/operations/monitoring.md#weirfrequentelections
+
+      - alert: WeirSlowJournal
+        expr: histogram_quantile(0.99, rate(weir_journal_sync_duration_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Journal syncs on {{ $labels.instance }} take {{ $value | humanizeDuration }}"
+          runbook: docs/operations/monitoring.md#weirslowjournal
+
+      - alert: WeirNoWorkers
+        expr: max by (cluster) (weir_cluster_workers{state="live"}) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "No worker is live, so no file can be read or written"
+          runbook: docs/operations/monitoring.md#weirnoworkers
+
+      - alert: WeirWorkerLost
+        expr: max by (cluster) (weir_cluster_workers{state="lost"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Lost workers: {{ $value }}"
+          runbook: docs/operations/monitoring.md#weirworkerlost
+
+      - alert: WeirLostFiles
+        expr: max by (cluster) (weir_cluster_problems{kind="lostFiles"}) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Some files are neither on a live worker nor in the UFS"
+          runbook: docs/operations/monitoring.md#weirlostfiles
+
+      - alert: WeirDiskFull
+        expr: |
+          max by (cluster) (weir_cluster_problems{kind="fullDisk"}) > 0
+          or count by (cluster) (weir_master_disk_available_bytes < weir_master_disk_reserved_bytes)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A master or worker has no space for writes"
+          runbook: docs/operations/monitoring.md#weirdiskfull
+
+      - alert: WeirMasterDiskFillingUp
+        expr: |
+          predict_linear(weir_master_disk_available_bytes[6h], 24 * 3600)
+          < weir_master_disk_reserved_bytes
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will be full within a day"
+          runbook: docs/operations/monitoring.md#weirmasterdiskfillingup
+
+      - alert: WeirDiskFailing
+        expr: weir_worker_failing_directories > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A disk of {{ $labels.instance }} has failed or hangs"
+          runbook: docs/operations/monitoring.md#weirdiskfailing
+
+      - alert: WeirDamagedBlocks
+        expr: increase(weir_worker_damaged_blocks_total[1h]) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} found corrupt blocks in the last hour"
+          runbook: docs/operations/monitoring.md#weirdamagedblocks
+
+      - alert: WeirUfsAccessDenied
+        expr: max by (cluster) (weir_cluster_problems{kind="ufsAccessDenied"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A UFS rejects the credentials of its mount"
+          runbook: docs/operations/monitoring.md#weirufsaccessdenied
+
+      - alert: WeirUfsUnreachable
+        expr: max by (cluster) (weir_cluster_problems{kind="unreachableUfs"}) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "A UFS does not answer"
+          runbook: docs/operations/monitoring.md#weirufsunreachable
+
+      - alert: WeirWritebackStuck
+        expr: max by (cluster) (weir_cluster_problems{kind="stuckWriteback"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Changes cannot be written to a UFS"
+          runbook: docs/operations/monitoring.md#weirwritebackstuck
+
+      - alert: WeirSpillFailing
+        expr: max by (cluster) (weir_cluster_problems{kind="failingSpill"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Tiers are filling up, and data cannot be moved to the UFS"
+          runbook: docs/operations/monitoring.md#weirspillfailing
+
+      - alert: WeirConflicts
+        expr: max by (cluster) (weir_cluster_problems{kind="conflicts"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Files were changed both in Weir and directly in the UFS"
+          runbook: docs/operations/monitoring.md#weirconflicts
+
+      - alert: WeirCertificateExpiring
+        expr: weir_certificate_expiry_timestamp_seconds and weir_certificate_expiring == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            The {{ $labels.certificate }} certificate of {{ $labels.instance }}
+            expires at {{ $value | humanizeTimestamp }}
+          runbook: docs/operations/monitoring.md#weircertificateexpiring
+
+      - alert: WeirInsecure
+        expr: max by (cluster) (weir_cluster_problems{kind="insecure"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "TLS and authentication are off"
+          runbook: docs/operations/monitoring.md#weirinsecure
+
+      - alert: WeirProcessDown
+        expr: up{job=~"weir-(master|worker|mount|gateway)"} == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }} ({{ $labels.job }})"
+          runbook: docs/operations/monitoring.md#weirprocessdown
+
+      - alert: WeirProcessNotReady
+        expr: weir_ready == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} ({{ $labels.job }}) is not ready"
+          runbook: docs/operations/monitoring.md#weirprocessnotready
+
+      - alert: WeirMountErrors
+        expr: rate(weir_fuse_errors_total{errno="EIO"}[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Programs get I/O errors from the mount at {{ $labels.instance }}"
+          runbook: docs/operations/monitoring.md#weirmounterrors
+
+      - alert: WeirGatewayErrors
+        expr: |
+          sum by (cluster, instance) (rate(weir_http_responses_total{code=~"5.."}[5m]))
+          / sum by (cluster, instance) (rate(weir_http_responses_total[5m])) > 0.05
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} fails {{ $value | humanizePercentage }} of its requests"
+          runbook: docs/operations/monitoring.md#weirgatewayerrors

@@ -13,14 +13,15 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
   raft: ["lib", "security"],
   journal: ["lib", "raft"],
   rpc: ["lib", "security"],
-  master: ["lib", "security", "metrics", "raft", "journal", "rpc", "lineage"],
+  diagnostics: ["lib", "security", "metrics", "rpc"],
+  master: ["lib", "security", "metrics", "diagnostics", "raft", "journal", "rpc", "lineage"],
   ufs: ["lib"],
   blocks: ["lib", "security"],
-  worker: ["lib", "security", "metrics", "rpc", "blocks", "ufs", "lineage"],
+  worker: ["lib", "security", "metrics", "diagnostics", "rpc", "blocks", "ufs", "lineage"],
   lineage: ["lib", "rpc"],
   client: ["lib", "security", "metrics", "rpc", "blocks"],
-  gateway: ["lib", "security", "metrics", "client", "rpc"],
-  fuse: ["lib", "security", "metrics", "client", "rpc"],
+  gateway: ["lib", "security", "metrics", "diagnostics", "client", "rpc"],
+  fuse: ["lib", "security", "metrics", "diagnostics", "client", "rpc"],
   // Backups and stopped masters' files are the masters' own: the offline tools for them live there.
   // `weir start` opens the root UFS to check it before any worker runs.
   cli: [

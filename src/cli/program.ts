@@ -16,6 +16,7 @@ import { registerPath } from "./commands/policy/path.ts";
 import { registerPolicy } from "./commands/policy/policy.ts";
 import { registerRun } from "./commands/lineage/run.ts";
 import { registerStart } from "./commands/cluster/start.ts";
+import { registerLogs } from "./commands/cluster/logs.ts";
 import { registerStatus } from "./commands/cluster/status.ts";
 import { registerStop } from "./commands/cluster/stop.ts";
 import { registerTree } from "./commands/policy/tree.ts";
@@ -50,6 +51,7 @@ export function buildProgram(context: CliContext, version: string): Command {
   registerLineage(program, context);
   registerCluster(program, context);
   registerWorkers(program, context);
+  registerLogs(program, context);
   registerCert(program, context);
   registerUsers(program, context);
   registerBackup(program, context);

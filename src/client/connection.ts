@@ -11,6 +11,7 @@ import { defaultCaller, permittedCaller } from "./caller.ts";
 import { ChangeFeed, type ChangeListener } from "./metadata/change-feed.ts";
 import { InodeClient } from "./inode-client.ts";
 import type { RecoveryWait } from "./read/layouts.ts";
+import { TrafficReporter } from "../rpc/traffic-reporter.ts";
 import { MetadataCache } from "./metadata/cache.ts";
 import { attemptTimeoutMs } from "./shared-parts.ts";
 import { Session, type SessionTicket } from "./session.ts";
@@ -96,9 +97,13 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   });
   const listener = toBoth(cache, inodes);
   const feed = new ChangeFeed({ masters: masters.each, listener, clock, logger });
+  const traffic = TrafficReporter.to(masters, () => {
+    const { local, remote } = inodes.readBytes;
+    return { readBytes: local + remote, shortCircuitBytes: local, writeBytes: inodes.writtenBytes };
+  });
   const close = async () => {
     await inodes.close();
-    await session.close();
+    await Promise.all([session.close(), traffic.close()]);
     await feed.close();
     await blocks.close();
     await blockConnection.close();

@@ -75,6 +75,10 @@ export class InodeClient implements FileSystem {
     return this.#shared.files.size;
   }
 
+  get writtenBytes(): number {
+    return this.#shared.writtenBytes;
+  }
+
   get readBytes(): ReadBytes {
     return this.#shared.readBytes;
   }

@@ -55,6 +55,7 @@ export interface SharedParts {
   readonly synced: Lru<InodeId, number>;
   readonly replicas: ReplicaChoice;
   readonly readBytes: { local: number; remote: number };
+  writtenBytes: number;
   readonly ownVersions: OwnVersions;
   readonly atimes: Atimes;
   readonly lockOwners: LockOwners;
@@ -104,6 +105,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     writeBudget: new WriteBudget(workers),
     synced: lru<InodeId, number>(maxSyncedFiles),
     readBytes: { local: 0, remote: 0 },
+    writtenBytes: 0,
     atimes: new Atimes(clock, (command) => session.mutate([command])),
     awakeClock: new AwakeClock(clock),
     isFeedLive: false,

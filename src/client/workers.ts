@@ -108,10 +108,7 @@ export class Workers {
   connection(worker: WorkerInfo): RpcClient {
     let client = this.#connections.get(worker.address);
     if (client === undefined) {
-      const colon = worker.address.lastIndexOf(":");
-      client = new RpcClient({
-        host: worker.address.slice(0, colon),
-        port: Number(worker.address.slice(colon + 1)),
+      client = RpcClient.at(worker.address, {
         logger: this.#logger,
         credentials: this.#masters.credentials,
         serverRole: "worker",

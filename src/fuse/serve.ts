@@ -9,6 +9,7 @@ import { parseArgs } from "node:util";
 import { WeirClient } from "../client/client.ts";
 import { whyUnusable } from "../client/readiness.ts";
 import type { SessionTicket } from "../client/session.ts";
+import { registerProcess } from "../diagnostics/registration.ts";
 import { exitCodeOf, toWeirError } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
 import { settingsOfMasters, settingsOfOptions } from "../lib/config/mount-options.ts";
@@ -138,6 +139,8 @@ async function main(): Promise<void> {
     end(0);
   });
   const { mountPoint, transport, device } = mounted;
+  const { credentials } = client.masters;
+  registerProcess({ kind: "mount", address: mountPoint, config, credentials, monitor });
   if (device !== undefined) {
     const presence = { cluster: config.clusterName, transport, since: new Date().toISOString() };
     await announceMount(device, presence).catch((error: unknown) => {

@@ -10,6 +10,7 @@ import { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import { loadCredentials } from "../security/credentials.ts";
 import { ClientPool } from "./client-pool.ts";
 import { buildApp } from "./http/app.ts";
+import { registerProcess } from "../diagnostics/registration.ts";
 import { Listener } from "./listener.ts";
 import { QuorumWatch } from "./quorum-watch.ts";
 import { TokenVerifier } from "./token-verifier.ts";
@@ -45,7 +46,15 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
   const app = await buildApp({ config, logger, masters, quorum, tokens, clients }, listener.server);
   const { url, port } = await listener.listen(config.gateway.port);
   logger.info({ url }, "gateway is listening");
+  const unregister = registerProcess({
+    kind: "gateway",
+    address: url,
+    config,
+    credentials,
+    monitor: undefined,
+  });
   const stop = async () => {
+    unregister();
     await app.close();
     quorum.close();
     await clients.close();

@@ -1,6 +1,7 @@
 /** A small logging interface over pino, so that pure modules do not depend on pino. */
 import { pino } from "pino";
 import { LineOutput } from "./os/output.ts";
+import { LogBuffer, type LogLevel } from "./log-buffer.ts";
 
 export interface Logger {
   debug(fields: object, message: string): void;
@@ -8,6 +9,25 @@ export interface Logger {
   warn(fields: object, message: string): void;
   error(fields: object, message: string): void;
 }
+
+/** The logger that `createLogger` returned last. A process creates only one. */
+let current: (Logger & { level: string }) | undefined;
+
+/** The log of this process, as the diagnostics service sees it. */
+export const processLog = {
+  recent: new LogBuffer(),
+  get level(): LogLevel {
+    return (current?.level ?? "info") as LogLevel;
+  },
+  setLevel(level: LogLevel): void {
+    if (current === undefined) return;
+    const from = current.level;
+    // Log the change even if both levels would hide it.
+    current.level = "info";
+    current.info({ from, to: level }, "log level changed");
+    current.level = level;
+  },
+};
 
 /**
  * Returns a logger that writes JSON lines, tagged with `component`, to standard output. Lines that
@@ -23,7 +43,12 @@ export function createLogger(component: string, level = "info"): Logger {
     base: { component, pid: process.pid },
     timestamp: pino.stdTimeFunctions.isoTime,
   };
-  const logger = pino(options, output);
+  const write = (line: string): void => {
+    processLog.recent.add(line);
+    output.write(line);
+  };
+  const logger = pino(options, { write });
+  current = logger;
   return logger;
 }
 

@@ -40,6 +40,8 @@ import { serveWriteback } from "./handlers/writeback.ts";
 import { serveLineage } from "./handlers/lineage.ts";
 import { serveNamespace } from "./handlers/namespace.ts";
 import { servePaths } from "./handlers/paths.ts";
+import { serveProcesses } from "./monitoring/processes.ts";
+import { metadataOpsOf, Statistics } from "./monitoring/statistics.ts";
 import { serveSessions } from "./handlers/sessions.ts";
 import { serveSync } from "./handlers/sync.ts";
 import { serveWorkers } from "./handlers/workers.ts";
@@ -264,6 +266,7 @@ async function start(
   });
   const pauses = new PauseMonitor(clock);
   opened.push({ close: async () => pauses.close() });
+  let metadataOps = 0;
   const server = await RpcServer.listen({
     host: own.host,
     port: own.rpcPort,
@@ -273,6 +276,7 @@ async function start(
     intercept: (request, call, run) => ifVisible(parts, request, call, run),
     onOutcome: (call) => {
       observeCall?.(call);
+      metadataOps += metadataOpsOf(call);
       auditCall(audit, metastore, call);
     },
     verifyToken: (token, signal) => verifyToken(parts, token, signal),
@@ -319,6 +323,9 @@ async function start(
   serveLineage(server, parts);
   serveCluster(server, parts);
   serveNatsLogins(server, parts);
+  serveProcesses(server, parts, { credentials, monitor, audit });
+  const statistics = new Statistics(parts, credentials, () => metadataOps);
+  statistics.serve(server);
   serveBackup(server, parts);
   serveFsck(server, parts);
   if (monitor !== undefined) monitorMaster(monitor, parts);
@@ -332,6 +339,7 @@ async function start(
       await handOver(node, machine);
       leadership.stop();
       registry.releasePolls();
+      await statistics.close();
       await server.close();
       pauses.close();
       await node.stop();

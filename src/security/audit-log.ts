@@ -6,8 +6,10 @@
  * 2. Denials are rate limited per source. Omitted records are counted in a `dropped` record.
  * 3. Recording never throws and never waits for the disk.
  */
+import { createReadStream } from "node:fs";
 import { appendFile, lstat, mkdir, rename } from "node:fs/promises";
 import { dirname, join } from "node:path";
+import { text as readText } from "node:stream/consumers";
 import type { SecurityConfig } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
@@ -39,6 +41,7 @@ const maxBufferedLength = 4 * 1024 ** 2;
  */
 const maxTextLength = 1024;
 const maxListLength = 16;
+const maxTailBytes = 512 * 1024;
 
 export function isDenial(code: string): boolean {
   return code === "Unauthenticated" || code === "PermissionDenied" || code === "NotPermitted";
@@ -85,6 +88,12 @@ export class AuditLog {
   recordIfDenied(event: Omit<AuditEvent, "result">, outcome: unknown): void {
     if (!(outcome instanceof WeirError) || !isDenial(outcome.code)) return;
     this.record("denied", { ...event, result: outcome.code });
+  }
+
+  /** Returns up to `limit` of the newest lines on disk, oldest first. Some may be incomplete. */
+  async tail(category: AuditCategory, limit: number): Promise<string[]> {
+    const lines = (await this.#files?.[category].tail()) ?? [];
+    return lines.slice(Math.max(0, lines.length - limit));
   }
 
   /** Writes the buffered records. */
@@ -144,6 +153,20 @@ class RotatingFile {
     if (this.#buffer.length < maxBufferedLength) this.#buffer += lineOf(fields);
     else this.#dropped++;
     this.writing ??= this.#drain();
+  }
+
+  /** Reads the last `maxTailBytes`, of which a part may be in the latest rotated file. */
+  async tail(): Promise<string[]> {
+    let [lines, leftBytes] = ["", maxTailBytes];
+    for (const path of [this.#path, `${this.#path}.1`]) {
+      const size = (await ignoring(lstat(path), "ENOENT"))?.size ?? 0;
+      const length = Math.min(size, leftBytes);
+      if (length === 0) continue;
+      const stream = createReadStream(path, { start: size - length, end: size - 1 });
+      lines = `${(await ignoring(readText(stream), "ENOENT")) ?? ""}\n${lines}`;
+      leftBytes -= length;
+    }
+    return lines.split("\n").filter((line) => line !== "");
   }
 
   async #drain(): Promise<void> {

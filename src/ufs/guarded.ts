@@ -60,6 +60,7 @@ export class GuardedUfs implements UnderFileSystem {
   readonly #open: () => Promise<UnderFileSystem>;
   readonly #clock: Clock;
   readonly #limits: GuardLimits;
+  readonly #onWritten: ((bytes: number) => void) | undefined;
   #ufs: Promise<UnderFileSystem> | undefined;
   #inFlight = 0;
   /** Number of unfinished calls. */
@@ -73,12 +74,15 @@ export class GuardedUfs implements UnderFileSystem {
     open: () => Promise<UnderFileSystem>;
     clock: Clock;
     limits: GuardLimits;
+    /** Called for each chunk that a write passes to the UFS. */
+    onWritten?: (bytes: number) => void;
   }) {
     this.uri = options.uri;
     this.readOnly = options.readOnly;
     this.#open = options.open;
     this.#clock = options.clock;
     this.#limits = options.limits;
+    this.#onWritten = options.onWritten;
     this.health = new CircuitBreaker(options.clock, () => this.#probe());
   }
 
@@ -156,7 +160,8 @@ export class GuardedUfs implements UnderFileSystem {
     try {
       const ufs = await raced(this.#opened(), controller.signal);
       const aside = <T>(waiting: Promise<T>) => watch.aside(waiting);
-      const written = ufs.write(path, watch.over(source), { ...options, signal, aside });
+      const chunks = watch.over(source, this.#onWritten);
+      const written = ufs.write(path, chunks, { ...options, signal, aside });
       reportIfStillRunning(options, written, controller.signal);
       // If the caller cancels, still wait for the write, so that it can clean up before we reject.
       const fingerprint = await raced(written, controller.signal);
@@ -480,7 +485,10 @@ class WriteTimeout {
    * Wraps the stream of data to write, so that the timeout runs only while the UFS processes a
    * chunk.
    */
-  async *over(source: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
+  async *over(
+    source: AsyncIterable<Uint8Array>,
+    onChunk?: (bytes: number) => void,
+  ): AsyncIterable<Uint8Array> {
     this.#cancel();
     const chunks = source[Symbol.asyncIterator]();
     try {
@@ -491,6 +499,7 @@ class WriteTimeout {
         });
         if (next.done === true) return;
         this.#start();
+        onChunk?.(next.value.length);
         yield next.value;
         this.#cancel();
       }

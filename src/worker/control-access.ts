@@ -1,7 +1,8 @@
 /** Decides which clients may call each method of the worker's control port. */
 import { WeirError } from "../lib/errors.ts";
-import type { workerApi } from "../rpc/protocol/worker-api.ts";
-import type { CallContext } from "../rpc/transport/server.ts";
+import { workerApi } from "../rpc/protocol/worker-api.ts";
+import type { CallContext, CallOutcome } from "../rpc/transport/server.ts";
+import type { AuditLog } from "../security/audit-log.ts";
 import { hasRole, type Principal } from "../security/principal.ts";
 
 /**
@@ -16,6 +17,10 @@ export function maySeeTiers(principal: Principal): boolean {
 
 function isClient(principal: Principal): boolean {
   return hasRole(principal, "mount", "gateway", "admin", "user", "read-only");
+}
+
+function isAdmin(principal: Principal): boolean {
+  return hasRole(principal, "admin");
 }
 
 const rules: Record<keyof typeof workerApi, (principal: Principal) => boolean> = {
@@ -33,6 +38,12 @@ const rules: Record<keyof typeof workerApi, (principal: Principal) => boolean> =
   flushBlockFile: maySeeTiers,
   writeBlockFile: maySeeTiers,
   endBlockFile: maySeeTiers,
+  processInfo: isAdmin,
+  processConfig: isAdmin,
+  processLogs: isAdmin,
+  processMetrics: isAdmin,
+  setLogLevel: isAdmin,
+  auditTail: isAdmin,
 };
 
 /** Returns the request if the client may call the method. @throws WeirError `NotPermitted` */
@@ -43,4 +54,13 @@ export function authorizeControl<Q>(method: string, request: Q, { principal }: C
     "NotPermitted",
     `Cannot call "${method}" on a worker: the role "${principal.role}" does not allow it`,
   );
+}
+
+/** Records denials, and the only administrative action on a worker. */
+export function auditControl(audit: AuditLog, call: CallOutcome): void {
+  const { principal, peer, method: operation, request, result } = call;
+  audit.recordIfDenied({ principal, peer, operation }, result);
+  if (operation !== workerApi.setLogLevel.name || result instanceof WeirError) return;
+  const details = () => ({ target: { level: (request as { level: string }).level } });
+  audit.record("admin", { principal, peer, operation, result: "ok", details });
 }

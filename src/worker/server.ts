@@ -35,6 +35,8 @@ import { type OwnRunner, openRunner } from "./jobs/runner.ts";
 import { existsInNamespace } from "./jobs/traced-job.ts";
 import { BlockLeases } from "./leases.ts";
 import { discardSavedBlockFiles, restoreSaved, saveIdentity } from "./tiers/saved-memory.ts";
+import { serveDiagnostics } from "../diagnostics/service.ts";
+import { TrafficReporter } from "../rpc/traffic-reporter.ts";
 import { ScratchSweeper } from "./jobs/scratch-sweeper.ts";
 import { scrub } from "./integrity/scrubber.ts";
 import { persistDirtyData, secureDirtyData } from "./shutdown.ts";
@@ -47,7 +49,7 @@ import { hostBoundaryOf, privatePathsOf } from "./host-boundary.ts";
 import { tokenChecks } from "./user-tokens.ts";
 import { BlockTokens } from "../security/block-tokens.ts";
 import { BlockGuard, withOwnTokens } from "./block-guard.ts";
-import { authorizeControl } from "./control-access.ts";
+import { auditControl, authorizeControl } from "./control-access.ts";
 import { AuditLog } from "../security/audit-log.ts";
 import type { Monitor } from "../metrics/monitor.ts";
 import { rpcObserver } from "../metrics/requests.ts";
@@ -162,9 +164,8 @@ export async function startWorker(
       ...tokenChecks(() => masters, systemClock),
       authorize: authorizeControl,
       onOutcome: (call) => {
-        const { principal, peer, method, result } = call;
         observeCall?.(call);
-        audit.recordIfDenied({ principal, peer, operation: method }, result);
+        auditControl(audit, call);
       },
     });
   } catch (error) {
@@ -277,6 +278,14 @@ export async function startWorker(
     ],
   });
 
+  serveDiagnostics(rpc, { kind: "worker", config, credentials, monitor, audit });
+  const traffic = TrafficReporter.to(masters, () => ({
+    readBytes: executor.jobInputBytes,
+    missBytes: loader.missBytes,
+    ufsReadBytes: loader.storeBytes,
+    ufsWriteBytes: mounts.writtenBytes,
+  }));
+
   const pins = new Pins({
     blockStore,
     ask: async (inodes, signal) => {
@@ -307,6 +316,7 @@ export async function startWorker(
     limitsJobs,
     isolatesJobs: isolationProblem === undefined,
     jobMountPoint,
+    metricsUrl: monitor?.url,
     unhealthy: () => mounts.unhealthy(),
     misplaced: () => pins.misplaced,
     blockSizeBytes: own.blockSizeBytes,
@@ -410,6 +420,7 @@ export async function startWorker(
       await client.close();
       await connection.close();
       await loader.close();
+      await traffic.close();
       masters.close();
       await sweeper.sweep();
       await mounts.close();

@@ -152,7 +152,10 @@ export class Processes {
   async #call<Q, S>(process: ProcessRef, method: Method<Q, S>, request: NoInfer<Q>): Promise<S> {
     const { id, kind, rpcAddress } = await this.find(process);
     const shared = kind === "worker" ? undefined : this.#masters.at(rpcAddress);
-    const client = shared ?? this.#connect(rpcAddress, kind === "worker" ? kind : "master");
+    const { credentials } = this.#masters;
+    const serverRole = kind === "worker" ? kind : "master";
+    const client =
+      shared ?? RpcClient.at(rpcAddress, { credentials, serverRole, logger: silentLogger });
     const addressed = { ...request, process: isRelayed(kind) ? id : undefined };
     try {
       return await client.call(method, addressed, { deadlineMs: callDeadlineMs });
@@ -163,13 +166,6 @@ export class Processes {
     } finally {
       if (shared === undefined) client.close();
     }
-  }
-
-  #connect(address: string, serverRole: "master" | "worker"): RpcClient {
-    const colon = address.lastIndexOf(":");
-    const [host, port] = [address.slice(0, colon), Number(address.slice(colon + 1))];
-    const { credentials } = this.#masters;
-    return new RpcClient({ host, port, credentials, serverRole, logger: silentLogger });
   }
 }
 

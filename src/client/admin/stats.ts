@@ -3,6 +3,9 @@ import type { MasterConnection } from "../../rpc/discovery/master-connection.ts"
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { TrafficSample } from "../../rpc/protocol/traffic.ts";
 
+/** How long after a UFS fetch the reads that caused it may be counted. */
+const prefetchLeadMs = 3000;
+
 export interface StatsSample {
   /** End of the sampled second, on the leader's wall clock. */
   readonly timeMs: number;
@@ -55,7 +58,8 @@ export async function clusterStats(
 }
 
 function ratesOf(samples: readonly TrafficSample[]): StatsSample[] {
-  return samples.map(({ timeMs, traffic, unpersistedBytes }) => ({
+  const hitRates = hitRatesOf(samples);
+  return samples.map(({ timeMs, traffic, unpersistedBytes }, index) => ({
     timeMs,
     readBytesPerSecond: Math.round(traffic.readBytes),
     shortCircuitBytesPerSecond: Math.round(traffic.shortCircuitBytes),
@@ -63,8 +67,26 @@ function ratesOf(samples: readonly TrafficSample[]): StatsSample[] {
     ufsReadBytesPerSecond: Math.round(traffic.ufsReadBytes),
     ufsWriteBytesPerSecond: Math.round(traffic.ufsWriteBytes),
     metadataOpsPerSecond: Math.round(traffic.metadataOps),
-    cacheHitRate:
-      traffic.readBytes === 0 ? null : Math.max(0, 1 - traffic.missBytes / traffic.readBytes),
+    cacheHitRate: hitRates[index] ?? null,
     unpersistedBytes,
   }));
+}
+
+/**
+ * Returns each sample's hit rate. Workers fetch ahead of readers, so misses in excess of one
+ * second's reads are charged to the reads that follow.
+ */
+export function hitRatesOf(samples: readonly TrafficSample[]): (number | null)[] {
+  let misses: { timeMs: number; bytes: number }[] = [];
+  return samples.map(({ timeMs, traffic: { readBytes, missBytes } }) => {
+    misses = misses.filter((miss) => timeMs - miss.timeMs <= prefetchLeadMs);
+    misses.push({ timeMs, bytes: missBytes });
+    let hitBytes = readBytes;
+    for (const miss of misses) {
+      const charged = Math.min(hitBytes, miss.bytes);
+      miss.bytes -= charged;
+      hitBytes -= charged;
+    }
+    return readBytes === 0 ? null : hitBytes / readBytes;
+  });
 }

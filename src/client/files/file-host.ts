@@ -60,6 +60,7 @@ export function makeFileHost(
         (error: unknown) => syncToUfs(inode, error),
       ),
     isSessionResumed: () => options.session.isResumed,
+    onWritten: (bytes) => void (shared.writtenBytes += bytes),
     ...callbacks,
   };
 }

@@ -44,6 +44,8 @@ export interface FileHost {
   onClosed(file: SharedFile): void;
   /** Records a read, for atime. */
   onRead(status: FileStatus): void;
+  /** Counts a write, for the cluster statistics. */
+  onWritten?(bytes: number): void;
 }
 
 /** An inode that is open in this client, or being opened or truncated. */
@@ -266,6 +268,7 @@ export class OpenFile implements FileHandle {
     const writer = this.#writer();
     try {
       await writer.write(this.#options.append === true ? undefined : offset, data, loan);
+      this.#host.onWritten?.(data.length);
     } catch (error) {
       // After a failed write the new content would be incomplete. Abort the whole overwrite, so
       // that it never replaces the old content in the UFS.

@@ -12,11 +12,15 @@ import { serveDashboard } from "./dashboard.ts";
 import { serveOpenApi } from "./openapi.ts";
 import { decodeQueryValue } from "./paths.ts";
 import { sendProblem, sendThrown } from "./problem.ts";
+import { processRoutes } from "./routes/processes.ts";
+import { statsRoutes } from "./routes/stats.ts";
 import { whoamiRoutes } from "./routes/whoami.ts";
 
 const areas: readonly ((api: Api, gateway: Gateway) => void)[] = [
   // In the order of the OpenAPI document.
   whoamiRoutes,
+  statsRoutes,
+  processRoutes,
 ];
 
 /** Returns an application that answers the requests of `server`. */

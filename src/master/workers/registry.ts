@@ -286,6 +286,10 @@ export class WorkerRegistry {
     return last === undefined ? 2 ** 32 : Math.floor(this.#clock.monotonicMs() - last);
   }
 
+  metricsUrl(worker: WorkerId): string | undefined {
+    return this.#reports.get(worker)?.latest.metricsUrl;
+  }
+
   /** Bytes in use per tier, as last reported. */
   usedBytes(worker: WorkerId): readonly number[] {
     return this.#reports.get(worker)?.latest.usedBytes ?? [];

@@ -61,7 +61,7 @@ import {
   relayedCall,
   relayedResult,
 } from "./process-api.ts";
-import { traffic, trafficSample } from "./traffic.ts";
+import { trafficReport, trafficSample } from "./traffic.ts";
 import { heartbeat, heartbeatReply, mountTarget, taskResult } from "./tasks.ts";
 import { formatMark } from "../../lib/codec/format-version.ts";
 import { dirtyFiles, flushProgress } from "./durability.ts";
@@ -741,8 +741,8 @@ export const masterApi = {
     struct({ registration, results: list(relayedResult) }),
     struct({ calls: list(relayedCall) }),
   ),
-  /** Adds a process's traffic of the last `spanMs` to the leader's statistics. */
-  reportTraffic: method("reportTraffic", struct({ traffic, spanMs: unsigned() }), nothing),
+  /** Adds a process's traffic to the leader's statistics. A follower forwards the call. */
+  reportTraffic: method("reportTraffic", trafficReport, nothing),
   /** Returns the leader's samples that end after `afterMs`, and the current unpersisted size. */
   trafficHistory: method(
     "trafficHistory",

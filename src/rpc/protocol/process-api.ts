@@ -24,6 +24,7 @@ export const processEntry = struct({
   host: text,
   /** A server's RPC address, a gateway's URL, or a mount point (empty except for admins). */
   address: text,
+  /** The base URL of `/metrics`, `/livez` and `/readyz`. Unknown for a master that is down. */
   metricsUrl: optional(text),
   isUp: boolean,
 });

@@ -413,6 +413,8 @@ export const heartbeat = struct({
   jobMountPoint: appended(text),
   /** The worker can run ordinary users' jobs, as those users and isolated from itself. */
   isolatesJobs: appended(boolean),
+  /** The base URL of the worker's metrics and health checks. */
+  metricsUrl: appended(text),
 });
 
 export const heartbeatReply = struct({

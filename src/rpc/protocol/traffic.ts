@@ -26,3 +26,7 @@ export function trafficOf(count: (key: keyof Traffic) => number): Traffic {
 /** The cluster's traffic in the second that ends at `timeMs` on the leader's wall clock. */
 export const trafficSample = struct({ timeMs: unsigned(), traffic, unpersistedBytes: unsigned() });
 export type TrafficSample = Infer<typeof trafficSample>;
+
+/** A process's traffic in the `spanMs` before it sent the report. */
+export const trafficReport = struct({ traffic, spanMs: unsigned() });
+export type TrafficReport = Infer<typeof trafficReport>;

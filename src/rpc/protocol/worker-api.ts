@@ -17,6 +17,7 @@ import {
 import { method } from "../transport/method.ts";
 import { diskTrouble, tierUsage } from "./namespace.ts";
 import { blockFileId as blockFile } from "./ids.ts";
+import { processApi } from "./process-api.ts";
 import { blockToken } from "../../security/block-tokens.ts";
 
 /** The location of data in a tier file, valid while the block lease lasts. */
@@ -187,4 +188,5 @@ export const workerApi = {
       disks: appended(diskTrouble),
     }),
   ),
+  ...processApi,
 } as const;

@@ -164,6 +164,16 @@ export class RpcClient {
     this.address = `${options.host}:${String(options.port)}`;
   }
 
+  /** Creates a client for the server at `host:port`. */
+  static at(
+    address: string,
+    options: Omit<Target, "host" | "port"> & { logger: Logger },
+  ): RpcClient {
+    const colon = address.lastIndexOf(":");
+    const [host, port] = [address.slice(0, colon), Number(address.slice(colon + 1))];
+    return new RpcClient({ host, port, ...options });
+  }
+
   /**
    * Calls a method. `deadlineMs` is relative to now. `watched` enables `onSilent`.
    * @throws WeirError the server's error; `Unavailable` if the connection fails;

@@ -37,6 +37,7 @@ export interface HeartbeatOptions {
   readonly limitsJobs: boolean;
   /** Whether the worker can run ordinary users' jobs. */
   readonly isolatesJobs?: boolean;
+  readonly metricsUrl?: string | undefined;
   /** The mount point under which this worker can show jobs their input and output files, if any. */
   readonly jobMountPoint?: string | undefined;
   /** Returns the mounts whose UFS is unreachable. */
@@ -240,6 +241,7 @@ export class WorkerHeartbeat {
             limitsJobs: this.#options.limitsJobs,
             isolatesJobs: this.#options.isolatesJobs,
             jobMountPoint: this.#options.jobMountPoint ?? "",
+            metricsUrl: this.#options.metricsUrl,
             arriving: this.#tasks.arriving,
             unhealthy: this.#options.unhealthy(),
             misplaced: this.#options.misplaced(),

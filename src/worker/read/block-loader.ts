@@ -42,7 +42,8 @@ const followBytes = 4 * 1024 * 1024;
 /** Maximum time that a short-circuit reader waits for a load. */
 const leadMs = 1000;
 
-type Source = NonNullable<BlockRead["ufs"]>;
+/** `isPreload` marks a load that no reader asked for, which is not a cache miss. */
+type Source = NonNullable<BlockRead["ufs"]> & { readonly isPreload?: true };
 type Block = Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength">;
 /** Reads a block from other workers. The stream may end early. */
 type Others = (signal: AbortSignal) => AsyncIterable<Uint8Array>;
@@ -60,6 +61,7 @@ export class BlockLoader {
   readonly #beginnings = new Map<string, Promise<unknown>>();
   readonly #closing = new AbortController();
   #ufsBytes = 0;
+  #missBytes = 0;
 
   constructor(options: BlockLoaderOptions) {
     this.#options = options;
@@ -69,6 +71,11 @@ export class BlockLoader {
   /** Bytes read from under storage since the start. */
   get storeBytes(): number {
     return this.#ufsBytes;
+  }
+
+  /** The part of `storeBytes` that readers caused. */
+  get missBytes(): number {
+    return this.#missBytes;
   }
 
   /** Reads a range of a block. @throws WeirError UFS errors; `Stale` if the object changed */
@@ -119,7 +126,7 @@ export class BlockLoader {
     if (!this.#canStartLoad) {
       throw new WeirError("Busy", `${operation}: ${this.#loads.size} blocks are being loaded`);
     }
-    const load = await this.#loadOf(request, source, others);
+    const load = await this.#loadOf(request, { ...source, isPreload: true }, others);
     if (load === undefined) {
       if (isHere()) return;
       throw new WeirError("NoSpace", `${operation}: the tiers have no space for it`);
@@ -361,7 +368,10 @@ export class BlockLoader {
     const ufs = await this.#options.mounts.get(source.mountId);
     const { fingerprint } = source;
     let got = 0;
-    const count = (bytes: number) => (this.#ufsBytes += bytes);
+    const count = (bytes: number) => {
+      this.#ufsBytes += bytes;
+      if (source.isPreload !== true) this.#missBytes += bytes;
+    };
     const readAt = async function* (path: string) {
       for await (const chunk of ufs.read(path, { ...range, fingerprint, signal })) {
         got += chunk.length;

@@ -30,6 +30,8 @@ export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
 }
 
 export class TaskExecutor {
+  /** Bytes that jobs have read since the start. */
+  jobInputBytes = 0;
   readonly #options: TaskOptions;
   readonly #waitingJobs: (() => void)[] = [];
   #runningJobs = 0;
@@ -103,6 +105,13 @@ export class TaskExecutor {
     }
   }
 
+  async *#readJobInput(...args: Parameters<JobOptions["readFile"]>): AsyncIterable<Uint8Array> {
+    for await (const chunk of this.#options.readFile(...args)) {
+      this.jobInputBytes += chunk.length;
+      yield chunk;
+    }
+  }
+
   async #runJob(task: RunJobTask, signal: AbortSignal): Promise<TaskResult> {
     const { jobs, jobSlots } = this.#options;
     if (!jobs) throw new WeirError("NotSupported", "Jobs are disabled here (worker.jobs)");
@@ -114,7 +123,8 @@ export class TaskExecutor {
     try {
       signal.throwIfAborted();
       this.#jobsRun += 1;
-      return await runJob(task, this.#options, signal);
+      const readFile = this.#readJobInput.bind(this);
+      return await runJob(task, { ...this.#options, readFile }, signal);
     } finally {
       const next = this.#waitingJobs.shift();
       if (next === undefined) this.#runningJobs -= 1;

@@ -44,6 +44,8 @@ interface Mounted {
 }
 
 export class UfsMounts {
+  /** Bytes uploaded since the start, including those of failed attempts. */
+  writtenBytes = 0;
   readonly #options: UfsMountsOptions;
   readonly #mounted = new Map<MountId, Mounted>();
   #knownMs = -Infinity;
@@ -145,6 +147,7 @@ export class UfsMounts {
     const options = {
       ...{ uri, readOnly, clock },
       open: () => open(target),
+      onWritten: (bytes: number) => void (this.writtenBytes += bytes),
       limits: { ...defaultLimits, inFlight, ...limits },
     };
     return observe === undefined ? new GuardedUfs(options) : new TimedUfs(options, observe);

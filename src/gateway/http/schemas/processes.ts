@@ -9,7 +9,7 @@ export const processEntry = z.object({
   kind: z.enum(["master", "worker", "gateway", "mount"]),
   host: z.string(),
   address: z.string().describe("A server's RPC address, a gateway's URL, or a mount point"),
-  metricsUrl: z.string().optional(),
+  metricsUrl: z.string().optional().describe("Base URL of /metrics, /livez and /readyz"),
   isUp: z.boolean(),
 });
 export type ProcessEntry = z.infer<typeof processEntry>;

@@ -1,0 +1,129 @@
+/** `weir processes`, `weir logs` and `weir log-level`. */
+import { Argument, type Command, InvalidArgumentError } from "commander";
+import { connectMasters } from "../../../client/admin/cluster-view.ts";
+import type { LogRecord } from "../../../client/admin/log-records.ts";
+import { Processes } from "../../../client/admin/processes.ts";
+import { sleepOn, systemClock } from "../../../lib/clock.ts";
+import { hasCode } from "../../../lib/errors.ts";
+import { type LogLevel, logLevels } from "../../../lib/log-buffer.ts";
+import {
+  type CliContext,
+  commandsBelow,
+  type CommonOptions,
+  configOf,
+  outputOf,
+} from "../../context.ts";
+import { type Output, paint, printResult, table } from "../../output.ts";
+
+const followEveryMs = 500;
+const pageLines = 2000;
+const processHelp = "An id from weir processes, or a kind of which there is only one";
+
+export function registerLogs(program: Command, context: CliContext): void {
+  const add = commandsBelow(program);
+
+  add("processes", "List the masters, workers, gateways and FUSE mounts", ["processes"]).action(
+    (options: CommonOptions) =>
+      withProcesses(context, options, async (processes, output) => {
+        const listed = await processes.list();
+        const rows = listed.map(({ id, isUp, host, address, metricsUrl = "" }) =>
+          [id, isUp ? "up" : "down", host, address, metricsUrl].map(printable),
+        );
+        printResult(output, listed, () =>
+          table(["ID", "STATE", "HOST", "ADDRESS", "METRICS"], rows),
+        );
+      }),
+  );
+
+  add("logs", "Print the recent log of a running process", ["logs master-1", "logs gateway -f"])
+    .argument("<process>", processHelp)
+    .option("-f, --follow", "Keep printing new lines, also after the process restarts")
+    .option("-n, --lines <count>", "Number of recent lines", parseLines, 200)
+    .action((name: string, options: CommonOptions & { follow?: true; lines: number }) =>
+      withProcesses(context, options, async (processes, output) => {
+        const process = await processes.find(name);
+        const { records, cursor } = await processes.logs(process, { limit: options.lines });
+        printRecords(output, records);
+        if (options.follow) await follow(context, processes, output, { id: process.id, cursor });
+      }),
+    );
+
+  add("log-level", "Show a process's log level, or change it until the process restarts", [
+    "log-level worker-1",
+    "log-level worker-1 debug",
+  ])
+    .argument("<process>", processHelp)
+    .addArgument(new Argument("[level]", "The new level").choices(logLevels))
+    .action((name: string, wanted: LogLevel | undefined, options: CommonOptions) =>
+      withProcesses(context, options, async (processes, output) => {
+        const process = await processes.find(name);
+        if (wanted !== undefined) await processes.setLogLevel(process, wanted);
+        const level = wanted ?? (await processes.logs(process, { limit: 0 })).level;
+        printResult(output, { process: process.id, level }, () => `${process.id}: ${level}\n`);
+      }),
+    );
+}
+
+async function withProcesses(
+  context: CliContext,
+  options: CommonOptions,
+  use: (processes: Processes, output: Output) => Promise<void>,
+): Promise<void> {
+  const config = configOf(context, options);
+  const masters = connectMasters(config);
+  try {
+    await use(new Processes(masters, config), outputOf(context, options));
+  } finally {
+    masters.close();
+  }
+}
+
+async function follow(
+  context: CliContext,
+  processes: Processes,
+  output: Output,
+  start: { readonly id: string; readonly cursor: string },
+): Promise<void> {
+  const signal = context.interruption();
+  let after = start.cursor;
+  let isReachable = true;
+  while (!signal.aborted) {
+    try {
+      // Look up the id each time, because a restarted worker may have a new port.
+      const page = await processes.logs(start.id, { after, limit: pageLines });
+      if (page.dropped > 0) context.stderr.write(`Skipped ${page.dropped} lines\n`);
+      printRecords(output, page.records);
+      after = page.cursor;
+      isReachable = true;
+    } catch (error) {
+      if (!hasCode(error, "Unavailable", "NotFound")) throw error;
+      if (isReachable) context.stderr.write(`Waiting for ${start.id}, which does not respond\n`);
+      isReachable = false;
+    }
+    await sleepOn(systemClock, followEveryMs, signal);
+  }
+}
+
+function printRecords(output: Output, records: readonly LogRecord[]): void {
+  for (const record of records) {
+    printResult(output, record, ({ time, level, message, fields }) => {
+      const details = Object.entries(fields).map(([key, each]) => `${key}=${JSON.stringify(each)}`);
+      const label = level.toUpperCase().padEnd(5);
+      const shown = level === "warn" || level === "error" ? paint(output, "red", label) : label;
+      return `${printable(time)} ${shown} ${printable([message, ...details].join(" "))}\n`;
+    });
+  }
+}
+
+/** Escapes control characters, with which a file name in a log could control the terminal. */
+function printable(text: string): string {
+  return text.replace(
+    /\p{Cc}/gu,
+    (each) => `\\x${each.charCodeAt(0).toString(16).padStart(2, "0")}`,
+  );
+}
+
+function parseLines(text: string): number {
+  if (/^\d{1,9}$/.test(text)) return Number(text);
+  throw new InvalidArgumentError("Expected a whole number, such as 50.");
+}

@@ -1,0 +1,79 @@
+/**
+ * Registers a gateway or mount with the masters, and answers the diagnostic calls that they relay.
+ * It polls every configured master, so the process stays listed during an election and without a
+ * quorum.
+ */
+import { hostname } from "node:os";
+import { sleepOn, systemClock } from "../lib/clock.ts";
+import { decode, encode } from "../lib/codec/schema.ts";
+import { toWeirError, WeirError } from "../lib/errors.ts";
+import { silentLogger } from "../lib/logger.ts";
+import { masterApi } from "../rpc/protocol/master-api.ts";
+import {
+  type Registration,
+  type RelayedCall,
+  type RelayedResult,
+  relayPollMs,
+} from "../rpc/protocol/process-api.ts";
+import { RpcClient } from "../rpc/transport/client.ts";
+import type { Method } from "../rpc/transport/method.ts";
+import { type DiagnosticsOptions, type DiagnosticsServer, serveDiagnostics } from "./service.ts";
+
+const retryMs = 1000;
+
+/**
+ * Keeps the process registered until the returned function is called. Does nothing with an ordinary
+ * user's token, which the masters would refuse.
+ */
+export function registerProcess(
+  options: DiagnosticsOptions & Pick<Registration, "kind" | "address">,
+): () => void {
+  const { kind, address, monitor, config, credentials } = options;
+  if (credentials?.user !== undefined && credentials.user.role !== "admin") return () => undefined;
+  const metricsUrl = kind === "gateway" ? address : monitor?.url;
+  const registration = { kind, host: hostname(), address, metricsUrl };
+  const server = new RelayedServer();
+  serveDiagnostics(server, options);
+  const stopping = new AbortController();
+  const { signal } = stopping;
+
+  const poll = async (master: RpcClient) => {
+    let results: RelayedResult[] = [];
+    while (!signal.aborted) {
+      try {
+        const limits = { deadlineMs: 2 * relayPollMs, signal };
+        const { calls } = await master.call(masterApi.pollRelay, { registration, results }, limits);
+        results = await Promise.all(calls.map((call) => server.answer(call)));
+      } catch {
+        results = [];
+        await sleepOn(systemClock, retryMs, signal);
+      }
+    }
+    master.close();
+  };
+  for (const { host, rpcPort: port } of config.masters) {
+    void poll(new RpcClient({ host, port, credentials, logger: silentLogger }));
+  }
+  return () => stopping.abort();
+}
+
+class RelayedServer implements DiagnosticsServer {
+  readonly #handlers = new Map<string, (body: Uint8Array) => Promise<Uint8Array>>();
+
+  handle<Q, S>({ name, request, response }: Method<Q, S>, run: (request: Q) => Promise<S>): void {
+    this.#handlers.set(name, async (body) =>
+      encode(response, await run(decode(request, body, name))),
+    );
+  }
+
+  async answer({ id, method, body }: RelayedCall): Promise<RelayedResult> {
+    const operation = `Cannot run "${method}"`;
+    try {
+      const handler = this.#handlers.get(method);
+      if (handler === undefined) throw new WeirError("NotSupported", `${operation}: it is unknown`);
+      return { id, body: await handler(body), error: undefined };
+    } catch (thrown) {
+      return { id, body: undefined, error: toWeirError(thrown, operation).message };
+    }
+  }
+}

@@ -1,0 +1,74 @@
+/**
+ * Implements `processApi` for every kind of process. Authorization and auditing are the task of the
+ * RPC server that receives or relays the call.
+ */
+import { X509Certificate } from "node:crypto";
+import type { Config } from "../lib/config/config.ts";
+import { processLog } from "../lib/logger.ts";
+import { packageVersion } from "../lib/package.ts";
+import type { Monitor } from "../metrics/monitor.ts";
+import { processApi, type ProcessEntry } from "../rpc/protocol/process-api.ts";
+import type { Method } from "../rpc/transport/method.ts";
+import type { AuditLog } from "../security/audit-log.ts";
+import type { Credentials } from "../security/credentials.ts";
+import { disksOf } from "./disks.ts";
+import { settingsOf } from "./settings.ts";
+
+export interface DiagnosticsOptions {
+  readonly kind: ProcessEntry["kind"];
+  readonly config: Config;
+  readonly credentials: Credentials | undefined;
+  readonly monitor: Monitor | undefined;
+  readonly audit?: AuditLog;
+}
+
+/** An `RpcServer`, or one end of the relay between masters and other processes. */
+export interface DiagnosticsServer {
+  handle<Q extends { readonly process?: string | undefined }, S extends object>(
+    method: Method<Q, S>,
+    handler: (request: Q) => Promise<S>,
+  ): void;
+}
+
+export function serveDiagnostics(server: DiagnosticsServer, options: DiagnosticsOptions): void {
+  const { kind, config, credentials, monitor, audit } = options;
+  // Read the version now, because an upgrade replaces the files of a running process.
+  const version = packageVersion();
+
+  server.handle(processApi.processInfo, async () => {
+    const pem = credentials?.tls().options.cert;
+    return {
+      version,
+      nodeVersion: process.versions.node,
+      pid: process.pid,
+      uptimeMs: Math.round(process.uptime() * 1000),
+      residentBytes: process.memoryUsage.rss(),
+      logLevel: processLog.level,
+      wallClockMs: Date.now(),
+      certificateExpiresAtMs: pem ? Date.parse(new X509Certificate(pem).validTo) : undefined,
+      disks: await disksOf(kind, config),
+    };
+  });
+
+  server.handle(processApi.processConfig, async () => ({
+    settings: settingsOf({ ...config, logLevel: processLog.level }),
+  }));
+
+  server.handle(processApi.processLogs, async ({ after, limit }) => ({
+    ...processLog.recent.read(after, limit),
+    level: processLog.level,
+  }));
+
+  server.handle(processApi.setLogLevel, async ({ level }) => {
+    processLog.setLevel(level);
+    return {};
+  });
+
+  server.handle(processApi.auditTail, async ({ category, limit }) => ({
+    lines: (await audit?.tail(category, limit)) ?? [],
+  }));
+
+  server.handle(processApi.processMetrics, async () => ({
+    text: (await monitor?.metrics?.render()) ?? "",
+  }));
+}

@@ -1,0 +1,53 @@
+/** Routes for cluster-wide statistics and for Prometheus's service discovery. */
+import { clusterStats } from "../../../client/admin/stats.ts";
+import { WeirError } from "../../../lib/errors.ts";
+import type { Gateway } from "../../context.ts";
+import type { Api } from "../api.ts";
+import { scrapeTargets } from "../schemas/processes.ts";
+import { clusterStats as statsResponse, statsQuery } from "../schemas/stats.ts";
+
+export function statsRoutes(api: Api, { config }: Gateway): void {
+  api.get(
+    "/stats",
+    {
+      schema: {
+        operationId: "getStats",
+        summary: "Get the throughput and cache hit rate of the last five minutes",
+        tags: ["cluster"],
+        querystring: statsQuery,
+        response: { 200: statsResponse },
+      },
+    },
+    ({ client, query }) => clusterStats(client.masters, query),
+  );
+
+  /** A dead master cannot state its URL, but must stay a target so that Prometheus alerts. */
+  let urls = new Map<string, string | undefined>();
+  api.get(
+    "/prometheus/targets",
+    {
+      config: { health: true },
+      schema: {
+        operationId: "listScrapeTargets",
+        summary: "List the scrape targets for Prometheus's http_sd_configs",
+        tags: ["processes"],
+        response: { 200: scrapeTargets },
+      },
+    },
+    async ({ client }) => {
+      const processes = await client.processes.list();
+      // After an error Prometheus keeps its targets, whereas an empty list would remove them.
+      if (!processes.some(({ isUp }) => isUp)) {
+        throw new WeirError("Unavailable", "Cannot list the scrape targets: no master responds");
+      }
+      urls = new Map(processes.map(({ id, metricsUrl }) => [id, metricsUrl ?? urls.get(id)]));
+      return processes.flatMap(({ id, kind }) => {
+        const url = urls.get(id);
+        if (url === undefined) return [];
+        const { host, protocol } = new URL(url);
+        const labels = { cluster: config.clusterName, instance: id, component: kind };
+        return [{ targets: [host], labels: { __scheme__: protocol.slice(0, -1), ...labels } }];
+      });
+    },
+  );
+}

@@ -1,0 +1,132 @@
+/**
+ * Collects the traffic reports of all processes on the leader. A follower forwards the reports that
+ * it receives, and keeps a copy of the leader's history for the next failover.
+ */
+import { hasCode, WeirError } from "../../lib/errors.ts";
+import { rootInodeId } from "../../lib/ids.ts";
+import { silentLogger } from "../../lib/logger.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { type Traffic, trafficOf, type TrafficReport } from "../../rpc/protocol/traffic.ts";
+import { reportDeadlineMs, TrafficReporter } from "../../rpc/traffic-reporter.ts";
+import { RpcClient } from "../../rpc/transport/client.ts";
+import type { CallOutcome, RpcServer } from "../../rpc/transport/server.ts";
+import type { Credentials } from "../../security/credentials.ts";
+import { hasRole, type Principal } from "../../security/principal.ts";
+import type { MasterParts } from "../handlers/context.ts";
+import { inodeUsageOf } from "../state/core/queries.ts";
+import { TrafficHistory } from "./traffic-history.ts";
+
+const namespaceReads = new Set<string>([
+  "lookup",
+  "resolve",
+  "getStatus",
+  "getXattr",
+  "listXattrs",
+  "testLock",
+  "list",
+  "layout",
+] satisfies (keyof typeof masterApi)[]);
+const clientCounts = new Set<keyof Traffic>(["readBytes", "shortCircuitBytes", "writeBytes"]);
+const maxCount = 2 ** 40;
+/** A follower copies this much history again, because late reports still change it. */
+const recopyMs = 3000;
+
+/** Returns how many metadata operations a call performed for a client. */
+export function metadataOpsOf({ method, request, result, principal }: CallOutcome): number {
+  if (request === undefined || principal?.role === "worker") return 0;
+  if (hasCode(result, "NotLeader")) return 0;
+  if (method === "mutate") return (request as { commands: unknown[] }).commands.length;
+  return namespaceReads.has(method) ? 1 : 0;
+}
+
+export class Statistics {
+  /** The sum of the reports that this process has received as the leader. */
+  totals: Traffic = trafficOf(() => 0);
+  readonly #parts: MasterParts;
+  readonly #credentials: Credentials | undefined;
+  readonly #history = new TrafficHistory();
+  readonly #reporter: TrafficReporter;
+  #leader: RpcClient | undefined;
+  #copiedUntilMs = 0;
+  #isClosed = false;
+
+  /** `metadataOps` returns the number of operations that this master has served. */
+  constructor(parts: MasterParts, credentials: Credentials | undefined, metadataOps: () => number) {
+    this.#parts = parts;
+    this.#credentials = credentials;
+    this.#reporter = new TrafficReporter(
+      () => ({ metadataOps: metadataOps() }),
+      (report) => this.#everySecond(report),
+    );
+  }
+
+  /** The size of the files that are not in the UFS yet, without counting replicas. */
+  get unpersistedBytes(): number {
+    return inodeUsageOf(this.#parts.metastore, rootInodeId)?.usage.unpersistedBytes ?? 0;
+  }
+
+  serve(server: RpcServer): void {
+    server.handle(masterApi.reportTraffic, async ({ traffic, spanMs }, { principal, signal }) => {
+      await this.#add({ traffic: permitted(traffic, principal), spanMs }, signal);
+      return {};
+    });
+    server.handle(masterApi.trafficHistory, async ({ afterMs }, { signal }) => {
+      await this.#parts.leadership.whenLeading(signal);
+      const samples = this.#history.read(afterMs, this.#parts.clock.wallMs());
+      return { samples, unpersistedBytes: this.unpersistedBytes };
+    });
+  }
+
+  async close(): Promise<void> {
+    this.#isClosed = true;
+    await this.#reporter.close();
+    this.#leader?.close();
+  }
+
+  async #everySecond(own: TrafficReport): Promise<void> {
+    this.#history.prune(this.#parts.clock.wallMs());
+    const isLeader = this.#parts.leading() !== undefined;
+    // The leader's empty reports create the samples of an idle cluster.
+    if (isLeader || own.traffic.metadataOps > 0) await this.#add(own);
+    if (isLeader) return;
+    const request = { afterMs: Math.max(0, this.#copiedUntilMs - recopyMs) };
+    const limits = { deadlineMs: reportDeadlineMs };
+    const { samples } = await this.#connectLeader().call(masterApi.trafficHistory, request, limits);
+    this.#history.copy(samples);
+    this.#copiedUntilMs = samples.at(-1)?.timeMs ?? 0;
+  }
+
+  async #add(report: TrafficReport, signal?: AbortSignal): Promise<void> {
+    if (this.#parts.leading() === undefined) {
+      const limits = { deadlineMs: reportDeadlineMs, signal };
+      await this.#connectLeader().call(masterApi.reportTraffic, report, limits);
+      return;
+    }
+    this.#history.add(report, this.#parts.clock.wallMs(), this.unpersistedBytes);
+    this.totals = trafficOf((key) => this.totals[key] + report.traffic[key]);
+  }
+
+  /** @throws WeirError `NotLeader` unless another master is known to lead */
+  #connectLeader(): RpcClient {
+    const { leadership } = this.#parts;
+    const address = leadership.leaderAddress;
+    if (address === undefined || leadership.status?.role === "leader" || this.#isClosed) {
+      throw leadership.error();
+    }
+    if (this.#leader?.address === address) return this.#leader;
+    this.#leader?.close();
+    this.#copiedUntilMs = 0;
+    const options = { credentials: this.#credentials, logger: silentLogger };
+    return (this.#leader = RpcClient.at(address, options));
+  }
+}
+
+/** Drops the counts that only servers may report. @throws WeirError `InvalidArgument` */
+function permitted(traffic: Traffic, principal: Principal): Traffic {
+  const isServer = hasRole(principal, "master", "worker");
+  return trafficOf((key) => {
+    const count = traffic[key];
+    if (count >= 0 && count <= maxCount) return isServer || clientCounts.has(key) ? count : 0;
+    throw new WeirError("InvalidArgument", `Cannot report traffic: "${key}" is out of range`);
+  });
+}

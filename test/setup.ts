@@ -4,3 +4,6 @@ import fc from "fast-check";
 // Without this, fast-check treats `maxLength` and `maxCommands` only as upper bounds, and its
 // default size limits every generated sequence to about ten elements.
 fc.configureGlobal({ defaultSizeToMaxWhenMaxSpecified: true });
+
+// Otherwise the output of a command would depend on how long it takes.
+process.env["WEIR_PROGRESS"] = "0";

@@ -10,6 +10,7 @@ import { type CliContext, type CommonOptions, withClient } from "./context.ts";
 import type { Output } from "./output.ts";
 import { lastPart, showMessage } from "./paths.ts";
 import { fromText } from "../client/path-names.ts";
+import { printNotice } from "./progress/progress.ts";
 
 /** Names an operation in error messages: `create "/a"` or `rename "/a" to "/b"`. */
 export type OperationName =
@@ -90,7 +91,7 @@ export async function forEachOperand<T, R>(
     try {
       done.push(await attempt(operation(item), () => use(item)));
     } catch (thrown) {
-      if (failure !== undefined) stderr.write(`${showMessage(failure.message)}\n`);
+      if (failure !== undefined) printNotice(stderr, showMessage(failure.message));
       failure = thrown as Error;
       if (hasCode(thrown, "Unavailable", "DeadlineExceeded", "Cancelled", "NotLeader")) break;
     }

@@ -13,8 +13,9 @@ export interface CliContext {
   readonly stdout: {
     write(data: string | Uint8Array, done?: () => void): unknown;
     isTTY?: boolean;
+    fd?: number;
   };
-  readonly stderr: { write(text: string): unknown };
+  readonly stderr: { write(text: string): unknown; isTTY?: boolean; columns?: number };
   /**
    * Returns an `AbortSignal` that fires on SIGINT, SIGTERM or SIGHUP (or on `signals`). Those
    * signals then no longer end the process.

@@ -5,6 +5,7 @@ import { silentLogger } from "../lib/logger.ts";
 import { packageVersion, programFile } from "../lib/package.ts";
 import type { CliContext } from "./context.ts";
 import { runProgram } from "./program.ts";
+import { printNotice } from "./progress/progress.ts";
 
 let interrupted = false;
 // A closed pipe, as in `weir fs cat … | head`, is not an error.
@@ -14,6 +15,8 @@ process.stdout.on("error", (error: NodeJS.ErrnoException) => {
   if (interrupted) return;
   process.exit(error.code === "EPIPE" ? 0 : 74);
 });
+// A command must not fail because its progress can no longer be shown.
+process.stderr.on("error", () => undefined);
 
 let isServer = false;
 const context: CliContext = {
@@ -40,7 +43,7 @@ const context: CliContext = {
       logger: silentLogger,
       name: `weir-cli-${process.pid}`,
       onRecoveryWait: ({ progress }) =>
-        process.stderr.write(`Recomputing a lost file: ${progress}\n`),
+        printNotice(process.stderr, `Recomputing a lost file: ${progress}`),
     }),
   runPart: async (part, args) => {
     isServer = true;

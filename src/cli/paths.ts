@@ -13,7 +13,7 @@ export function parsePath(text: string): string {
   if (!text.startsWith("/")) {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot use the path "${text}": expected an absolute path, such as "/${text}"`,
+      `Cannot use the path "${text}": expected an absolute path, such as "/${text}", or a path in a Weir mount`,
     );
   }
   const parts = text.split("/").filter((part) => part !== "" && part !== ".");

@@ -24,6 +24,8 @@ import { registerUsers } from "./commands/cluster/users.ts";
 import { registerWorkers } from "./commands/cluster/workers.ts";
 import { type CliContext, fullName } from "./context.ts";
 import { showMessage } from "./paths.ts";
+import { registerCompletion } from "./completion/command.ts";
+import { translateOperands } from "./path-operands.ts";
 
 const usageExitCode = 64;
 
@@ -57,6 +59,8 @@ export function buildProgram(context: CliContext, version: string): Command {
   registerBackup(program, context);
   registerJournal(program, context);
   registerFsck(program, context);
+  registerCompletion(program, context);
+  program.hook("preAction", (_, command) => translateOperands(context, command));
   program.addHelpText(
     "after",
     `

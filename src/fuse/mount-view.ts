@@ -115,6 +115,11 @@ export class MountView extends DerivedFiles {
     this.#owner = owner;
   }
 
+  /** The mounted directory. */
+  get root(): InodeId {
+    return this.#view.root;
+  }
+
   as(caller: Caller | undefined): MountView {
     const { user } = this.#view;
     if (user !== undefined) return new MountView(this.below.as(user), this.#view, user);

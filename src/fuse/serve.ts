@@ -22,6 +22,7 @@ import { type RunningMount, startFuse } from "./server.ts";
 import { SessionFile } from "./session-file.ts";
 import { awaitTurn, crash, onHandOver, saveLine, notifySupervisor } from "./supervisor/link.ts";
 import { inheritedDescriptor } from "./supervisor/protocol.ts";
+import { masterApi } from "../rpc/protocol/master-api.ts";
 
 const operation = "Cannot run the mount";
 
@@ -64,6 +65,8 @@ async function main(): Promise<void> {
   });
   // Mount only after the cluster has responded.
   await client.stat("/");
+  const limits = { deadlineMs: config.client.operationTimeoutMs, idempotent: true };
+  const { clusterId } = await client.masters.call(masterApi.status, { exact: false }, limits);
 
   const { hasDevice, entries, backlog } = await awaitTurn();
   // After a restart, the previous process has only now released the port.
@@ -138,11 +141,12 @@ async function main(): Promise<void> {
     logger.info({ mountPoint: mounted.mountPoint }, "unmounted externally");
     end(0);
   });
-  const { mountPoint, transport, device } = mounted;
+  const { mountPoint, transport, device, rootInode } = mounted;
   const { credentials } = client.masters;
   registerProcess({ kind: "mount", address: mountPoint, config, credentials, monitor });
   if (device !== undefined) {
-    const presence = { cluster: config.clusterName, transport, since: new Date().toISOString() };
+    const since = new Date().toISOString();
+    const presence = { cluster: config.clusterName, clusterId, rootInode, transport, since };
     await announceMount(device, presence).catch((error: unknown) => {
       logger.warn({ error: String(error) }, "`weir fuse list` will not show this mount");
     });

@@ -28,11 +28,12 @@ import {
   removeDeadMounts,
   unmount,
 } from "./mount-point.ts";
-import { viewOf } from "./mount-view.ts";
+import { MountView, viewOf } from "./mount-view.ts";
 import { isConnected, mountNative } from "./native.ts";
 import { PosixOperations } from "./operations.ts";
 import { ControlFiles } from "./control-files.ts";
 import { SavedState } from "./saved-state.ts";
+import { type InodeId, rootInodeId } from "../lib/ids.ts";
 
 /** How long a stopping mount waits for the kernel to release open files. */
 const drainMs = 2000;
@@ -55,6 +56,8 @@ export interface RunningMount {
   /** The /dev/fuse connection. Undefined with libfuse, which cannot pass it to another process. */
   readonly connection: KernelConnection | undefined;
   readonly mountPoint: string;
+  /** The mounted directory of the namespace. */
+  readonly rootInode: InodeId;
   readonly transport: Transport;
   /**
    * The mount's `major:minor` device number. Undefined if it was unmounted right after mounting.
@@ -123,6 +126,7 @@ export async function startFuse(
 
   return {
     mountPoint,
+    rootInode: shown instanceof MountView ? shown.root : rootInodeId,
     transport,
     device,
     gone,

@@ -307,7 +307,7 @@ async function takeDown(
   const { shutdown } = options;
   const channel = new StopChannel(layout);
   const { timeoutMs } = channel.receive()[0] ?? {};
-  const onProgress = (progress: string) => {
+  const onProgress: ShutdownOptions["onProgress"] = (progress) => {
     channel.send({ progress });
     shutdown?.onProgress(progress);
   };

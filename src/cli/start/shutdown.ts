@@ -25,12 +25,17 @@ const stallMs = 8000;
 /** Time allowed for a worker to exit. It may have to copy its whole memory tier to a slow disk. */
 const workerGraceMs = 600_000;
 
+/** A shutdown first waits for write-back, and then saves the remaining data to local disks. */
+export type ShutdownStep =
+  | { readonly kind: "persist"; readonly queue: FlushProgress }
+  | { readonly kind: "save" };
+
 export interface ShutdownOptions {
   /** How long to wait for write-back; by default `worker.shutdownTimeoutMs`. */
   readonly timeoutMs?: number | undefined;
   /** Aborts the wait for write-back. */
   readonly skipWriteback: AbortSignal;
-  readonly onProgress: (line: string) => void;
+  readonly onProgress: (step: ShutdownStep) => void;
 }
 
 export interface ShutdownReport {
@@ -62,7 +67,7 @@ export async function stopDataPath(
       : await persistAll(cluster, options);
   const isDrained = leftText(left).length === 0;
   if (options !== undefined && !isDrained && !layout.ephemeral) {
-    options.onProgress("Moving unpersisted data to disk …");
+    options.onProgress({ kind: "save" });
     // A worker moves its data from the memory tier to disk when it is asked to stop. Wait for any
     // crashed worker to restart, so that it can do this too.
     await Promise.allSettled(workers.map((worker) => worker.ready(stallMs)));
@@ -138,7 +143,7 @@ async function persistAll({ config }: Running, options: ShutdownOptions): Promis
       timeoutMs: options.timeoutMs ?? config.worker.shutdownTimeoutMs,
       stallMs,
       signal: options.skipWriteback,
-      onProgress: (progress) => options.onProgress(`Persisting: ${queueText(progress)} left`),
+      onProgress: (queue) => options.onProgress({ kind: "persist", queue }),
     });
   } catch (error) {
     return { kind: "unknown", error: toWeirError(error, "Cannot wait for write-back").message };

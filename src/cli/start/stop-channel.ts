@@ -5,13 +5,13 @@
 import { appendFileSync, closeSync, openSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import type { Layout } from "../../lib/config/local-layout.ts";
-import type { ShutdownReport } from "./shutdown.ts";
+import type { ShutdownReport, ShutdownStep } from "./shutdown.ts";
 
 export interface StopMessage {
   /** The write-back timeout, sent by `weir stop`. */
   readonly timeoutMs?: number | undefined;
-  /** A progress line, sent by the supervisor. */
-  readonly progress?: string;
+  /** The current step, sent by the supervisor. */
+  readonly progress?: ShutdownStep;
   readonly report?: ShutdownReport;
 }
 

@@ -3,12 +3,13 @@
  * ./weir.yaml, ./.weir/weir.yaml. A ./weir.yaml that lists no masters comes last: it holds settings
  * for `weir start`, and the generated file includes them.
  */
-import { existsSync, readFileSync } from "node:fs";
-import { join, resolve } from "node:path";
+import { existsSync, readFileSync, statSync } from "node:fs";
+import { dirname, join, resolve } from "node:path";
 import { type Config, type ConfigSources, loadConfig, parseConfigFile } from "./config.ts";
 import { toWeirError, WeirError } from "../errors.ts";
 import { layoutOf } from "./local-layout.ts";
 import { lockHolder } from "../os/pid-lock.ts";
+import { isWeirMount, mountTable } from "../os/mount-table.ts";
 
 export interface ConfigPlace {
   readonly cwd: string;
@@ -19,10 +20,11 @@ export interface ConfigPlace {
 export function findConfig(place: ConfigPlace, flag: string | undefined): string {
   const named = flag ?? place.environment["WEIR_CONFIG"];
   if (named !== undefined && named !== "") return resolve(place.cwd, named);
-  const own = join(place.cwd, "weir.yaml");
-  const { config: saved, lock, state } = layoutOf(place.cwd);
+  const home = homeOf(place.cwd);
+  const own = join(home, "weir.yaml");
+  const { config: saved, lock, state } = layoutOf(home);
   const running =
-    lockHolder(lock) === undefined ? [] : [layoutOf(place.cwd, { ephemeral: true }).config, saved];
+    lockHolder(lock) === undefined ? [] : [layoutOf(home, { ephemeral: true }).config, saved];
   const candidates = existsSync(saved) && !listsMasters(own) ? [saved] : [own, saved];
   const found = [...running, ...candidates].find((file) => existsSync(file));
   if (found !== undefined) return found;
@@ -39,6 +41,16 @@ export function findConfig(place: ConfigPlace, flag: string | undefined): string
     `Cannot find a cluster: neither "${candidates.join('" nor "')}" exists. ` +
       "Hint: start one here (weir start), or name its file: $WEIR_CONFIG or --config FILE",
   );
+}
+
+/** Inside the mount of this user's `weir start`, returns its directory. Otherwise returns `cwd`. */
+function homeOf(cwd: string): string {
+  const mounts = process.platform === "linux" ? mountTable().filter(isWeirMount) : [];
+  const mount = mounts.findLast(({ mountPoint }) => `${cwd}/`.startsWith(`${mountPoint}/`));
+  if (mount === undefined) return cwd;
+  const { home, mountPoint, state } = layoutOf(dirname(mount.mountPoint));
+  const isOwn = existsSync(state) && statSync(state).uid === process.getuid?.();
+  return isOwn && mountPoint === mount.mountPoint ? home : cwd;
 }
 
 function listsMasters(path: string): boolean {

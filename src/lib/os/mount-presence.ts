@@ -10,6 +10,9 @@ import type { Mounted } from "./mount-table.ts";
 /** Information that a serving process reports about its mount. */
 export interface MountPresence {
   readonly cluster: string;
+  readonly clusterId: string;
+  /** The mounted directory. */
+  readonly rootInode: number;
   readonly transport: string;
   /** Mount time in ISO 8601 format. */
   readonly since: string;
@@ -106,7 +109,13 @@ function presenceIn(text: string): MountPresence | undefined {
   try {
     const fields = JSON.parse(text) as Partial<Record<string, unknown>>;
     const word = (key: keyof MountPresence) => String(fields[key]).replace(/[^\w.:-]/g, "?");
-    return { cluster: word("cluster"), transport: word("transport"), since: word("since") };
+    return {
+      cluster: word("cluster"),
+      clusterId: word("clusterId"),
+      rootInode: Number(fields["rootInode"]),
+      transport: word("transport"),
+      since: word("since"),
+    };
   } catch {
     return undefined;
   }

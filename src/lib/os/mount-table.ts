@@ -8,6 +8,8 @@ export interface Mounted {
   readonly device: string;
   readonly type: string;
   readonly source: string;
+  /** For a bind mount of a subdirectory, its path in the file system. */
+  readonly root?: string;
   /** Uid of the mounting user, which FUSE mounts report. */
   readonly user?: number;
 }
@@ -43,6 +45,7 @@ export function parseMountInfo(table: string): Mounted[] {
         device: fields[2] ?? "",
         type: fields[type] ?? "",
         source: decodeField(fields[type + 1] ?? ""),
+        ...(fields[3] === "/" ? {} : { root: decodeField(fields[3] ?? "") }),
         ...(user === undefined ? {} : { user: Number(user) }),
       };
     });

@@ -18,6 +18,9 @@ import type { KeyValue } from "../metastore/types.ts";
 import { backupMagic, backupSuffix, maxBackupFrameBytes } from "./format.ts";
 import { requireFormatVersion } from "../../lib/codec/format-version.ts";
 
+/** Receives the size of each part of a backup file that was read. */
+export type OnRead = (bytes: number) => void;
+
 /** A backup that passed full verification. */
 export interface VerifiedBackup {
   readonly path: string;
@@ -39,12 +42,12 @@ export interface ListedBackup {
  * Reads a whole backup and verifies its CRCs, counts, hashes and key order.
  * @throws WeirError `Corrupt` with file and offset; `NotFound`
  */
-export async function verifyBackup(path: string): Promise<VerifiedBackup> {
+export async function verifyBackup(path: string, onRead?: OnRead): Promise<VerifiedBackup> {
   return withFile(path, async (file) => {
     const reader = new BackupReader(path, file);
     const header = await reader.header();
     // Iterating over the rows verifies them.
-    const rows = reader.rows();
+    const rows = reader.rows(onRead);
     while ((await rows.next()).done !== true);
     return { path, bytes: reader.offset, header, end: reader.end! };
   });
@@ -54,12 +57,15 @@ export async function verifyBackup(path: string): Promise<VerifiedBackup> {
  * Yields the rows of a backup in key order.
  * @throws WeirError `Corrupt` during iteration; the caller must then discard all earlier rows
  */
-export async function* rowsOfBackup(path: string): AsyncGenerator<readonly KeyValue[]> {
+export async function* rowsOfBackup(
+  path: string,
+  onRead?: OnRead,
+): AsyncGenerator<readonly KeyValue[]> {
   const file = await open(path, "r");
   try {
     const reader = new BackupReader(path, file);
     await reader.header();
-    yield* reader.rows();
+    yield* reader.rows(onRead);
   } finally {
     await file.close();
   }
@@ -161,7 +167,7 @@ export class BackupReader {
     return item;
   }
 
-  async *rows(): AsyncGenerator<readonly KeyValue[]> {
+  async *rows(onRead?: OnRead): AsyncGenerator<readonly KeyValue[]> {
     const hash = new StateHash();
     let chunks = 0;
     let count = 0;
@@ -188,6 +194,7 @@ export class BackupReader {
       }
       chunks++;
       count += rows.length;
+      onRead?.(this.offset - at);
       yield rows;
     }
   }

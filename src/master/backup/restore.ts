@@ -34,7 +34,7 @@ import { clockOf, mountsOf } from "../state/core/queries.ts";
 import { openMetastore } from "../metastore/level-store.ts";
 import type { Metastore } from "../metastore/types.ts";
 import { restoringName } from "./format.ts";
-import { rowsOfBackup, type VerifiedBackup, verifyBackup } from "./read.ts";
+import { type OnRead, rowsOfBackup, type VerifiedBackup, verifyBackup } from "./read.ts";
 import { isSealed } from "../../lib/encrypted-text.ts";
 import { decryptedOptions } from "../../rpc/protocol/credentials.ts";
 import { certsLayout, loadSecret } from "../../security/credentials.ts";
@@ -58,6 +58,8 @@ export interface RestoreOptions {
   readonly logger: Logger;
   /** Restores even if the cluster secret cannot decrypt the UFS credentials. */
   readonly newSecret?: boolean | undefined;
+  /** The backup is read twice: to verify it, and to install it. */
+  readonly onRead?: OnRead;
 }
 
 export interface Restored {
@@ -88,7 +90,7 @@ export async function restoreBackup(options: RestoreOptions): Promise<Restored> 
     );
   }
   await requireEmpty(dataDir);
-  const backup = await verifyBackup(options.backup);
+  const backup = await verifyBackup(options.backup, options.onRead);
   const { host, raftPort, rpcPort } = own;
   const member: Member = { nodeId: randomUUID(), name, host, raftPort, rpcPort, promote: false };
   const clusterId = randomUUID();
@@ -166,7 +168,7 @@ async function seedState(
   directory: string,
   backup: VerifiedBackup,
   member: Member,
-  { logger, config, newSecret }: RestoreOptions,
+  { logger, config, newSecret, onRead }: RestoreOptions,
 ): Promise<Seeded> {
   const metastore = await openMetastore({
     directory: join(directory, "state"),
@@ -176,7 +178,7 @@ async function seedState(
   try {
     const { header } = backup;
     const term = header.term + 1;
-    await metastore.install(header.index + restoredGap, term, rowsOfBackup(backup.path));
+    await metastore.install(header.index + restoredGap, term, rowsOfBackup(backup.path, onRead));
     if (newSecret !== true) requireSecret(metastore, config);
     const machine = new MachineHost({
       metastore,

@@ -22,16 +22,18 @@ import type { VerifiedBackup } from "./read.ts";
 
 /**
  * Writes `items` to `path` with mode 0600, because a backup contains all mount credentials.
+ * `onInodes` receives the approximate number of inodes in each chunk.
  * @throws WeirError `ProtocolError` unless the items are a header, rows and an end; `Corrupt` if
  *   the rows do not match the stated counts and hash; any error from `items`
  */
 export async function writeBackup(
   path: string,
   items: AsyncIterable<BackupItem>,
+  onInodes?: (count: number) => void,
 ): Promise<VerifiedBackup> {
   const partial = `${path}.partial`;
   try {
-    const written = await writePartial(partial, items);
+    const written = await writePartial(partial, items, onInodes);
     await rename(partial, path);
     await syncPath(dirname(path));
     return { path, ...written };
@@ -44,6 +46,7 @@ export async function writeBackup(
 async function writePartial(
   path: string,
   items: AsyncIterable<BackupItem>,
+  onInodes?: (count: number) => void,
 ): Promise<Omit<VerifiedBackup, "path">> {
   const file = await open(path, "w", 0o600);
   try {
@@ -67,6 +70,8 @@ async function writePartial(
       if (item.kind === "rows") {
         const rows = decodeChunk(item.chunk);
         for (const [key, value] of rows) state.add(key, value);
+        // Most rows are directory entries or inodes, and an inode usually has one of each.
+        onInodes?.(rows.filter(([key]) => /^(edge|inode)\//.test(key)).length / 2);
         found.chunks++;
         found.rows += rows.length;
       }

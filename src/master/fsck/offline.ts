@@ -4,19 +4,19 @@ import { join } from "node:path";
 import { systemClock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { silentLogger } from "../../lib/logger.ts";
-import type { FsckEnd } from "../../rpc/protocol/fsck-items.ts";
+import type { FsckEnd, FsckProgress } from "../../rpc/protocol/fsck-items.ts";
 import { indexBackup } from "../backup/indexed.ts";
 import { openMetastore } from "../metastore/level-store.ts";
 import { type RowSource, runCheck } from "./run-check.ts";
 
 /**
- * Checks a backup or data directory, reporting the number of rows read to the progress callback.
+ * Checks a backup or data directory, reporting the number of inodes checked to the progress callback.
  * Journal entries newer than the on-disk state are ignored.
  * @throws WeirError `NotFound`; `Busy` if a master is using it; `Corrupt` if it is unreadable
  */
 export async function checkOffline(
   path: string,
-  options: { readonly limit: number; readonly onProgress: (rows: number) => void },
+  options: { readonly limit: number; readonly onProgress: (progress: FsckProgress) => void },
 ): Promise<FsckEnd> {
   const found = await stat(path).catch((thrown: unknown) => {
     throw toWeirError(thrown, `Cannot check "${path}"`);
@@ -45,7 +45,10 @@ export async function checkOffline(
 async function check(
   source: RowSource,
   master: string,
-  { limit, onProgress }: { readonly limit: number; readonly onProgress: (rows: number) => void },
+  {
+    limit,
+    onProgress,
+  }: { readonly limit: number; readonly onProgress: (progress: FsckProgress) => void },
 ): Promise<FsckEnd> {
   const run = runCheck({ source, limit, rateLimit: () => Promise.resolve() });
   let step = await run.next();

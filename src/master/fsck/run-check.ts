@@ -7,7 +7,7 @@ import { decode } from "../../lib/codec/schema.ts";
 import { inodeKey, parentKey } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import type { KeyRange, KeyValue } from "../metastore/types.ts";
-import type { Finding } from "../../rpc/protocol/fsck-items.ts";
+import type { Finding, FsckProgress } from "../../rpc/protocol/fsck-items.ts";
 import { localCorruptionHint, hints, type Found } from "./finding.ts";
 import { groupOf, type CheckPass, StateCheck, type StateCheckOptions } from "./state-check.ts";
 
@@ -47,8 +47,8 @@ const bytesPerProgress = 16 * 1024 * 1024;
 /** Maximum depth for path resolution. Deeper inodes are reported without a path. */
 const maxDepth = 256;
 
-/** Runs the check, periodically yielding the number of rows read. */
-export async function* runCheck(options: RunOptions): AsyncGenerator<number, CheckResult> {
+/** Runs the check, periodically yielding its progress. */
+export async function* runCheck(options: RunOptions): AsyncGenerator<FsckProgress, CheckResult> {
   const { source, limit } = options;
   const listed: Found[] = [];
   let found = 0;
@@ -69,10 +69,10 @@ export async function* runCheck(options: RunOptions): AsyncGenerator<number, Che
       await options.rateLimit(count);
       if (rows - reported < rowsPerProgress) continue;
       reported = rows;
-      yield rows;
+      yield check.progress;
     }
   }
-  yield* verifyChecksum(options, report, rows);
+  yield* verifyChecksum(options, report, check.progress);
   const findings: Finding[] = [];
   for (const each of listed) {
     const path = each.inode === undefined ? undefined : await pathOf(source, each.inode);
@@ -82,14 +82,14 @@ export async function* runCheck(options: RunOptions): AsyncGenerator<number, Che
 }
 
 /**
- * Checks that the snapshot's rows match its state hash. Yields `rows` periodically, only to show
- * the client that the check is still running.
+ * Checks that the snapshot's rows match its state hash. Repeats `progress`, only to show the
+ * client that the check is still running.
  */
 async function* verifyChecksum(
   { source, rateLimit }: RunOptions,
   report: (found: Found) => void,
-  rows: number,
-): AsyncGenerator<number, void> {
+  progress: FsckProgress,
+): AsyncGenerator<FsckProgress, void> {
   let unreportedBytes = 0;
   try {
     for await (const chunk of source.chunks?.() ?? []) {
@@ -97,7 +97,7 @@ async function* verifyChecksum(
       unreportedBytes += chunk.length;
       if (unreportedBytes < bytesPerProgress) continue;
       unreportedBytes = 0;
-      yield rows;
+      yield progress;
     }
   } catch (thrown) {
     if (!hasCode(thrown, "Corrupt")) throw thrown;

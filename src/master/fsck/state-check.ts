@@ -20,6 +20,7 @@ import { Relation } from "./relation.ts";
 import { SessionRows, sessionTables } from "./session-rows.ts";
 import { TableRows } from "./table-rows.ts";
 import { TreeOpRows, treeOpTables } from "./tree-op-rows.ts";
+import type { FsckProgress } from "../../rpc/protocol/fsck-items.ts";
 
 /**
  * One scan over several key ranges. `row` receives their rows merged by the first id in the key, so
@@ -127,6 +128,10 @@ export class StateCheck {
     this.#sessions = new SessionRows(this.#context);
     this.#treeOps = new TreeOpRows(this.#context);
     this.#tables = new TableRows(this.#context);
+  }
+
+  get progress(): FsckProgress {
+    return { inodes: this.#inodes.count, totalInodes: this.#tables.statedInodes };
   }
 
   get inodeCount(): number {

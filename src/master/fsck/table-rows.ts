@@ -332,9 +332,14 @@ export class TableRows {
     this.#context.relation.add(facts[kind](firstIdOf(key) as WorkerId, inode, writeId), 1);
   }
 
+  /** The number of inodes that the state claims to have. */
+  get statedInodes(): number {
+    return (this.#meta.get(inodeCountKey) ?? 0) as number;
+  }
+
   /** Checks the inode count, id counters and worker UUID index after all rows are read. */
   counters(inodes: number, greatest: Partial<Record<CounterName, number>>): void {
-    const count = (this.#meta.get(inodeCountKey) ?? 0) as number;
+    const count = this.statedInodes;
     if (count !== inodes) {
       this.#report("counters", "the number of inodes", `is ${count}`, `${inodes}`);
     }

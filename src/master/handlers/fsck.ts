@@ -50,8 +50,7 @@ export async function* checkLive(
     const missing = new MissingReplicas(parts, limit);
     const run = runCheck({ source: snapshot, rateLimit, limit, holders: missing.holders });
     let step = await run.next();
-    for (; step.done !== true; step = await run.next())
-      yield { kind: "progress", rows: step.value };
+    for (; step.done !== true; step = await run.next()) yield { kind: "progress", ...step.value };
     const { findings, found, inodes, rows } = step.value;
     const lost = await missing.decided(signal);
     const orphans = await orphansOf(parts, rateLimit, limit);

@@ -70,7 +70,7 @@ export type Finding = Infer<typeof finding>;
 
 /** An item of the fsck stream. `rows` counts row reads, including repeated ones. */
 export const fsckItem = union({
-  progress: { rows: unsigned() },
+  progress: { inodes: unsigned(), totalInodes: unsigned() },
   end: {
     /** The master that ran the check, and the log index of the checked state. */
     master: text,
@@ -84,3 +84,4 @@ export const fsckItem = union({
 });
 export type FsckItem = Infer<typeof fsckItem>;
 export type FsckEnd = Omit<Extract<FsckItem, { kind: "end" }>, "kind">;
+export type FsckProgress = Omit<Extract<FsckItem, { kind: "progress" }>, "kind">;

@@ -21,7 +21,7 @@ export async function weirIn(given: Partial<CliContext>, args: readonly string[]
   let stderr = "";
   const context: CliContext = {
     cwd: "/",
-    environment: {},
+    environment: { WEIR_PROGRESS: "0" },
     stdin: (async function* (): AsyncGenerator<Uint8Array> {})(),
     stdout: { write: (data, done) => ((stdout += data.toString()), done?.()) },
     stderr: { write: (text) => (stderr += text) },

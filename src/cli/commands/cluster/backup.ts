@@ -22,6 +22,8 @@ import {
   addGroup,
 } from "../../context.ts";
 import { printResult, bytesText, countText, sheet, table } from "../../output.ts";
+import { type Task, withProgress } from "../../progress/progress.ts";
+import { viewCluster } from "../../../client/admin/cluster-view.ts";
 
 interface CreateOptions extends CommonOptions {
   readonly from?: string;
@@ -54,9 +56,15 @@ export function registerBackup(program: Command, context: CliContext): void {
       const config = configOf(context, options);
       const path = targetPath(resolve(context.cwd, target), target, config, options.force === true);
       const { signal } = new AbortController();
+      const total = async () => (await viewCluster(config)).inodes;
+      const task = { label: "Backing up", unit: "inodes", total };
       const { header, end, bytes } = await attempt(["back up to", target], () =>
         withSourceMaster(config, options.from, (client) =>
-          writeBackup(path, client.stream(masterApi.backup, {}, { signal })),
+          withProgress(context, options, task, (progress) =>
+            writeBackup(path, client.stream(masterApi.backup, {}, { signal }), (count) =>
+              progress.add(count),
+            ),
+          ),
         ),
       );
       printResult(outputOf(context, options), { path, bytes, ...header, ...end }, () =>
@@ -94,7 +102,11 @@ export function registerBackup(program: Command, context: CliContext): void {
   command("verify <file>", "Read a whole backup and verify its checksums", [
     "verify /backups/weir-20260701T020000Z.weirbackup",
   ]).action(async (file: string, options: CommonOptions) => {
-    const { path, bytes, header, end } = await verifyBackup(resolve(context.cwd, file));
+    const path = resolve(context.cwd, file);
+    const task = fileTask("Verifying", path, 1);
+    const { bytes, header, end } = await withProgress(context, options, task, (progress) =>
+      verifyBackup(path, (count) => progress.add(count)),
+    );
     printResult(outputOf(context, options), { path, bytes, ...header, ...end }, () =>
       sheet([
         ["backup", path],
@@ -130,14 +142,23 @@ export function registerBackup(program: Command, context: CliContext): void {
       const defaultDir =
         local === undefined ? config.master.dataDir : restoredDataDir(local, config, name);
       const dataDir = resolve(context.cwd, options.dataDir ?? defaultDir);
-      const { backup: source, ...restored } = await restoreBackup({
-        backup: resolve(context.cwd, file),
-        dataDir,
-        name,
-        config,
-        logger: silentLogger,
-        newSecret: options.newSecret,
-      });
+      const path = resolve(context.cwd, file);
+      const task = fileTask("Verifying and restoring", path, 2);
+      const { backup: source, ...restored } = await withProgress(
+        context,
+        options,
+        task,
+        (progress) =>
+          restoreBackup({
+            backup: path,
+            dataDir,
+            name,
+            config,
+            logger: silentLogger,
+            newSecret: options.newSecret,
+            onRead: (count) => progress.add(count),
+          }),
+      );
       const start = dataDir === defaultDir ? "" : `WEIR_MASTER_DATA_DIR=${dataDir} `;
       const next =
         local === undefined
@@ -153,6 +174,10 @@ export function registerBackup(program: Command, context: CliContext): void {
         ]).concat(next),
       );
     });
+}
+
+function fileTask(label: string, path: string, passes: number): Task {
+  return { label, unit: "bytes", total: async () => passes * statSync(path).size };
 }
 
 /**

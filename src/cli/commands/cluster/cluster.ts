@@ -17,11 +17,13 @@ import {
 } from "../../context.ts";
 import { printResult, durationText, type Output, table } from "../../output.ts";
 import { integerUpTo } from "../../units.ts";
+import { type Progress, withProgress } from "../../progress/progress.ts";
 
 /** Timeout for committing a membership change. */
 const changeTimeoutMs = 60_000;
 /** How long `--wait` waits for a new member to catch up. */
 const catchUpMs = 3_600_000;
+const catchingUp = { label: "Catching up", unit: "entries" };
 const pollMs = 200;
 const readOptions = { deadlineMs: 10_000, idempotent: true };
 const parsePort = integerUpTo(65_535, "port");
@@ -88,7 +90,11 @@ export function registerCluster(program: Command, context: CliContext): void {
             withStartHint(name, address),
           ),
         );
-        if (options.wait === true) await waitFor(connection, name, promote);
+        if (options.wait === true) {
+          await withProgress(context, options, catchingUp, (progress) =>
+            waitFor(connection, name, promote, progress),
+          );
+        }
         printResult(output, { name, nodeId, ...address, promote }, () =>
           addedText(name, promote, options.wait === true),
         );
@@ -136,7 +142,11 @@ export function registerCluster(program: Command, context: CliContext): void {
             withStartHint(name, address),
           ),
         );
-        if (options.wait === true) await waitFor(connection, name, true);
+        if (options.wait === true) {
+          await withProgress(context, options, catchingUp, (progress) =>
+            waitFor(connection, name, true, progress),
+          );
+        }
         printResult(output, { name, nodeId, ...address }, () =>
           addedText(name, true, options.wait === true),
         );
@@ -252,6 +262,7 @@ async function waitFor(
   connection: MasterConnection,
   name: string,
   promote: boolean,
+  progress: Progress,
 ): Promise<void> {
   const until = performance.now() + catchUpMs;
   while (performance.now() < until) {
@@ -261,6 +272,7 @@ async function waitFor(
       throw new WeirError("NotFound", `Stopped waiting for "${name}": it was removed meanwhile`);
     }
     if (promote ? member.role === "voter" : member.isActive === true && member.lag === 0) return;
+    if (member.lag !== undefined) progress.remaining(member.lag);
     await sleep(pollMs);
   }
   throw new WeirError("DeadlineExceeded", `Timed out waiting for "${name}" to catch up`);

@@ -4,7 +4,7 @@ import { type Command, InvalidArgumentError } from "commander";
 import type { Config } from "../../../lib/config/config.ts";
 import { exitCodeOf, WeirError } from "../../../lib/errors.ts";
 import { checkOffline } from "../../../master/fsck/offline.ts";
-import type { Finding, FsckEnd } from "../../../rpc/protocol/fsck-items.ts";
+import type { Finding, FsckEnd, FsckProgress } from "../../../rpc/protocol/fsck-items.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import { withSourceMaster } from "../../source-master.ts";
 import {
@@ -16,6 +16,7 @@ import {
 } from "../../context.ts";
 import { printResult, countOf, countText } from "../../output.ts";
 import { showMessage, showPath } from "../../paths.ts";
+import { withProgress } from "../../progress/progress.ts";
 
 interface FsckOptions extends CommonOptions {
   readonly from?: string;
@@ -57,13 +58,14 @@ Examples:
           `Cannot check "${source}" from "${options.from}": give a source or --from, not both`,
         );
       }
-      const end =
-        source === undefined
-          ? await online(configOf(context, options), options, progressOf(context, options))
-          : await checkOffline(resolve(context.cwd, source), {
-              limit: options.limit,
-              onProgress: progressOf(context, options),
-            });
+      const task = { label: "Checking", unit: "inodes" };
+      const end = await withProgress(context, options, task, (progress) => {
+        const onProgress = ({ inodes, totalInodes }: FsckProgress) =>
+          progress.update({ done: inodes, total: totalInodes });
+        return source === undefined
+          ? online(configOf(context, options), options, onProgress)
+          : checkOffline(resolve(context.cwd, source), { limit: options.limit, onProgress });
+      });
       const findings = end.findings.map(({ path, ...rest }) => ({
         ...rest,
         path: path === undefined ? undefined : showPath(path),
@@ -80,23 +82,17 @@ Examples:
 async function online(
   config: Config,
   options: FsckOptions,
-  onProgress: (rows: number) => void,
+  onProgress: (progress: FsckProgress) => void,
 ): Promise<FsckEnd> {
   return await withSourceMaster(config, options.from, async (client) => {
     const { signal } = new AbortController();
     const request = { rowsPerSecond: options.rate, limit: options.limit };
     for await (const item of client.stream(masterApi.fsck, request, { signal })) {
       if (item.kind === "end") return item;
-      onProgress(item.rows);
+      onProgress(item);
     }
     throw new WeirError("ProtocolError", "Cannot check the metadata: the response was cut short");
   });
-}
-
-/** Returns a callback that prints progress if the output is a terminal. */
-function progressOf(context: CliContext, options: FsckOptions): (rows: number) => void {
-  if (options.json === true || context.stdout.isTTY !== true) return () => undefined;
-  return (rows) => void context.stderr.write(`\r${countText(rows)} rows`);
 }
 
 function textOf(end: FsckEnd): string {

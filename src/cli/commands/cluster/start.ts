@@ -12,6 +12,7 @@ import { type Output, paint } from "../../output.ts";
 import { EventLog } from "../../start/event-log.ts";
 import { LocalCluster } from "../../start/local-cluster.ts";
 import { type TourOutcome, runTour } from "../../tour/tour.ts";
+import { withShutdownProgress } from "../../progress/shutdown.ts";
 
 interface StartOptions extends CommonOptions {
   readonly tour?: true;
@@ -109,9 +110,10 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
     }
   } finally {
     printEvent(output, "Stopping. Press Ctrl-C again to skip write-back.", "dim");
-    const onProgress = (line: string) => printEvent(output, line, "dim");
-    const shutdown = { skipWriteback: secondInterrupt(context), onProgress };
-    const report = await cluster.stop({ keepLogs: outcome !== "passed", shutdown });
+    const skipWriteback = secondInterrupt(context);
+    const report = await withShutdownProgress(context, options, (onProgress) =>
+      cluster.stop({ keepLogs: outcome !== "passed", shutdown: { skipWriteback, onProgress } }),
+    );
     for (const line of report.messages) printEvent(output, line);
     if (!report.isSafe) outcome = "failed";
   }

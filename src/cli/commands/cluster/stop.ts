@@ -14,6 +14,7 @@ import { readPidFiles } from "../../../lib/os/pid-file.ts";
 import type { ShutdownReport } from "../../start/shutdown.ts";
 import { StopChannel } from "../../start/stop-channel.ts";
 import { parseDuration } from "../../units.ts";
+import { withShutdownProgress } from "../../progress/shutdown.ts";
 
 const recoveryHint =
   "Dirty data may be in memory only: run weir start, then weir stop, before you reboot";
@@ -43,15 +44,18 @@ export function registerStop(program: Command, context: CliContext): void {
       }
       // A supervisor suspended with Ctrl-Z cannot handle SIGTERM, so resume it.
       signalProcess(supervisor, "SIGCONT");
-      let report: ShutdownReport | undefined;
-      for (let isRunning = true; isRunning; ) {
-        await sleep(50);
-        isRunning = isAlive(supervisor);
-        for (const message of channel.receive()) {
-          if (message.progress !== undefined) context.stderr.write(`${message.progress}\n`);
-          report ??= message.report;
+      const report = await withShutdownProgress(context, options, async (onStep) => {
+        let last: ShutdownReport | undefined;
+        for (let isRunning = true; isRunning; ) {
+          await sleep(50);
+          isRunning = isAlive(supervisor);
+          for (const message of channel.receive()) {
+            if (message.progress !== undefined) onStep(message.progress);
+            last ??= message.report;
+          }
         }
-      }
+        return last;
+      });
       channel.close();
       if (report === undefined) {
         throw new WeirError(

@@ -20,15 +20,15 @@ import {
   addGroup,
 } from "../../context.ts";
 import { disksText } from "../../disks-text.ts";
-import { printResult, bytesText, countOf, countText, durationText, table } from "../../output.ts";
+import { printResult, bytesText, countOf, countText, table } from "../../output.ts";
 import { limitOption } from "../policy/data-jobs.ts";
+import { type Progress, withProgress } from "../../progress/progress.ts";
 
 /**
  * Minimum delay between polls of a drain's progress. The delay is longer when polls are slow, so
  * that at most 10% of the time is spent polling.
  */
 const pollMs = 500;
-const progressIntervalMs = 5000;
 
 /** A row of `workers ls`. Only draining and lost workers list their unpersisted data. */
 type WorkerRow = Omit<WorkerInfo, "state"> & {
@@ -79,7 +79,9 @@ export function registerWorkers(program: Command, context: CliContext): void {
         await client.replicas.drain(id, { end, bytesPerSecond: options.limit });
         const isWaitedFor = options.wait && options.background !== true && !end;
         const unpersisted = await (isWaitedFor
-          ? drained(context, client, name)
+          ? withProgress(context, options, { label: "Draining", unit: "bytes" }, (progress) =>
+              drained(context, client, name, progress),
+            )
           : client.replicas.unpersistedOn(id));
         printResult(output, { id, draining: !end, unpersisted }, () =>
           end
@@ -113,30 +115,22 @@ async function drained(
   context: CliContext,
   client: WeirClient,
   name: string,
+  progress: Progress,
 ): Promise<Unpersisted> {
   const interruption = context.interruption();
-  const firstMs = performance.now();
-  let reportedMs = firstMs;
-  let max = 0;
   for (;;) {
     const beginMs = performance.now();
     const { id, state } = findNamedWorker(name, await client.replicas.workers());
     const unpersisted = await client.replicas.unpersistedOn(id);
     if (unpersisted.blockFiles === 0) return unpersisted;
-    max = Math.max(max, unpersisted.bytes);
     if (state === "lost" && unpersisted.soleReplicas > 0) {
       throw new WeirError(
         "Lost",
         `it is lost, and ${soleReplicaText(unpersisted.soleReplicas)}; start it again`,
       );
     }
-    if (performance.now() - reportedMs >= progressIntervalMs) {
-      reportedMs = performance.now();
-      const moved = { bytes: max - unpersisted.bytes, tookMs: reportedMs - firstMs };
-      context.stderr.write(
-        `Worker ${id} still holds ${unpersistedText(unpersisted)}${progressText(unpersisted, moved)}\n`,
-      );
-    }
+    if (!unpersisted.more) progress.remaining(unpersisted.bytes);
+    progress.update({ detail: `holds ${unpersistedText(unpersisted)}` });
     const restMs = Math.max(pollMs, 9 * (performance.now() - beginMs));
     await sleep(restMs, interruption).catch(() => {
       const hint = "the drain continues; see weir workers ls, or stop it with --cancel";
@@ -172,14 +166,4 @@ function unpersistedText({ blockFiles, bytes, soleReplicas, more }: Unpersisted)
   const prefix = more ? "at least " : "";
   const last = soleReplicas === 0 ? "" : `, ${countText(soleReplicas)} with no other replica`;
   return `${prefix}${countOf(blockFiles, "block file")} with ${bytesText(bytes)}${last}`;
-}
-
-/** Formats the bytes moved since the wait began, and the estimated time remaining. */
-function progressText(
-  { bytes, more }: Unpersisted,
-  moved: { readonly bytes: number; readonly tookMs: number },
-): string {
-  if (moved.bytes === 0) return "";
-  const left = more ? "" : `, about ${durationText((moved.tookMs * bytes) / moved.bytes)} to go`;
-  return `; ${bytesText(moved.bytes)} moved${left}`;
 }

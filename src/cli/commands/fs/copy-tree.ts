@@ -10,6 +10,7 @@ import {
   replaceSymlink,
   forEachConcurrently,
 } from "./transfer.ts";
+import type { Progress } from "../../progress/progress.ts";
 
 /** The client methods needed for copying. */
 type Copier = Pick<
@@ -21,6 +22,7 @@ export interface CopyOptions extends WriteOptions {
   readonly recursive: boolean;
   /** Also copies owners and timestamps. Modes are always copied. */
   readonly preserve: boolean;
+  readonly progress?: Progress;
 }
 
 /**
@@ -110,7 +112,8 @@ async function copyFile(
 ): Promise<number> {
   const { writeType, writeReplicas } = options;
   const { mode } = status;
-  const created = await client.writeFile(to, client.readFile(from), {
+  const source = client.readFile(from);
+  const created = await client.writeFile(to, options.progress?.count(source) ?? source, {
     writeType,
     writeReplicas,
     mode,

@@ -17,6 +17,8 @@ import { parseSize, writeTypes } from "../../units.ts";
 import { copyTree } from "./copy-tree.ts";
 import { type Move, resolveMoveTargets } from "./mkdir-mv-rm.ts";
 import { type WriteOptions, transferredText } from "./transfer.ts";
+import { withProgress } from "../../progress/progress.ts";
+import { readingTask } from "../../progress/tasks.ts";
 
 const shownBytes = 1024;
 
@@ -61,8 +63,12 @@ export function registerFiles(command: AddCommand, context: CliContext): void {
             preserve: options.preserve === true,
           };
           const copying = ({ from, to }: Move) => ["copy", from, "to", to] as const;
-          const copied = await forEachOperand(context, places, copying, ({ from, to }) =>
-            copyTree(client, parsePath(from), parsePath(to), copyOptions),
+          const sources = () => places.map(({ from }) => parsePath(from));
+          const task = readingTask("Copying", client, sources);
+          const copied = await withProgress(context, options, task, (progress) =>
+            forEachOperand(context, places, copying, ({ from, to }) =>
+              copyTree(client, parsePath(from), parsePath(to), { ...copyOptions, progress }),
+            ),
           );
           const sum = (field: "files" | "bytes") =>
             copied.reduce((total, each) => total + each[field], 0);

@@ -1,4 +1,5 @@
 /** `weir fs`: registers the file system commands. Uploads and downloads are in transfer.ts. */
+import { fstatSync } from "node:fs";
 import { createHash } from "node:crypto";
 import { type Command, Option } from "commander";
 import { WeirError } from "../../../lib/errors.ts";
@@ -39,11 +40,15 @@ import { registerSync } from "../mounts/sync.ts";
 import {
   getFile,
   getTree,
+  localBytes,
   putStream,
   putTree,
   type WriteOptions,
   transferredText,
 } from "./transfer.ts";
+import { withProgress } from "../../progress/progress.ts";
+import { readingTask } from "../../progress/tasks.ts";
+import type { WeirClient } from "../../../client/client.ts";
 
 export function registerFs(program: Command, context: CliContext): void {
   const fs = addGroup(
@@ -96,10 +101,9 @@ function registerReading(command: AddCommand, context: CliContext): void {
       withClient(context, options, async (client, output) => {
         const reading = (path: string) => ["read", path] as const;
         await forEachOperand(context, paths, reading, async (path) => {
-          const chunks = client.readFile(parsePath(path));
-          if (!output.json) return copyOut(chunks, context);
+          if (!output.json) return copyOut(context, client, parsePath(path));
           const buffers: Uint8Array[] = [];
-          for await (const chunk of chunks) buffers.push(chunk);
+          for await (const chunk of client.readFile(parsePath(path))) buffers.push(chunk);
           const content = Buffer.concat(buffers);
           const base64 = content.toString("base64");
           printResult(output, { path, size: content.length, base64 }, () => "");
@@ -116,17 +120,19 @@ function registerReading(command: AddCommand, context: CliContext): void {
       withPaths(context, options, ["get", path, "as", local], async (client, output) => {
         const from = parsePath(path);
         if (local === "-") {
-          await copyOut(client.readFile(from), context);
+          await copyOut(context, client, from);
           return;
         }
         const status = await client.stat(from, { follow: true });
         if (status.kind === "directory" && options.recursive !== true) {
           throw new WeirError("IsDirectory", "it is a directory; use --recursive");
         }
-        const done =
+        const task = readingTask("Downloading", client, () => [from]);
+        const done = await withProgress(context, options, task, (progress) =>
           status.kind === "directory"
-            ? await getTree(client, from, local)
-            : await getFile(client, from, status, local);
+            ? getTree(client, from, local, progress)
+            : getFile(client, from, status, local, progress),
+        );
         printResult(output, done, transferredText);
       }),
     );
@@ -147,7 +153,11 @@ function registerReading(command: AddCommand, context: CliContext): void {
   ]).action((path: string, options: CommonOptions) =>
     withPaths(context, options, ["read", path], async (client, output) => {
       const hash = createHash("sha256");
-      for await (const chunk of client.readFile(parsePath(path))) hash.update(chunk);
+      const at = parsePath(path);
+      const task = readingTask("Reading", client, () => [at]);
+      await withProgress(context, options, task, async (progress) => {
+        for await (const chunk of progress.count(client.readFile(at))) hash.update(chunk);
+      });
       printResult(
         output,
         { path, sha256: hash.digest("hex") },
@@ -187,10 +197,14 @@ function registerWriting(command: AddCommand, context: CliContext): void {
       (local: string, path: string, options: CommonOptions & WriteOptions & { recursive?: true }) =>
         withPaths(context, options, ["put", local, "at", path], async (client, output) => {
           const to = parsePath(path);
-          const done =
+          const total = async (signal: AbortSignal) =>
+            local === "-" ? undefined : localBytes(local, signal);
+          const task = { label: "Uploading", unit: "bytes", total };
+          const done = await withProgress(context, options, task, (progress) =>
             local === "-"
-              ? await putStream(client, context.stdin, to, options)
-              : await putTree(client, local, to, options.recursive === true, options);
+              ? putStream(client, progress.count(context.stdin), to, options)
+              : putTree(client, local, to, options, progress),
+          );
           printResult(output, done, transferredText);
         }),
     );
@@ -215,6 +229,17 @@ function registerPlacement(command: AddCommand, context: CliContext): void {
   );
 }
 
-async function copyOut(source: AsyncIterable<Uint8Array>, context: CliContext): Promise<void> {
-  for await (const chunk of source) await writeStdout(context, chunk);
+/**
+ * Prints a file. Progress is shown only on a terminal while the content goes to a file, so that it
+ * never mixes with the content or disturbs a pager.
+ */
+async function copyOut(context: CliContext, client: WeirClient, path: string): Promise<void> {
+  const copy = async (source: AsyncIterable<Uint8Array>) => {
+    for await (const chunk of source) await writeStdout(context, chunk);
+  };
+  const { fd } = context.stdout;
+  const isShown = context.stderr.isTTY === true && fd !== undefined && fstatSync(fd).isFile();
+  if (!isShown) return copy(client.readFile(path));
+  const task = readingTask("Reading", client, () => [path]);
+  return withProgress(context, {}, task, (progress) => copy(progress.count(client.readFile(path))));
 }

@@ -8,6 +8,8 @@ import { attempt, forEachOperand, ignoreMissing } from "../../attempt.ts";
 import { printResult, type Output } from "../../output.ts";
 import { joinPath, lastPart, parsePath } from "../../paths.ts";
 import { statusValue } from "./file-text.ts";
+import { withProgress } from "../../progress/progress.ts";
+import { removingTask } from "../../progress/tasks.ts";
 
 export function registerMkdirMvRm(command: AddCommand, context: CliContext): void {
   command("mkdir <path...>", "Create directories", [
@@ -61,7 +63,11 @@ export function registerMkdirMvRm(command: AddCommand, context: CliContext): voi
     .option("-f, --force", "Ignore missing paths")
     .action((paths: string[], options: CommonOptions & { recursive?: true; force?: true }) =>
       withClient(context, options, async (client, output) => {
-        await forEachOperand(context, paths, removeOf, (path) => remove(client, path, options));
+        await forEachOperand(context, paths, removeOf, (path) =>
+          withProgress(context, options, removingTask(client, parsePath(path)), () =>
+            remove(client, path, options),
+          ),
+        );
         printResult(output, { removed: paths }, () => "");
       }),
     );

@@ -14,6 +14,8 @@ import { printResult, countOf } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { localUsers, parseGroup, parseOwnership } from "../../users.ts";
 import { forEachOperand } from "../../attempt.ts";
+import { type Progress, withProgress } from "../../progress/progress.ts";
+import { walkingTask } from "../../progress/tasks.ts";
 
 interface ChangeOptions extends CommonOptions {
   readonly recursive?: true;
@@ -64,10 +66,17 @@ async function changeAll(
   paths: readonly string[],
   { mode, uid, gid }: Partial<TreeChange>,
 ): Promise<void> {
-  const apply = options.recursive === true ? changeTree : changeOne;
+  const change = { mode, uid, gid };
+  const apply = (client: WeirClient, path: string) => {
+    if (options.recursive !== true) return changeOne(client, path, change);
+    const task = walkingTask("Changing", client, parsePath(path));
+    return withProgress(context, options, task, (progress) =>
+      changeTree(client, path, change, progress),
+    );
+  };
   const changing = (path: string) => ["change", path] as const;
   const changed = await withClient(context, options, (client) =>
-    forEachOperand(context, paths, changing, (path) => apply(client, path, { mode, uid, gid })),
+    forEachOperand(context, paths, changing, (path) => apply(client, path)),
   );
   const output = outputOf(context, options);
   printResult(output, { changed }, () => (options.recursive === true ? textOf(changed) : ""));
@@ -86,9 +95,15 @@ async function changeOne(client: WeirClient, path: string, change: TreeChange): 
   return { path, done: 1, failed: 0, failures: [] };
 }
 
-async function changeTree(client: WeirClient, path: string, change: TreeChange): Promise<Changed> {
+async function changeTree(
+  client: WeirClient,
+  path: string,
+  change: TreeChange,
+  progress: Progress,
+): Promise<Changed> {
   let op: TreeOpInfo = await client.treeOps.start(parsePath(path), change);
   while (op.state === "running") {
+    progress.update({ done: op.done + op.failed });
     await sleep(pollMs);
     op = await client.treeOps.get(op.id);
   }

@@ -20,6 +20,7 @@ import type { WeirClient } from "../../../client/client.ts";
 import { attempt } from "../../attempt.ts";
 import { joinPath, showPath } from "../../paths.ts";
 import { countOf, bytesText } from "../../output.ts";
+import type { Progress } from "../../progress/progress.ts";
 
 export interface Transferred {
   readonly files: number;
@@ -37,13 +38,14 @@ export async function getFile(
   path: string,
   status: FileStatus,
   local: string | Buffer,
+  progress: Progress,
 ): Promise<Transferred> {
   let bytes = 0;
   const target = await open(local, "w", status.mode & 0o777).catch((error: unknown) => {
     throw toWeirError(error, `Cannot write "${local.toString()}"`);
   });
   try {
-    for await (const chunk of client.readFile(path)) {
+    for await (const chunk of progress.count(client.readFile(path))) {
       await target.writeFile(chunk);
       bytes += chunk.length;
     }
@@ -59,6 +61,7 @@ export async function getTree(
   client: WeirClient,
   path: string,
   local: string,
+  progress: Progress,
 ): Promise<Transferred> {
   const total = { files: 0, bytes: 0 };
   const directories: { status: FileStatus; at: Buffer }[] = [];
@@ -69,7 +72,7 @@ export async function getTree(
       const at = Buffer.concat([Buffer.from(local), Buffer.from(each.slice(above), "latin1")]);
       if (status.kind === "file") {
         const done = await attempt(["get", showPath(each)], () =>
-          getFile(client, each, status, at),
+          getFile(client, each, status, at, progress),
         );
         total.files += done.files;
         total.bytes += done.bytes;
@@ -114,13 +117,13 @@ export async function putTree(
   client: WeirClient,
   local: string,
   path: string,
-  recursive: boolean,
-  options: WriteOptions,
+  options: WriteOptions & { readonly recursive?: true },
+  progress: Progress,
 ): Promise<Transferred> {
   const stat = await lstat(local).catch((error: unknown) => {
     throw toWeirError(error, `Cannot put "${local}"`);
   });
-  if (stat.isDirectory() && !recursive) {
+  if (stat.isDirectory() && options.recursive !== true) {
     throw new WeirError("IsDirectory", `Cannot put "${local}": it is a directory; use --recursive`);
   }
   const total = { files: 0, bytes: 0 };
@@ -131,7 +134,7 @@ export async function putTree(
     localTree(Buffer.from(local), path),
     each(async ({ kind, at, to, mode, mtimeMs }) => {
       if (kind === "file") {
-        const status = await client.writeFile(to, createReadStream(at), {
+        const status = await client.writeFile(to, progress.count(readLocal(at)), {
           writeType: options.writeType,
           writeReplicas: options.writeReplicas,
           mode,
@@ -154,18 +157,34 @@ export async function putTree(
   return total;
 }
 
+/** Opens the file only when it is first read, so that an error always has a listener. */
+async function* readLocal(at: Buffer): AsyncGenerator<Uint8Array> {
+  yield* createReadStream(at);
+}
+
+/** Returns the number of bytes that `putTree` would upload. */
+export async function localBytes(local: string, signal: AbortSignal): Promise<number> {
+  let bytes = 0;
+  for await (const { kind, size } of localTree(Buffer.from(local), "/")) {
+    signal.throwIfAborted();
+    if (kind === "file") bytes += size;
+  }
+  return bytes;
+}
+
 interface LocalEntry {
   readonly kind: "file" | "directory" | "link";
   readonly at: Buffer;
   readonly to: string;
   readonly mode: number;
+  readonly size: number;
   readonly mtimeMs: number;
 }
 
 /** Walks a local tree in pre-order, skipping devices, FIFOs and sockets. */
 async function* localTree(at: Buffer, to: string): AsyncGenerator<LocalEntry> {
   const stat = await lstat(at);
-  const common = { at, to, mode: stat.mode & 0o7777, mtimeMs: stat.mtimeMs };
+  const common = { at, to, mode: stat.mode & 0o7777, size: stat.size, mtimeMs: stat.mtimeMs };
   if (stat.isFile()) yield { kind: "file", ...common };
   else if (stat.isSymbolicLink()) yield { kind: "link", ...common };
   if (!stat.isDirectory()) return;

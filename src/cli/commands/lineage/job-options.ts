@@ -36,7 +36,7 @@ export function withJobOptions(command: Command): Command {
     .option("--stdout", "Write standard output to the first output file")
     .option("--shell", 'Run the command with /bin/sh; paths are "$WEIR_IN_0", "$WEIR_OUT_0", …')
     .option(
-      "--directory <path>",
+      "--directory <dir>",
       "Working directory, relative to --mount-point if given, else to the job's scratch directory",
     )
     .option(

@@ -26,6 +26,9 @@ import { type JobOptions, lineageOf, withJobOptions } from "./job-options.ts";
 import { registerLineageGraph } from "./graph.ts";
 import { registerApply } from "./pipeline.ts";
 import { collectPairs } from "../mounts/ufs-options.ts";
+import { withProgress } from "../../progress/progress.ts";
+import { persistingTask } from "../../progress/tasks.ts";
+import { jobsTask } from "./job-progress.ts";
 
 export function registerLineage(program: Command, context: CliContext): void {
   const lineage = addGroup(
@@ -48,7 +51,9 @@ export function registerLineage(program: Command, context: CliContext): void {
   ).action(async (argv: string[], options: JobOptions) => {
     const lineage = lineageOf(argv, options);
     await withClient(context, options, async (client, output) => {
-      const id = await client.lineages.record(lineage);
+      const id = await withProgress(context, options, { label: "Persisting inputs" }, () =>
+        client.lineages.record(lineage),
+      );
       const recorded = await client.lineages.get(id);
       printResult(output, lineageValue(recorded), () => `Recorded as lineage ${id}`);
     });
@@ -56,7 +61,9 @@ export function registerLineage(program: Command, context: CliContext): void {
   command("run <id>", "Run a recorded job, first computing any missing inputs", ["run 1"]).action(
     (id: string, options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
-        printLineage(output, await client.lineages.run(parseId(id)));
+        const task = jobsTask("Running", client, parseId(id));
+        const run = () => client.lineages.run(parseId(id));
+        printLineage(output, await withProgress(context, options, task, run));
       }),
   );
   command("ls", "List the recorded jobs", ["ls", "ls --label stage=map"])
@@ -89,7 +96,9 @@ export function registerLineage(program: Command, context: CliContext): void {
     (path: string, options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
         const jobs = await attempt(["recover", path], () =>
-          client.lineages.recover(parsePath(path)),
+          withProgress(context, options, jobsTask("Recomputing", client, parsePath(path)), () =>
+            client.lineages.recover(parsePath(path)),
+          ),
         );
         printResult(output, { path, jobs }, () =>
           jobs === 0 ? "Nothing was lost" : `Recomputed by ${countOf(jobs, "job")}`,
@@ -112,7 +121,9 @@ export function registerLineage(program: Command, context: CliContext): void {
     ["invalidate 1"],
   ).action((id: string, options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
-      const lineages = await client.lineages.invalidate(parseId(id));
+      const lineages = await withProgress(context, options, { label: "Invalidating" }, () =>
+        client.lineages.invalidate(parseId(id)),
+      );
       printResult(output, { id: Number(id), invalidated: lineages }, () => {
         return `Will run again when the outputs are read: lineage ${lineages.join(", ")}`;
       });
@@ -124,7 +135,10 @@ export function registerLineage(program: Command, context: CliContext): void {
     ["checkpoint /results"],
   ).action((path: string, options: CommonOptions) =>
     withPaths(context, options, ["checkpoint", path], async (client, output) => {
-      const files = await client.lineages.checkpoint(parsePath(path));
+      const at = parsePath(path);
+      const files = await withProgress(context, options, persistingTask(client, at), () =>
+        client.lineages.checkpoint(at),
+      );
       printResult(output, { path, files }, () => `${countOf(files, "file")} persisted`);
     }),
   );
@@ -139,7 +153,9 @@ export function registerLineage(program: Command, context: CliContext): void {
     .action((id: string, options: CommonOptions & { readonly cascade?: true }) =>
       withClient(context, options, async (client, output) => {
         const cascade = options.cascade === true;
-        const removed = await client.lineages.delete(parseId(id), { cascade });
+        const removed = await withProgress(context, options, { label: "Removing" }, () =>
+          client.lineages.delete(parseId(id), { cascade }),
+        );
         printResult(
           output,
           { id: Number(id), removed },

@@ -11,6 +11,7 @@ import { type CliContext, type CommonOptions, withClient, type AddCommand } from
 import { printResult, table } from "../../output.ts";
 import { showPath } from "../../paths.ts";
 import { parsePipeline, type PipelineJob } from "../../pipeline.ts";
+import { type Progress, withProgress } from "../../progress/progress.ts";
 
 /** The client methods needed to record a pipeline. */
 interface Recorder {
@@ -37,10 +38,13 @@ export function registerApply(command: AddCommand, context: CliContext): void {
       });
       const jobs = parsePipeline(text, file);
       await withClient(context, options, async (client, output) => {
-        const applied = await recordAll(client, jobs);
+        const task = (label: string) => ({ label, unit: "jobs", total: async () => jobs.length });
+        const applied = await withProgress(context, options, task("Recording"), (progress) =>
+          recordAll(client, jobs, progress),
+        );
         if (options.run === true) {
-          await Promise.all(
-            applied.map(({ name, id }) => attempt(["run", name], () => client.lineages.run(id))),
+          await withProgress(context, options, task("Running"), (progress) =>
+            runAll(client, applied, progress),
           );
         }
         printResult(output, applied, () =>
@@ -53,6 +57,20 @@ export function registerApply(command: AddCommand, context: CliContext): void {
     });
 }
 
+async function runAll(
+  client: WeirClient,
+  jobs: readonly Applied[],
+  progress: Progress,
+): Promise<void> {
+  progress.update({ done: 0 });
+  await Promise.all(
+    jobs.map(async ({ name, id }) => {
+      await attempt(["run", name], () => client.lineages.run(id));
+      progress.add(1);
+    }),
+  );
+}
+
 /**
  * Records the jobs in order. If one fails, rolls back those that this call recorded.
  * @throws WeirError the failed job's error, naming any jobs that could not be rolled back
@@ -60,6 +78,7 @@ export function registerApply(command: AddCommand, context: CliContext): void {
 export async function recordAll(
   client: Recorder,
   jobs: readonly PipelineJob[],
+  progress?: Progress,
 ): Promise<readonly Applied[]> {
   const applied: Applied[] = [];
   try {
@@ -69,6 +88,7 @@ export async function recordAll(
         const present = await findRecorded(client, job);
         const id = present ?? (await record(client, job));
         applied.push({ name, id, isNew: present === undefined });
+        progress?.add(1);
       });
     }
   } catch (thrown) {

@@ -5,6 +5,8 @@ import { type CliContext, withClient, withCommonOptions } from "../../context.ts
 import { type JobOptions, lineageOf, withJobOptions } from "./job-options.ts";
 import { printLineage } from "./lineage.ts";
 import { runTraced } from "./trace.ts";
+import { withProgress } from "../../progress/progress.ts";
+import { jobsTask } from "./job-progress.ts";
 
 export function registerRun(program: Command, context: CliContext): void {
   withJobOptions(withCommonOptions(program.command("run <argv...>")))
@@ -33,9 +35,13 @@ Examples:
       }
       const lineage = lineageOf(argv, options);
       return withClient(context, options, async (client, output) => {
-        const id = await client.lineages.record(lineage);
+        const id = await withProgress(context, options, { label: "Persisting inputs" }, () =>
+          client.lineages.record(lineage),
+        );
         try {
-          printLineage(output, await client.lineages.run(id));
+          const task = jobsTask("Running", client, id);
+          const run = () => client.lineages.run(id);
+          printLineage(output, await withProgress(context, options, task, run));
         } catch (error) {
           // Delete the failed job's record, because its output paths would otherwise stay taken and
           // make a retry fail. The masters keep the record if the job succeeded after all.

@@ -11,6 +11,7 @@ import { type CliContext, configOf } from "../../context.ts";
 import { pathInTable } from "../../fuse-mounts/list.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { jobOf, type JobOptions } from "./job-options.ts";
+import { withProgress } from "../../progress/progress.ts";
 
 /**
  * Runs a program on the local mount, detects the files it reads and writes, and records the job.
@@ -53,7 +54,9 @@ export async function runTraced(
   const listed = (await pathsOf(client, "directory", touched.listed)).map(showPath);
   const trace = { listed, made: touched.made.map(showPath), placeholders: undefined };
   const mount = { point, directories: [...touched.directories, ...opened].map(showPath), trace };
-  return adopt(client, { inputs, outputs, job: { ...job, mount } }, signal);
+  return withProgress(context, options, { label: "Recording" }, () =>
+    adopt(client, { inputs, outputs, job: { ...job, mount } }, signal),
+  );
 }
 
 /** Returns the paths that exist and are of the given kind. */

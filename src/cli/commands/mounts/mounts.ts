@@ -11,6 +11,8 @@ import { parsePath, showPath } from "../../paths.ts";
 import { layerChangesFrom, layersFrom, splitOptions, type LayerChangeFlags } from "./layers.ts";
 import { collectPairs, ufsOptions } from "./ufs-options.ts";
 import { redactUri } from "../../../lib/redact-uri.ts";
+import { withProgress } from "../../progress/progress.ts";
+import { persistingTask } from "../../progress/tasks.ts";
 
 interface UfsFlags {
   readonly option?: Record<string, string>;
@@ -166,7 +168,10 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
     .action((path: string, options: CommonOptions & { readonly force?: true }) =>
       withPaths(context, options, ["unmount", path], async (client, output) => {
         const force = options.force === true;
-        const discarded = await client.mounts.remove(parsePath(path), { force });
+        const at = parsePath(path);
+        const discarded = await withProgress(context, options, persistingTask(client, at), () =>
+          client.mounts.remove(at, { force }),
+        );
         const lost =
           discarded === 0 ? "" : `, and discarded ${countOf(discarded, "unpersisted change")}`;
         printResult(

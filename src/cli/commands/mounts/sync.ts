@@ -2,19 +2,11 @@
 import type { TreeSyncProgress } from "../../../client/admin/tree-sync.ts";
 import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
 import { withPaths } from "../../attempt.ts";
-import {
-  printResult,
-  countOf,
-  countText,
-  durationText,
-  type Output,
-  joinParts,
-} from "../../output.ts";
+import { printResult, countOf, countText, durationText, joinParts } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { parseInterval } from "../../units.ts";
-
-/** Minimum interval between progress lines. */
-const progressMs = 500;
+import { withProgress } from "../../progress/progress.ts";
+import { walkingTask } from "../../progress/tasks.ts";
 
 export function registerSync(command: AddCommand, context: CliContext): void {
   command(
@@ -79,8 +71,16 @@ async function walk(
   const signal = context.interruption();
   await withPaths(context, options, [verb, path], async (client, output) => {
     const { recursive } = options;
-    const onProgress = progressTo(context, output);
-    const done = await client.sync(parsePath(path), { recursive, known, signal, onProgress });
+    const at = parsePath(path);
+    // The size of the tree before the sync is the best estimate of its size in the UFS.
+    const task =
+      recursive === true
+        ? walkingTask("Syncing", client, at)
+        : { label: "Syncing", unit: "entries" };
+    const done = await withProgress(context, options, task, (progress) => {
+      const onProgress = ({ names }: TreeSyncProgress) => progress.update({ done: names });
+      return client.sync(at, { recursive, known, signal, onProgress });
+    });
     const failures = done.failures.map((each) => ({ ...each, path: showPath(each.path) }));
     printResult(output, { path, ...done, failures }, () =>
       [
@@ -93,20 +93,6 @@ async function walk(
     );
     if (done.failed > 0) context.setExitCode(1);
   });
-}
-
-/** Returns a callback that prints progress to stderr if the output is a terminal. */
-function progressTo(
-  context: CliContext,
-  output: Output,
-): ((progress: TreeSyncProgress) => void) | undefined {
-  if (output.json || context.stdout.isTTY !== true) return undefined;
-  let lastMs = performance.now();
-  return (progress) => {
-    if (performance.now() - lastMs < progressMs) return;
-    lastMs = performance.now();
-    context.stderr.write(`${summaryOf(progress)} …\n`);
-  };
 }
 
 function summaryOf(progress: TreeSyncProgress): string {

@@ -11,6 +11,8 @@ import { parsePath } from "../../paths.ts";
 import { parseReplicas, parseSize } from "../../units.ts";
 import { loadMetadata } from "../mounts/sync.ts";
 import { followTreeOp } from "./tree.ts";
+import { withProgress } from "../../progress/progress.ts";
+import { persistingTask } from "../../progress/tasks.ts";
 
 interface JobOptions extends CommonOptions {
   readonly background?: true;
@@ -72,7 +74,10 @@ export function registerDataJobs(command: AddCommand, context: CliContext): void
       const { wait = false } = options;
       const jobOptions = wait ? options : { ...options, background: true as const };
       return run(context, path, jobOptions, { what: "persist" }, async (client) => {
-        const files = await client.replicas.persist(parsePath(path), { wait });
+        const at = parsePath(path);
+        const files = await withProgress(context, options, persistingTask(client, at), () =>
+          client.replicas.persist(at, { wait }),
+        );
         const text = `${countOf(files, "file")} ${wait ? "persisted" : "queued"}`;
         return [{ path, files, persisted: wait }, text];
       });

@@ -13,12 +13,19 @@ import {
   withClient,
   addGroup,
 } from "../../context.ts";
-import { printResult, type Output, table } from "../../output.ts";
+import { countOf, countText, joinParts, printResult, type Output, table } from "../../output.ts";
 import { showPath } from "../../paths.ts";
 import { detailsText, progressText, timeText, treeOpValue, workText } from "./tree-text.ts";
+import { type Progress, type Task, withProgress } from "../../progress/progress.ts";
+import { walkingTask, removingTask } from "../../progress/tasks.ts";
 
 const pollMs = 250;
-const progressIntervalMs = 5000;
+const labels = {
+  load: "Loading",
+  free: "Freeing",
+  persist: "Persisting",
+  replicate: "Replicating",
+};
 
 export function registerTree(program: Command, context: CliContext): void {
   const tree = addGroup(program, "tree", "Manage background operations on directory trees", [
@@ -90,24 +97,9 @@ export async function followTreeOp(
     printResult(output, treeOpValue(started), () => `Operation ${started.id} is running`);
     return;
   }
-  const interruption = context.interruption();
-  let reportedMs = Date.now();
-  let current = started;
-  while (current.openDirectories > 0 || current.pendingFiles > 0) {
-    try {
-      await sleep(pollMs, undefined, { signal: interruption });
-    } catch {
-      const id = String(started.id);
-      throw new WeirError(
-        "Cancelled",
-        `Cannot wait for operation ${id} any longer: it is still running, see \`weir tree wait ${id}\``,
-      );
-    }
-    current = await client.treeOps.get(started.id);
-    if (Date.now() - reportedMs < progressIntervalMs) continue;
-    reportedMs = Date.now();
-    context.stderr.write(`${progressText(current)}\n`);
-  }
+  const current = await withProgress(context, output, taskOf(client, started), (progress) =>
+    untilFinished(client, started, progress, context.interruption()),
+  );
   if (current.failed > 0) context.setExitCode(1);
   const isDryRun = current.work.kind === "migrate" && current.work.isDryRun;
   printResult(
@@ -115,4 +107,43 @@ export async function followTreeOp(
     treeOpValue(current),
     () => `${progressText(current)}\n${detailsText(current, { isDryRun })}`,
   );
+}
+
+async function untilFinished(
+  client: WeirClient,
+  started: TreeOpInfo,
+  progress: Progress,
+  signal: AbortSignal,
+): Promise<TreeOpInfo> {
+  const { id } = started;
+  let current = started;
+  while (current.openDirectories > 0 || current.pendingFiles > 0) {
+    report(current, progress);
+    await sleep(pollMs, undefined, { signal }).catch(() => {
+      throw new WeirError(
+        "Cancelled",
+        `Cannot wait for operation ${id} any longer: it is still running, see \`weir tree wait ${id}\``,
+      );
+    });
+    current = await client.treeOps.get(id);
+  }
+  return current;
+}
+
+function taskOf(client: WeirClient, { work, path }: TreeOpInfo): Task {
+  if (work.kind === "data") return { label: labels[work.job.what], unit: "bytes" };
+  if (work.kind === "migrate" && !work.isDryRun) return { label: "Migrating", unit: "bytes" };
+  if (path === undefined) return { label: "Waiting", unit: "entries" };
+  if (work.kind === "remove") return removingTask(client, path);
+  return walkingTask(work.kind === "change" ? "Changing" : "Scanning", client, path);
+}
+
+function report(operation: TreeOpInfo, progress: Progress): void {
+  const { work, done, failed, scanned, matchedBytes, movedBytes, totalBytes, leftMs } = operation;
+  const detail = joinParts([countOf(done, "file"), failed > 0 && `${countText(failed)} failed`]);
+  if (work.kind === "change") progress.update({ done: done + failed });
+  else if (work.kind === "data")
+    progress.update({ done: matchedBytes, total: totalBytes, leftMs, detail });
+  else if (work.kind === "migrate")
+    progress.update(work.isDryRun ? { done: scanned } : { done: movedBytes, leftMs, detail });
 }

@@ -1,0 +1,28 @@
+/** Measures the progress of running or recomputing jobs. */
+import type { WeirClient } from "../../../client/client.ts";
+import type { LineageId } from "../../../lib/ids.ts";
+import type { Task } from "../../progress/progress.ts";
+import { estimateOf } from "./graph.ts";
+
+/**
+ * Follows the plan for a file, or for a job's first output. The remaining time comes from the
+ * jobs' earlier runs, if all of them ran before.
+ */
+export function jobsTask(label: string, client: WeirClient, goal: string | LineageId): Task {
+  let jobs = 0;
+  let changedMs = 0;
+  let slots: number | undefined;
+  const poll: Task["poll"] = async (progress) => {
+    if (typeof goal !== "string") goal = (await client.lineages.get(goal)).outputs[0]!.path;
+    const steps = await client.lineages.plan(goal);
+    if (steps.length !== jobs) [jobs, changedMs] = [steps.length, performance.now()];
+    progress.remaining(jobs);
+    const { totalMs, longestChainMs, unknown } = estimateOf(steps);
+    if (unknown > 0) return;
+    slots ||= (await client.lineages.bound()).slots;
+    const plannedMs = Math.max(longestChainMs, totalMs / Math.max(1, slots));
+    const leftMs = Math.round(changedMs + plannedMs - performance.now());
+    progress.update({ leftMs: leftMs > 0 ? leftMs : undefined });
+  };
+  return { label, unit: "jobs", poll };
+}

@@ -1,0 +1,111 @@
+/** Finds the completions of a command line in the command definitions and the namespace. */
+import { homedir } from "node:os";
+import type { Argument, Command, Option } from "commander";
+import { fromText } from "../../client/path-names.ts";
+import { systemClock } from "../../lib/clock.ts";
+import { type CliContext, withClient } from "../context.ts";
+import { isWeirPath, namespacePrefix, placeholderOf } from "../path-operands.ts";
+import { parsePath, showPath } from "../paths.ts";
+import type { Candidate } from "./shells.ts";
+
+const localPlaceholders = ["file", "dir", "directory", "local", "source", "target", "argv"];
+/** The shell is blocked while the cluster is asked. */
+const timeoutMs = 3000;
+const maxEntries = 2000;
+
+/** Returns the completions of the last word, or `files` if the shell should offer local files. */
+export async function complete(
+  context: CliContext,
+  program: Command,
+  words: readonly string[],
+): Promise<readonly Candidate[] | "files"> {
+  const split = words.slice(1).flatMap((word) => /^(--[a-z-]+)=(.*)$/.exec(word)?.slice(1) ?? word);
+  const word = split.pop() ?? "";
+  const { command, operand, takesOptions, config } = positionAfter(program, split);
+  const matching = (value: string | undefined, description?: string) =>
+    value?.startsWith(word) === true ? [{ rest: value.slice(word.length), description }] : [];
+  const help = command.createHelp();
+  if (takesOptions && word.startsWith("-")) {
+    return help.visibleOptions(command).flatMap((each) => matching(each.long, each.description));
+  }
+  if (operand === undefined) {
+    return help
+      .visibleCommands(command)
+      .flatMap((each) => matching(each.name(), each.description()));
+  }
+  const listed = "flags" in operand ? /<(\w+\|[\w|]+)>/.exec(operand.flags)?.[1] : undefined;
+  const choices = operand.argChoices ?? listed?.split("|");
+  if (choices !== undefined) return choices.flatMap((each) => matching(each));
+  if (!isWeirPath(command, operand)) {
+    return localPlaceholders.includes(placeholderOf(operand)) ? "files" : [];
+  }
+  const path = word.startsWith(namespacePrefix) ? word.slice(namespacePrefix.length) : word;
+  if (path === "") return [{ rest: "/" }];
+  const entries = path.startsWith("/") ? await inTime(entriesAt(context, config, path)) : [];
+  // A path that Weir does not have may lead into a local mount.
+  return entries.length > 0 ? entries : "files";
+}
+
+/** Works out what may follow `words`. */
+function positionAfter(program: Command, words: readonly string[]) {
+  let command = program;
+  let option: Option | undefined;
+  let config: string | undefined;
+  let count = 0;
+  let hasEndedOptions = false;
+  for (const word of words) {
+    const isFlag = !hasEndedOptions && /^-./.test(word);
+    const below = command.commands.find((each) => [each.name(), ...each.aliases()].includes(word));
+    if (option !== undefined && (option.required || !isFlag)) {
+      if (option.long === "--config") config = word.replace(/^~(?=\/)/, homedir());
+      option = undefined;
+    } else if (isFlag) {
+      hasEndedOptions = word === "--";
+      option = command.options.find(
+        ({ short, long, required, optional }) =>
+          (required || optional) && [short, long].includes(word),
+      );
+    } else if (below !== undefined && count === 0) command = below;
+    else count++;
+  }
+  const all = command.registeredArguments;
+  const operand: Argument | Option | undefined =
+    option ?? all[count] ?? all.find((each) => each.variadic);
+  return { command, operand, config, takesOptions: !hasEndedOptions && option?.required !== true };
+}
+
+async function entriesAt(
+  context: CliContext,
+  config: string | undefined,
+  path: string,
+): Promise<Candidate[]> {
+  const directory = path.slice(0, path.lastIndexOf("/") + 1);
+  const prefix = fromText(path.slice(directory.length));
+  // Start the listing just before the prefix, so that a large directory costs one page.
+  const after = prefix.replace(
+    /.$/s,
+    (last) => `${String.fromCharCode(last.charCodeAt(0) - 1)}\xff`,
+  );
+  return await withClient(context, config === undefined ? {} : { config }, async (client) => {
+    const { inode } = await client.stat(parsePath(directory), { follow: true });
+    const found: Candidate[] = [];
+    for await (const { name, status } of client.inodes.list(inode, after || undefined)) {
+      if (name < prefix) continue;
+      if (!name.startsWith(prefix)) break;
+      // The empty candidate keeps the shell from inserting the common prefix of a partial list.
+      if (found.length === maxEntries) return [{ rest: "" }, ...found];
+      const rest = showPath(name.slice(prefix.length));
+      const isUtf8 = prefix + fromText(rest) === name;
+      if (isUtf8) found.push({ rest: status.kind === "directory" ? `${rest}/` : rest });
+    }
+    return found;
+  });
+}
+
+/** Treats an error or a timeout as an empty result. */
+function inTime(entries: Promise<Candidate[]>): Promise<Candidate[]> {
+  return new Promise((resolve) => {
+    const cancel = systemClock.after(timeoutMs, () => resolve([]));
+    void entries.then(resolve, () => resolve([])).finally(cancel);
+  });
+}

@@ -1,0 +1,81 @@
+/**
+ * Lets every Weir path on the command line be a path in a local mount. Commands declare a Weir
+ * path by its placeholder, such as `<path>`, and receive it already translated.
+ */
+import type { Argument, Command, Option } from "commander";
+import type { WeirClient } from "../client/client.ts";
+import { isWeirMount, mountTable } from "../lib/os/mount-table.ts";
+import { attempt } from "./attempt.ts";
+import { type CliContext, configOf } from "./context.ts";
+import { type Follow, MountPaths } from "./fuse-mounts/mount-paths.ts";
+
+/** Marks a path as a namespace path, even if a local mount has the same path. */
+export const namespacePrefix = "weir:";
+
+/** A link into a mount must not make these commands remove or move the link's target. */
+const neverFollow = ["rm", "mv"];
+/** These commands can act on a link inside a mount, and decide themselves whether to follow it. */
+const actOnLinks = ["stat", "test", "cp", "ln", "chown", "chgrp", "mkdir", "mkfifo", "mknod"];
+
+/** Returns the name of an argument, or of an option's value. */
+export function placeholderOf(operand: Argument | Option): string {
+  return "flags" in operand ? (/[<[]([\w-]+)/.exec(operand.flags)?.[1] ?? "") : operand.name();
+}
+
+export function isWeirPath(command: Command, operand: Argument | Option): boolean {
+  const name = placeholderOf(operand);
+  return ["path", "from", "to"].includes(name) || (name === "target" && command.name() === "ln");
+}
+
+/** Replaces the Weir paths among a command's parsed arguments and options by namespace paths. */
+export async function translateOperands(context: CliContext, command: Command): Promise<void> {
+  const operands = operandsOf(command);
+  if (operands.length === 0) return;
+  const name = command.name();
+  const follow: Follow = neverFollow.includes(name)
+    ? "none"
+    : actOnLinks.includes(name)
+      ? "local"
+      : "all";
+  const mounts = process.platform === "linux" ? mountTable() : [];
+  let client: WeirClient | undefined;
+  const connect = async () => (client ??= await context.connect(configOf(context, command.opts())));
+  const paths = new MountPaths(mounts, connect);
+  // The target of a symbolic link is stored as it is written.
+  const isSymbolic = name === "ln" && command.opts()["symbolic"] === true;
+  try {
+    for (const { text, set } of isSymbolic ? operands.slice(-1) : operands) {
+      if (text.startsWith(`${namespacePrefix}/`)) set(text.slice(namespacePrefix.length));
+      // An empty string is usually an unset variable, and must not mean the working directory.
+      else if (text !== "" && mounts.some(isWeirMount)) {
+        set(await attempt(["use", text], () => paths.translate(context.cwd, text, follow)));
+      }
+    }
+  } finally {
+    await client?.close();
+  }
+}
+
+interface Operand {
+  readonly text: string;
+  readonly set: (path: string) => void;
+}
+
+function operandsOf(command: Command): Operand[] {
+  const found: Operand[] = [];
+  const add = (value: unknown, set: Operand["set"]) => {
+    if (typeof value === "string") found.push({ text: value, set });
+    if (!Array.isArray(value)) return;
+    for (const [index, each] of value.entries()) add(each, (path) => (value[index] = path));
+  };
+  const { processedArgs } = command;
+  for (const [index, argument] of command.registeredArguments.entries()) {
+    if (isWeirPath(command, argument))
+      add(processedArgs[index], (path) => (processedArgs[index] = path));
+  }
+  for (const option of command.options.filter((each) => isWeirPath(command, each))) {
+    const key = option.attributeName();
+    add(command.getOptionValue(key), (path) => command.setOptionValue(key, path));
+  }
+  return found;
+}

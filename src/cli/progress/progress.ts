@@ -1,0 +1,150 @@
+/**
+ * Reports the progress of long commands on standard error. A terminal gets one line that is redrawn
+ * and finally erased. Logs get a line every five seconds, as JSON with --json. Short commands print
+ * nothing and make no extra requests. WEIR_PROGRESS=0 turns the reports off.
+ */
+import { type Clock, systemClock } from "../../lib/clock.ts";
+import type { CliContext, CommonOptions } from "../context.ts";
+import { type Amounts, Estimator, reportText } from "./estimate.ts";
+
+type Place = Pick<CliContext, "stderr" | "environment">;
+type Format = { readonly json?: CommonOptions["json"] | false };
+
+export interface Task {
+  /** What the command is doing, such as `Uploading`. */
+  readonly label: string;
+  /** `bytes`, or another plural noun. */
+  readonly unit?: string;
+  /** Finds the total in the background. It is called again while it returns undefined. */
+  readonly total?: (signal: AbortSignal) => Promise<number | undefined>;
+  /** Measures work that runs elsewhere, about once a second. */
+  readonly poll?: (progress: Progress) => Promise<void>;
+}
+
+const tickMs = 250;
+const quietMs = 500;
+const pollMs = 1000;
+const logIntervalMs = 5000;
+const eraseLine = "\r\u001b[K";
+/** The terminals whose last line is a progress report. */
+const drawn = new WeakSet<Place["stderr"]>();
+
+/** Writes a message to standard error, first erasing any progress line. */
+export function printNotice(stderr: Place["stderr"], line: string): void {
+  stderr.write(`${drawn.delete(stderr) ? eraseLine : ""}${line}\n`);
+}
+
+/** Reports progress while `use` runs. Print the command's result afterwards. */
+export async function withProgress<T>(
+  context: Place,
+  format: Format,
+  task: Task,
+  use: (progress: Progress) => Promise<T>,
+): Promise<T> {
+  const progress = new Progress(context, format, task);
+  try {
+    return await use(progress);
+  } finally {
+    progress.close();
+  }
+}
+
+export class Progress {
+  readonly #stderr: Place["stderr"];
+  readonly #style: "terminal" | "lines" | "json";
+  readonly #task: Task;
+  readonly #clock: Clock;
+  readonly #startedMs: number;
+  readonly #estimator = new Estimator();
+  readonly #closed = new AbortController();
+  readonly #amounts: { -readonly [Key in keyof Amounts]: Amounts[Key] } = {};
+  #loggedMs = 0;
+  #nextPollMs = 0;
+  #cancelTick: () => void;
+
+  constructor({ stderr, environment }: Place, format: Format, task: Task, clock = systemClock) {
+    const canRedraw = stderr.isTTY === true && environment["TERM"] !== "dumb";
+    this.#style = format.json === true ? "json" : canRedraw ? "terminal" : "lines";
+    this.#stderr = stderr;
+    this.#task = task;
+    this.#clock = clock;
+    this.#startedMs = clock.monotonicMs();
+    this.#cancelTick = clock.after(quietMs, () => this.#tick());
+    if (environment["WEIR_PROGRESS"] === "0") this.close();
+  }
+
+  /** Sets the given amounts. The first `done` is the baseline of the rate. */
+  update(amounts: Amounts): void {
+    if (this.#amounts.done === undefined) this.#estimator.sample(this.#elapsedMs(), amounts);
+    Object.assign(this.#amounts, amounts);
+  }
+
+  add(count: number): void {
+    this.update({ done: (this.#amounts.done ?? 0) + count });
+  }
+
+  /** Sets the size of a backlog. A decrease counts as work done, and an increase as new work. */
+  remaining(count: number): void {
+    const { done = 0, total = 0 } = this.#amounts;
+    const all = Math.max(total, done + count);
+    this.update({ done: all - count, total: all });
+  }
+
+  /** Passes a stream through, counting its bytes. */
+  async *count(source: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+    for await (const chunk of source) {
+      this.add(chunk.length);
+      yield chunk;
+    }
+  }
+
+  /** Prints a report now. */
+  print(): void {
+    if (this.#closed.signal.aborted) return;
+    const { label, unit } = this.#task;
+    const elapsedMs = (this.#loggedMs = this.#elapsedMs());
+    const progress = {
+      label,
+      unit,
+      ...this.#estimator.sample(elapsedMs, this.#amounts),
+      elapsedMs,
+    };
+    if (this.#style === "json") this.#stderr.write(`${JSON.stringify({ progress })}\n`);
+    else if (this.#style === "lines") this.#stderr.write(`${reportText(progress)}\n`);
+    else {
+      // A line that wraps could not be erased.
+      const width = (this.#stderr.columns || 80) - 1;
+      this.#stderr.write(eraseLine + reportText(progress).slice(0, width));
+      drawn.add(this.#stderr);
+    }
+  }
+
+  close(): void {
+    this.#closed.abort();
+    this.#cancelTick();
+    if (drawn.delete(this.#stderr)) this.#stderr.write(eraseLine);
+  }
+
+  #elapsedMs(): number {
+    return Math.round(this.#clock.monotonicMs() - this.#startedMs);
+  }
+
+  #tick(): void {
+    this.#cancelTick = this.#clock.after(tickMs, () => this.#tick());
+    const nowMs = this.#elapsedMs();
+    if (nowMs >= this.#nextPollMs) void this.#poll();
+    if (this.#style === "terminal" || nowMs - this.#loggedMs >= logIntervalMs) this.print();
+  }
+
+  async #poll(): Promise<void> {
+    this.#nextPollMs = Infinity;
+    const { total, poll } = this.#task;
+    try {
+      if (total !== undefined) this.#amounts.total ??= await total(this.#closed.signal);
+      await poll?.(this);
+    } catch {
+      // A failed measurement must not fail the command, which reports its own errors.
+    }
+    this.#nextPollMs = this.#elapsedMs() + pollMs;
+  }
+}

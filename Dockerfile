@@ -14,8 +14,8 @@ RUN sh scripts/build.sh \
 
 FROM ${BASE}
 RUN apt-get update -qq \
-  && (apt-get install -y -qq --no-install-recommends nats-server strace fuse3 libfuse2 \
-    || apt-get install -y -qq --no-install-recommends nats-server strace fuse3 libfuse2t64) \
+  && (apt-get install -y -qq --no-install-recommends nats-server curl strace fuse3 libfuse2 \
+    || apt-get install -y -qq --no-install-recommends nats-server curl strace fuse3 libfuse2t64) \
   && rm -rf /var/lib/apt/lists/*
 WORKDIR /opt/weir
 COPY --from=build /opt/weir/package.json ./

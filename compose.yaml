@@ -1,13 +1,18 @@
-# A Weir cluster: nats-server, three masters, two workers and an optional FUSE mount.
+# A Weir cluster: nats-server, three masters, two workers, a gateway and an optional FUSE mount.
 #
 #   docker-compose up -d --build               Start the cluster.
 #   docker-compose exec cli weir status        Show its status, or run any other command as admin.
+#   docker-compose logs cli                    Show the link that signs you in to the dashboard.
+#   docker-compose exec cli weir dashboard     Print a new link.
 #   docker-compose --profile fuse up -d        Also mount Weir at ./mnt on the host.
 #   docker-compose down                        Persist dirty data and stop, keeping the volumes.
 #   docker-compose down --volumes              Stop and delete all data.
 #
 # Each service has a volume with only its own credentials. Every `up` renews the certificates for a
 # year; a running nats-server then needs `docker-compose kill -s HUP nats`.
+#
+# The dashboard is at https://localhost:19999; WEIR_HTTP_PORT selects another port. Browsers warn
+# about its certificate unless they trust the CA: docker-compose exec cli cat /etc/weir/certs/ca.crt
 #
 # To use another base image: WEIR_BASE=NAME:TAG docker-compose build
 
@@ -22,6 +27,7 @@ x-weir: &weir
   restart: unless-stopped
   stop_grace_period: 10s
 
+# Each process reports its own readiness. Docker does not restart a container for being unready.
 x-healthcheck: &healthcheck
   interval: 10s
   timeout: 5s
@@ -44,6 +50,8 @@ services:
           weir cert issue "$${name%-*}" --dir ca --name "$$name" --out "$$name"
           chown -R weir "$$name"
         done
+        weir cert issue gateway --dir ca --out gateway --host gateway localhost 127.0.0.1
+        chown -R weir gateway
         weir cert nats-config --dir ca > nats/nats.conf
     volumes:
       - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
@@ -55,6 +63,7 @@ services:
       - certs-worker-2:/certs/worker-2
       - certs-nats:/certs/nats
       - certs-mount:/certs/mount
+      - certs-gateway:/certs/gateway
       - certs-admin:/certs/admin
 
   nats:
@@ -70,11 +79,11 @@ services:
 
   cli:
     <<: *weir
-    entrypoint: ["sleep"]
-    command: ["infinity"]
-    healthcheck:
-      <<: *healthcheck
-      test: ["CMD", "weir", "status"]
+    entrypoint: ["sh", "-c"]
+    # Only those who control Docker can read this log, and they can already act as the admin.
+    command: ["until weir dashboard; do sleep 2; done; exec sleep infinity"]
+    environment:
+      WEIR_GATEWAY_PUBLIC_URL: https://localhost:${WEIR_HTTP_PORT:-19999}
     depends_on: *after-certs
     volumes:
       - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
@@ -85,7 +94,7 @@ services:
     command: ["master", "--name", "master-1"]
     healthcheck:
       <<: *healthcheck
-      test: ["CMD", "bash", "-c", ": </dev/tcp/$$HOSTNAME/19998"]
+      test: ["CMD", "curl", "-fsS", "--noproxy", "*", "http://127.0.0.1:19300/readyz"]
     depends_on: *after-certs
     volumes:
       - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
@@ -117,7 +126,7 @@ services:
       MALLOC_MMAP_THRESHOLD_: "131072"
     healthcheck:
       <<: *healthcheck
-      test: ["CMD", "bash", "-c", ": </dev/tcp/$$HOSTNAME/29999"]
+      test: ["CMD", "curl", "-fsS", "--noproxy", "*", "http://127.0.0.1:19310/readyz"]
     shm_size: 512m
     # Covers worker.shutdownTimeoutMs, plus time to move remaining dirty data to disk.
     stop_grace_period: 3m
@@ -140,6 +149,23 @@ services:
       - worker-2:/var/lib/weir/blocks
       - root:/var/lib/weir/root
 
+  gateway:
+    <<: *weir
+    command: ["gateway", "--host", "0.0.0.0"]
+    hostname: gateway
+    ports: ["127.0.0.1:${WEIR_HTTP_PORT:-19999}:19999"]
+    environment:
+      CURL_CA_BUNDLE: /etc/weir/certs/ca.crt
+    healthcheck:
+      <<: *healthcheck
+      test: ["CMD", "curl", "-fsS", "--noproxy", "*", "https://127.0.0.1:19999/readyz"]
+    # Running uploads finish before the workers stop.
+    stop_grace_period: 1m
+    depends_on: [worker-1, worker-2]
+    volumes:
+      - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
+      - certs-gateway:/etc/weir/certs:ro
+
   fuse:
     <<: *weir
     profiles: [fuse]
@@ -147,6 +173,9 @@ services:
     user: root
     environment:
       WEIR_FUSE_ALLOW_OTHER: "true"
+    healthcheck:
+      <<: *healthcheck
+      test: ["CMD", "curl", "-fsS", "--noproxy", "*", "http://127.0.0.1:19320/readyz"]
     devices: [/dev/fuse]
     cap_add: [SYS_ADMIN]
     security_opt: ["apparmor:unconfined"]
@@ -172,6 +201,7 @@ volumes:
   certs-worker-2:
   certs-nats:
   certs-mount:
+  certs-gateway:
   certs-admin:
   master-1:
   master-2:

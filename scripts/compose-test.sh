@@ -11,6 +11,7 @@ command -v "${compose%% *}" >/dev/null 2>&1 && docker info >/dev/null 2>&1 || {
   exit 1
 }
 compose="$compose --project-name weir-compose-test --file compose.yaml"
+export WEIR_HTTP_PORT="${WEIR_HTTP_PORT:-19989}"
 say() { printf '%s\n' "· $*"; }
 weir() { $compose exec -T cli weir "$@"; }
 fail() {
@@ -41,7 +42,7 @@ leader=$(leader_of)
 say "leader $leader, two workers"
 
 for expected in "master-1 ca.crt master.pem secret" "worker-1 ca.crt secret worker.pem" \
-  "nats ca.crt nats.conf nats.pem" "cli admin.pem ca.crt"; do
+  "nats ca.crt nats.conf nats.pem" "cli admin.pem ca.crt" "gateway ca.crt gateway.pem"; do
   found=$($compose exec -T "${expected%% *}" ls /etc/weir/certs | xargs)
   [ "$found" = "${expected#* }" ] || fail "${expected%% *} has the credentials: $found"
 done
@@ -53,6 +54,23 @@ trap 'rm -f expected.$$; $compose down --volumes --timeout 10 >/dev/null 2>&1' E
 weir fs put - /before <expected.$$ >/dev/null || fail "a file could not be written"
 [ "$(weir fs cat /before)" = "$(cat expected.$$)" ] || fail "the file has the wrong content"
 say "a file written and read"
+
+within_a_minute() {
+  for _ in $(seq 60); do "$@" && return; sleep 1; done
+  return 1
+}
+is_healthy() { [ "$(docker inspect -f '{{.State.Health.Status}}' "$($compose ps -q "$1")")" = healthy ]; }
+for service in master-1 master-2 master-3 worker-1 worker-2 gateway; do
+  within_a_minute is_healthy $service || fail "$service is not healthy"
+done
+has_link() { link=$($compose logs cli | grep -o "https://localhost:$WEIR_HTTP_PORT/#token=[A-Za-z0-9._-]*"); }
+within_a_minute has_link || fail "no sign-in link was printed"
+http() { $compose exec -T cli curl -fsS --noproxy '*' --cacert /etc/weir/certs/ca.crt "$@"; }
+http -H "Authorization: Bearer ${link##*=}" https://gateway:19999/api/v1/whoami | grep -q '"admin"' ||
+  fail "the link does not sign the admin in"
+http https://gateway:19999/ | grep -qi '<html' || fail "the dashboard is not served"
+[ "$($compose port gateway 19999)" = "127.0.0.1:$WEIR_HTTP_PORT" ] || fail "the gateway is not on loopback"
+say "all services healthy; the printed link signs in"
 
 $compose kill -s SIGKILL "$leader" >/dev/null 2>&1
 [ "$(weir fs cat /before)" = "$(cat expected.$$)" ] || fail "the file cannot be read without $leader"

@@ -26,6 +26,7 @@ import { type CliContext, fullName } from "./context.ts";
 import { showMessage } from "./paths.ts";
 import { registerCompletion } from "./completion/command.ts";
 import { translateOperands } from "./path-operands.ts";
+import { registerDashboard } from "./commands/cluster/dashboard.ts";
 
 const usageExitCode = 64;
 
@@ -42,6 +43,7 @@ export function buildProgram(context: CliContext, version: string): Command {
   registerStop(program, context);
   registerDestroy(program, context);
   registerStatus(program, context);
+  registerDashboard(program, context);
   registerServers(program, context);
   registerFuse(program, context);
   registerFs(program, context);

@@ -32,6 +32,8 @@ export interface ChildSpec {
 /** The information that a process logs when it becomes ready. */
 export interface Readiness {
   readonly port: number | undefined;
+  /** The base URL of a gateway. */
+  readonly url?: string;
 }
 
 const firstBackoffMs = 200;
@@ -210,8 +212,9 @@ export function parseReadiness(text: string, ready: RegExp): Readiness | undefin
   if (match === null) return undefined;
   if (match[1] === undefined) return { port: undefined };
   try {
-    const report = JSON.parse(match[1]) as { port?: unknown };
-    return { port: typeof report.port === "number" ? report.port : undefined };
+    const report = JSON.parse(match[1]) as { port?: unknown; url?: unknown };
+    const port = typeof report.port === "number" ? report.port : undefined;
+    return typeof report.url === "string" ? { port, url: report.url } : { port };
   } catch {
     return undefined;
   }

@@ -1,6 +1,6 @@
 /**
- * Starts, supervises and stops a local cluster: nats-server, three masters, two workers and a
- * mount, each in its own process.
+ * Starts, supervises and stops a local cluster: nats-server, three masters, two workers, a gateway
+ * and a mount, each in its own process.
  *
  * Invariants
  * 1. This process holds the state directory's lock while the cluster runs.
@@ -48,6 +48,7 @@ export interface LocalClusterOptions {
   readonly home: string;
   readonly ports: "default" | "auto";
   readonly fuse: boolean;
+  readonly gateway?: boolean;
   /** Run without TLS and authentication. The next start does not remember this. */
   readonly insecure?: boolean;
   /** Use a temporary state, which is deleted when the cluster stops. */
@@ -75,6 +76,8 @@ export class LocalCluster {
   readonly workers: readonly SupervisedChild[];
   readonly nats: SupervisedChild;
   readonly mount: SupervisedChild | undefined;
+  /** The base URL of the REST API and the dashboard, if there is a gateway. */
+  readonly url: string | undefined;
   /** Time from starting the first process until the leader, workers and mount were ready. */
   readonly upAfterMs: number;
   /** Whether this start created the cluster. */
@@ -90,6 +93,7 @@ export class LocalCluster {
     this.masters = parts.masters;
     this.workers = parts.workers;
     this.mount = parts.mount;
+    this.url = parts.gateway && (parts.config.gateway.publicUrl ?? parts.gateway.readiness()?.url);
     this.isNew = parts.isNew;
     this.#parts = parts;
     this.upAfterMs = upAfterMs;
@@ -117,13 +121,14 @@ export class LocalCluster {
         options.onEvent(`left by an earlier start: ${line}`);
       const nats = requireNatsServer();
       if (options.fuse) requireFuse(layout);
-      const ports = options.ports === "auto" ? await autoPorts(3) : defaultClusterPorts;
+      const ports = await choosePorts(layout, options);
       await requireFree(ports);
       parts = await prepare({ layout, lock, nats, ports, options });
       const toAdd = mastersToAdd(layout, parts.config);
       const startedMs = performance.now();
       const all = [parts.nats, ...parts.masters, ...parts.workers];
       if (parts.mount !== undefined) all.push(parts.mount);
+      if (parts.gateway !== undefined) all.push(parts.gateway);
       await Promise.all(all.map((child) => child.start()));
       await Promise.all([
         addMasters(parts.config, toAdd, signal),
@@ -161,6 +166,7 @@ export class LocalCluster {
 }
 
 interface Parts {
+  readonly gateway: SupervisedChild | undefined;
   readonly layout: Layout;
   readonly config: Config;
   readonly nats: SupervisedChild;
@@ -169,6 +175,13 @@ interface Parts {
   readonly mount: SupervisedChild | undefined;
   readonly isNew: boolean;
   readonly lock: Lock;
+}
+
+async function choosePorts(layout: Layout, options: LocalClusterOptions): Promise<ClusterPorts> {
+  const ports = options.ports === "auto" ? await autoPorts(3) : defaultClusterPorts;
+  if (options.gateway !== true) return ports;
+  const configured = readSettings(layout).gateway?.port;
+  return { ...ports, gateway: await gatewayPort(options.ports, configured) };
 }
 
 async function prepare(from: {
@@ -205,7 +218,7 @@ async function prepare(from: {
     options.ports,
   );
   const child = (
-    part: "master" | "worker" | "fuse",
+    part: "master" | "worker" | "fuse" | "gateway",
     name: string,
     more: readonly string[],
     environment: Record<string, string>,
@@ -258,6 +271,7 @@ async function prepare(from: {
         ...workerEnvironment(layout, name, config),
       }),
     ),
+    gateway: options.gateway === true ? child("gateway", "gateway", [], {}) : undefined,
     mount: options.fuse
       ? child("fuse", "fuse", ["--mount", layout.mountPoint, "--keep-dead-mount"], {}, () =>
           prepareMountPoint(layout),
@@ -311,6 +325,8 @@ async function takeDown(
     channel.send({ progress });
     shutdown?.onProgress(progress);
   };
+  // The gateway stops first, so that write-back includes the uploads that it completes.
+  await parts.gateway?.stop(parts.config.gateway.shutdownTimeoutMs + graceMs);
   const report = await stopDataPath(parts, shutdown && { ...shutdown, timeoutMs, onProgress });
   await Promise.all(parts.masters.map((child) => child.stop(graceMs)));
   recordStop(layout, report);

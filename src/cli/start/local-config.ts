@@ -96,10 +96,18 @@ export function localConfigText(
           .flatMap((first) => workerNames.map((name) => join(dirname(first), name))),
       ],
     },
+    gateway: gatewaySettings(ports.gateway, settings.gateway),
     security: { ...settings.security, certsDir: layout.certs },
     fuse: { ...settings.fuse, mountPoint: layout.mountPoint },
   };
   return `# Overwritten by each "weir start". Put your settings in weir.yaml beside .weir.\n${stringify(values)}`;
+}
+
+function gatewaySettings(port: number | undefined, own: Settings["gateway"]): Settings["gateway"] {
+  if (port === undefined) return own;
+  // With a configured URL, commands find the gateway even while all masters are down.
+  const isPlain = (own?.host ?? "127.0.0.1") === "127.0.0.1" && own?.certFile === undefined;
+  return { publicUrl: isPlain ? `http://127.0.0.1:${port}` : undefined, ...own, port };
 }
 
 /** Parses the generated configuration for use by the `weir start` process itself. */

@@ -7,6 +7,8 @@ import { WeirError } from "../../lib/errors.ts";
 
 export interface ClusterPorts {
   readonly nats: number;
+  /** Absent if the cluster has no gateway. */
+  readonly gateway?: number | undefined;
   readonly masters: readonly { readonly rpc: number; readonly raft: number }[];
 }
 
@@ -92,6 +94,11 @@ export async function autoPorts(masters: number): Promise<ClusterPorts> {
   };
 }
 
+/** Returns the gateway's port. It is never 0, so that links survive a restart of the gateway. */
+export async function gatewayPort(choice: "default" | "auto", configured = 19999): Promise<number> {
+  return choice === "auto" || configured === 0 ? (await freePorts(1))[0]! : configured;
+}
+
 /**
  * Checks that all ports are free.
  * @throws WeirError `Unavailable` naming the first port in use and, if known, its process
@@ -104,6 +111,7 @@ export async function requireFree(ports: ClusterPorts): Promise<void> {
       [`master-${index + 1} (raft)`, master.raft],
     ]),
   ];
+  if (ports.gateway !== undefined) named.push(["the gateway", ports.gateway]);
   const free = await Promise.all(named.map(([, port]) => isFree(port)));
   const place = free.indexOf(false);
   if (place === -1) return;

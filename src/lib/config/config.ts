@@ -264,6 +264,11 @@ export const configSchema = z
         /** TCP port of the REST API, the dashboard and the gateway's own metrics. */
         port: port.default(19999),
         /**
+         * URL that `weir dashboard` and `weir status` show, such as that of a load balancer.
+         * Default: the address of a running gateway.
+         */
+        publicUrl: z.url({ protocol: /^https?$/ }).optional(),
+        /**
          * PEM certificate chain for HTTPS, for example from a CA that browsers trust. Setting it
          * turns on TLS on loopback too. Default: the gateway's cluster certificate.
          */

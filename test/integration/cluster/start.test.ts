@@ -68,6 +68,7 @@ function weir(home: string, ...args: string[]): Ended {
   const ended = spawnSync(process.execPath, [main, ...args], {
     cwd: home,
     encoding: "utf8",
+    env: { ...process.env, WEIR_PROGRESS: args[0] === "stop" ? "1" : "0" },
     timeout: 60 * seconds,
   });
   return { status: ended.status, output: ended.stdout + ended.stderr };
@@ -152,8 +153,8 @@ describe("weir start", function () {
       const start = new Start(home, "--no-fuse", "--ephemeral");
       starts.push(start);
       await start.up();
-      // supervisor, nats-server, three masters, two workers
-      assert.equal(processesOf(home).length, 7);
+      // supervisor, nats-server, three masters, two workers, gateway
+      assert.equal(processesOf(home).length, 8);
       const status = JSON.parse(weir(home, "status", "--json").output) as {
         leader: string;
         workers: { state: string }[];

@@ -3,7 +3,7 @@
  * demonstration, called the tour.
  */
 import { once } from "node:events";
-import { type Command, InvalidArgumentError } from "commander";
+import { type Command, InvalidArgumentError, Option } from "commander";
 import { WeirClient } from "../../../client/client.ts";
 import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
 import { silentLogger } from "../../../lib/logger.ts";
@@ -13,6 +13,8 @@ import { EventLog } from "../../start/event-log.ts";
 import { LocalCluster } from "../../start/local-cluster.ts";
 import { type TourOutcome, runTour } from "../../tour/tour.ts";
 import { withShutdownProgress } from "../../progress/shutdown.ts";
+import { outliveParent, reportStarted, type Started, startDetached } from "../../start/detach.ts";
+import { createOwnerToken, isPrivate, linkTtlMs, signInLink } from "../../start/sign-in.ts";
 
 interface StartOptions extends CommonOptions {
   readonly tour?: true;
@@ -21,21 +23,35 @@ interface StartOptions extends CommonOptions {
   readonly insecure?: true;
   readonly s3?: true;
   readonly fuse: boolean;
+  readonly gateway: boolean;
+  readonly detach?: true;
+  /** Set in the background process that --detach starts. */
+  readonly detachedChild?: true;
   readonly data?: string;
   readonly ports: "default" | "auto";
 }
+
+const exitStatusOf = { passed: 0, failed: 1, interrupted: 130 };
 
 export function registerStart(program: Command, context: CliContext): void {
   program
     .command("start")
     .description(
-      "Start a local cluster (NATS, three masters, two workers) with a mount at ./mnt and state in ./.weir",
+      "Start a local cluster (NATS, three masters, two workers, a gateway) with a mount at ./mnt and state in ./.weir",
     )
+    .addOption(
+      new Option(
+        "-d, --detach",
+        "Run in the background, and return once the cluster is ready",
+      ).conflicts("once"),
+    )
+    .addOption(new Option("--detached-child").hideHelp())
     .option("--tour", "Run a demonstration on real data after starting")
     .option("--once", "Exit after the tour or start-up, non-zero on failure; implies --ephemeral")
     .option("--ephemeral", "Use a temporary state and delete it on exit; saved state is untouched")
     .option("--s3", "Also start an S3 server and mount a bucket during the tour")
     .option("--no-fuse", "Do not mount; the tour uses the CLI and the SDK instead")
+    .option("--no-gateway", "Do not serve the REST API and the dashboard")
     .option("--data <dir>", "Directory of sample files for --tour to read")
     .option(
       "--ports <default|auto>",
@@ -50,6 +66,7 @@ export function registerStart(program: Command, context: CliContext): void {
       `
 Examples:
   $ weir start                     Run until Ctrl-C, keeping the files of earlier runs
+  $ weir start --detach            Run in the background until weir stop
   $ weir start --tour --once       Run the tour on a temporary cluster, then exit
   $ weir start --ephemeral         Run an empty cluster that is deleted on exit
   $ weir start --tour --data /srv/photos --no-fuse
@@ -57,13 +74,31 @@ Examples:
 Settings are read from ./weir.yaml. For example, the tiers of each worker:
   worker: { tiers: [{ medium: MEM, quotaBytes: 4e9 }, { medium: SSD, quotaBytes: 1e11 }] }`,
     )
-    .action((options: StartOptions) => start(options, context));
+    .action((options: StartOptions) => (options.detach ? detach : start)(options, context));
+}
+
+async function detach(options: StartOptions, context: CliContext): Promise<void> {
+  const switches = ["tour", "ephemeral", "insecure", "s3", "json"] as const;
+  const started = await startDetached(context, [
+    ...switches.filter((name) => options[name]).map((name) => `--${name}`),
+    ...(["fuse", "gateway"] as const)
+      .filter((name) => !options[name])
+      .map((name) => `--no-${name}`),
+    ...(options.data === undefined ? [] : [`--data=${options.data}`]),
+    `--ports=${options.ports}`,
+  ]);
+  context.setExitCode(started.status);
+  if (started.pid === undefined) return;
+  const output = outputOf(context, options);
+  printLink(context, output, started);
+  printEvent(output, `Running in the background (process ${started.pid}) until weir stop.`, "dim");
 }
 
 async function start(options: StartOptions, context: CliContext): Promise<void> {
   const signal = context.interruption();
   const output = outputOf(context, options);
   const events = new EventLog(output);
+  if (options.detachedChild) outliveParent((line) => events.add(line));
   let cluster: LocalCluster;
   try {
     cluster = await LocalCluster.start(
@@ -71,6 +106,7 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
         home: context.cwd,
         ports: options.ports,
         fuse: options.fuse,
+        gateway: options.gateway,
         insecure: options.insecure === true,
         ephemeral: options.ephemeral === true || options.once === true,
         onEvent: (line) => events.add(line),
@@ -87,6 +123,7 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
 
   let outcome: TourOutcome = "passed";
   try {
+    const token = options.once ? undefined : await ownerToken(context, cluster, events);
     // The tour (the --tour demonstration) erases a worker's data to show recovery, so it runs only
     // on a new cluster, which holds no user data.
     if (options.tour === true && cluster.isNew) {
@@ -105,7 +142,12 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
       }
     }
     if (options.once !== true && !signal.aborted) {
-      printEvent(output, "The cluster stays up. Ctrl-C stops it.", "dim");
+      const started = { status: exitStatusOf[outcome], url: cluster.url, token };
+      if (options.detachedChild) reportStarted(context, started);
+      else {
+        printLink(context, output, started);
+        printEvent(output, "The cluster stays up. Ctrl-C stops it.", "dim");
+      }
       await once(signal, "abort");
     }
   } finally {
@@ -114,10 +156,35 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
     const report = await withShutdownProgress(context, options, (onProgress) =>
       cluster.stop({ keepLogs: outcome !== "passed", shutdown: { skipWriteback, onProgress } }),
     );
-    for (const line of report.messages) printEvent(output, line);
+    for (const line of report.messages) {
+      if (options.detachedChild) events.add(line);
+      else printEvent(output, line);
+    }
     if (!report.isSafe) outcome = "failed";
   }
-  context.setExitCode(outcome === "passed" ? 0 : outcome === "failed" ? 1 : 130);
+  context.setExitCode(exitStatusOf[outcome]);
+}
+
+/** Replaces the sign-in tokens of earlier runs. The cluster stays usable if this fails. */
+async function ownerToken(
+  context: CliContext,
+  { config, layout, url }: LocalCluster,
+  events: EventLog,
+): Promise<string | undefined> {
+  if (url === undefined || config.security.insecure) return undefined;
+  try {
+    return await createOwnerToken(context, config, { keep: 0, ttlMs: linkTtlMs, layout });
+  } catch (error) {
+    events.add(`no sign-in link: ${toWeirError(error, "Cannot create a token").message}`);
+    return undefined;
+  }
+}
+
+function printLink(context: CliContext, output: Output, { url, token }: Started): void {
+  if (url === undefined) return;
+  const isSafe = token === undefined || isPrivate(context.stdout);
+  const link = isSafe ? signInLink(url, token) : `${url} (for a sign-in link, run: weir dashboard)`;
+  printEvent(output, `Dashboard: ${link}`);
 }
 
 /**

@@ -21,8 +21,9 @@ import { disksText } from "../../disks-text.ts";
 import { printResult, bytesText, countOf, countText, sheet, table } from "../../output.ts";
 import { showPath } from "../../paths.ts";
 import { stateOf } from "../../../client/admin/workers.ts";
+import { type Addresses, addressesOf } from "../../endpoints.ts";
 
-interface Status extends ClusterView {
+interface Status extends ClusterView, Partial<Addresses> {
   readonly problems: readonly Problem[];
   /** This machine's configured mount point, and whether it is mounted. */
   readonly mount: { readonly path: string; readonly mounted: boolean };
@@ -40,14 +41,16 @@ export function registerStatus(program: Command, context: CliContext): void {
       // Without a leader, use a short timeout so that the command reports the current state instead
       // of waiting for an election.
       const deadlineMs = view.leader === undefined ? 500 : undefined;
-      const problems = await listProblems(masters, config, deadlineMs).finally(() =>
-        masters.close(),
-      );
+      const [problems, addresses] = await Promise.all([
+        listProblems(masters, config, deadlineMs),
+        addressesOf(masters, config),
+      ]).finally(() => masters.close());
       const path = config.fuse.mountPoint;
       const mounts = view.mounts.map((each) => ({ ...each, path: showPath(each.path) }));
       const status: Status = {
         problems,
         ...view,
+        ...addresses,
         mounts,
         mount: { path, mounted: mountAt(path) !== undefined },
       };
@@ -85,6 +88,7 @@ export function statusText(status: Status): string {
     ["leader", status.leader ?? "none"],
     ["inodes", status.inodes === undefined ? "unknown" : countText(status.inodes)],
     ["replicas", replicasText(status.underReplicatedPaths ?? 0)],
+    ["dashboard", status.endpoints?.http],
     ["mount", `${status.mount.path} (${status.mount.mounted ? "mounted" : "not mounted"})`],
   ]);
   const masters = table(

@@ -1,0 +1,86 @@
+/** `weir dashboard`: prints a link that signs the caller in to the dashboard. */
+import type { Command } from "commander";
+import { connectMasters, viewCluster } from "../../../client/admin/cluster-view.ts";
+import type { Config } from "../../../lib/config/config.ts";
+import { findConfig } from "../../../lib/config/find-config.ts";
+import { WeirError } from "../../../lib/errors.ts";
+import {
+  type CliContext,
+  type CommonOptions,
+  commandsBelow,
+  configOf,
+  outputOf,
+} from "../../context.ts";
+import { addressesOf } from "../../endpoints.ts";
+import { printResult } from "../../output.ts";
+import { layoutOfConfig } from "../../start/restored.ts";
+import { createOwnerToken, linkTtlMs, savedOwnerToken, signInLink } from "../../start/sign-in.ts";
+import { parseDuration } from "../../units.ts";
+import { lockHolder } from "../../../lib/os/pid-lock.ts";
+
+interface DashboardOptions extends CommonOptions {
+  readonly ttl?: number;
+}
+
+const maxLinks = 10;
+
+export function registerDashboard(program: Command, context: CliContext): void {
+  commandsBelow(program)("dashboard", "Print a link that signs you in to the dashboard", [
+    "dashboard",
+    "dashboard --ttl 1h",
+  ])
+    .option("--ttl <duration>", "Lifetime of the link (default: 7d)", parseDuration)
+    .addHelpText(
+      "after",
+      `
+Keep the link secret. With an admin certificate it has a new token of the admin weir-owner,
+and only the latest ${maxLinks} links stay valid. Otherwise it has your own token.`,
+    )
+    .action(async (options: DashboardOptions) => {
+      const config = configOf(context, options);
+      const masters = connectMasters(config);
+      const { endpoints } = await addressesOf(masters, config).finally(() => masters.close());
+      const url = endpoints.http;
+      if (url === undefined) {
+        throw new WeirError(
+          "Unavailable",
+          "Cannot find a gateway. Hint: run weir gateway, or set gateway.publicUrl",
+        );
+      }
+      const own = masters.credentials?.token();
+      if (own !== undefined && options.ttl !== undefined) {
+        throw new WeirError("InvalidArgument", "Cannot use --ttl: the link has your own token");
+      }
+      const token = config.security.insecure
+        ? undefined
+        : (own ?? (await ownerToken(context, config, options)));
+      printResult(
+        outputOf(context, options),
+        { url, token, link: signInLink(url, token) },
+        ({ link }) => link,
+      );
+    });
+}
+
+async function ownerToken(
+  context: CliContext,
+  config: Config,
+  options: DashboardOptions,
+): Promise<string> {
+  const layout = layoutOfConfig(findConfig(context, options.config));
+  if (layout !== undefined && (await viewCluster(config)).leader === undefined) {
+    if (lockHolder(layout.lock) === undefined) {
+      throw new WeirError(
+        "Unavailable",
+        "Cannot sign in: the cluster is stopped. Hint: weir start",
+      );
+    }
+    const saved = options.ttl === undefined ? savedOwnerToken(layout) : undefined;
+    if (saved !== undefined) {
+      context.stderr.write("The cluster has no leader, so this is the previous link.\n");
+      return saved;
+    }
+  }
+  const ttlMs = options.ttl ?? linkTtlMs;
+  return createOwnerToken(context, config, { keep: maxLinks - 1, ttlMs, layout });
+}

@@ -1,0 +1,31 @@
+/** Finds the addresses at which a cluster serves HTTP. */
+import { hostname } from "node:os";
+import { listProcesses } from "../client/admin/process-list.ts";
+import type { Config } from "../lib/config/config.ts";
+import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+
+export interface Addresses {
+  /** The base URL for each protocol. `http` is absent if no gateway is known. */
+  readonly endpoints: { readonly http: string | undefined };
+  /** All running gateways. */
+  readonly gateways: readonly { id: string; host: string; url: string }[];
+  /** The URL of each running process's metrics, by process id. */
+  readonly metrics: Readonly<Record<string, string | undefined>>;
+}
+
+/** Prefers `gateway.publicUrl`, then a gateway on this host. Needs no quorum. */
+export async function addressesOf(masters: MasterConnection, config: Config): Promise<Addresses> {
+  const running = (await listProcesses(masters, config, 1000)).filter(({ isUp }) => isUp);
+  const gateways = running
+    .filter(({ kind }) => kind === "gateway")
+    .map(({ id, host, address }) => ({ id, host, url: address }));
+  // The loopback address of another host would lead to a different program here.
+  const reachable =
+    gateways.find(({ host }) => host === hostname()) ??
+    gateways.find(({ url }) => !/\/\/(127\.|localhost:|\[::1\])/.test(url));
+  return {
+    endpoints: { http: config.gateway.publicUrl?.replace(/\/+$/, "") ?? reachable?.url },
+    gateways,
+    metrics: Object.fromEntries(running.map(({ id, metricsUrl }) => [id, metricsUrl])),
+  };
+}

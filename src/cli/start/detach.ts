@@ -1,0 +1,64 @@
+/**
+ * `weir start --detach` runs the supervisor in a session of its own, and relays its output until it
+ * is ready or has failed. The supervisor never holds the caller's terminal or pipes.
+ */
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { constants } from "node:os";
+import { createInterface } from "node:readline";
+import { nodeArguments } from "../../lib/package.ts";
+import type { CliContext } from "../context.ts";
+
+export interface Started {
+  /** The exit status for the command. */
+  readonly status: number;
+  /** The supervisor, if it still runs. */
+  readonly pid?: number;
+  /** The gateway's URL, and the token that signs the owner in. */
+  readonly url?: string | undefined;
+  readonly token?: string | undefined;
+}
+
+const marker = "READY ";
+
+/** Runs `weir start ARGS` in the background. An interruption stops it. */
+export async function startDetached(
+  context: CliContext,
+  args: readonly string[],
+): Promise<Started> {
+  const interruption = context.interruption();
+  const child = spawn(
+    process.execPath,
+    [...nodeArguments("cli/main"), "start", "--detached-child", ...args],
+    {
+      cwd: context.cwd,
+      env: { ...context.environment },
+      detached: true,
+      stdio: ["ignore", "pipe", "pipe"],
+    },
+  );
+  await once(child, "spawn");
+  const closed = once(child, "close");
+  interruption.addEventListener("abort", () => child.kill("SIGTERM"));
+  child.stderr.setEncoding("utf8").on("data", (text: string) => context.stderr.write(text));
+  for await (const line of createInterface(child.stdout)) {
+    if (!line.startsWith(marker)) context.stdout.write(`${line}\n`);
+    else if (!interruption.aborted) return JSON.parse(line.slice(marker.length)) as Started;
+  }
+  await closed;
+  const { exitCode, signalCode } = child;
+  if (signalCode === null) return { status: exitCode || 130 };
+  context.stderr.write(`Cannot start: the supervisor was ended by ${signalCode}\n`);
+  return { status: 128 + constants.signals[signalCode] };
+}
+
+/** In the supervisor: keeps it running after the process that reads its output has exited. */
+export function outliveParent(onCrash: (line: string) => void): void {
+  process.stdout.removeAllListeners("error").on("error", () => undefined);
+  process.on("uncaughtExceptionMonitor", (error) => onCrash(error.stack ?? String(error)));
+}
+
+/** In the supervisor: lets `startDetached` return. */
+export function reportStarted(context: CliContext, started: Started): void {
+  context.stdout.write(`${marker}${JSON.stringify({ ...started, pid: process.pid })}\n`);
+}

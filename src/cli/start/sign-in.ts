@@ -1,0 +1,65 @@
+/**
+ * Creates links that sign the administrator in to the dashboard. The token is in the URL's
+ * fragment, which browsers do not send to servers or proxies.
+ */
+import { existsSync, fstatSync, readFileSync } from "node:fs";
+import { join } from "node:path";
+import type { Config } from "../../lib/config/config.ts";
+import type { Layout } from "../../lib/config/local-layout.ts";
+import { undefinedOn } from "../../lib/errors.ts";
+import { replaceFile } from "../../lib/os/private-files.ts";
+import type { CliContext } from "../context.ts";
+
+/** The admin user to whom the links' tokens belong. */
+const userName = "weir-owner";
+export const linkTtlMs = 7 * 86_400_000;
+
+export function signInLink(url: string, token: string | undefined): string {
+  return `${url.replace(/\/+$/, "")}/${token === undefined ? "" : `#token=${token}`}`;
+}
+
+/**
+ * Creates a token, and revokes all but the `keep` latest earlier ones. A local cluster also saves
+ * it in its private state directory, because no token can be created without a quorum.
+ */
+export async function createOwnerToken(
+  context: CliContext,
+  config: Config,
+  { keep, ttlMs, layout }: { keep: number; ttlMs: number; layout: Layout | undefined },
+): Promise<string> {
+  const client = await context.connect(config);
+  const { users } = client;
+  try {
+    const owner = (await users.list()).find(({ name }) => name === userName);
+    if (owner === undefined) {
+      const ids = { uid: process.getuid?.() ?? 0, gid: process.getgid?.() ?? 0, groups: [] };
+      await users
+        .add({ name: userName, role: "admin", ...ids })
+        .catch(undefinedOn("AlreadyExists"));
+    }
+    for (const { id } of owner?.tokens.toReversed().slice(keep) ?? []) {
+      await users.revokeToken(id).catch(undefinedOn("NotFound"));
+    }
+    const { token } = await users.createToken(userName, { ttlMs });
+    if (layout !== undefined) replaceFile(tokenFile(layout), token);
+    return token;
+  } finally {
+    await client.close();
+  }
+}
+
+/** Returns the latest token of a local cluster. It may have expired. */
+export function savedOwnerToken(layout: Layout): string | undefined {
+  return existsSync(tokenFile(layout)) ? readFileSync(tokenFile(layout), "utf8") : undefined;
+}
+
+/** Whether a stream is a terminal or a private file. A pipe may end in any log, so it is neither. */
+export function isPrivate({ isTTY, fd }: CliContext["stdout"]): boolean {
+  if (isTTY === true) return true;
+  const stat = fd === undefined ? undefined : fstatSync(fd);
+  return stat !== undefined && stat.isFile() && (stat.mode & 0o077) === 0;
+}
+
+function tokenFile(layout: Layout): string {
+  return join(layout.state, "owner-token");
+}

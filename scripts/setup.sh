@@ -88,7 +88,7 @@ missing_packages() {
     command -v ceph-osd >/dev/null 2>&1 || echo ceph-osd
   fi
   if [ "$want_programs" = yes ]; then
-    for program in git rsync make python3 fio strace curl jq; do
+    for program in git rsync make python3 fio strace curl jq zsh fish; do
       command -v $program >/dev/null 2>&1 || echo $program
     done
   fi
@@ -119,6 +119,7 @@ purpose_of() {
     fuse3) echo "mounts file systems (fusermount)" ;;
     libfuse2) echo "libfuse.so.2, used by the fuse-native package" ;;
     git | rsync | gcc | make | python3 | fio | libc6-dev) echo "run on a mount by the tests" ;;
+    zsh | fish) echo "used by the test of shell completion" ;;
     curl | jq) echo "used by the scripts in test/scenarios" ;;
     prometheus) echo "checks metrics and alert rules in the monitoring tests" ;;
     strace) echo "sees which files a program opens (weir run --trace)" ;;

@@ -87,7 +87,19 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
       : { problem: "fusermount is missing", hint: "sudo apt-get install fuse3" };
   },
   programs: () =>
-    withPackages(["git", "rsync", "gcc", "make", "python3", "fio", "strace", "curl", "jq"]),
+    withPackages([
+      "git",
+      "rsync",
+      "gcc",
+      "make",
+      "python3",
+      "fio",
+      "strace",
+      "curl",
+      "jq",
+      "zsh",
+      "fish",
+    ]),
   s3: () => withPackages(["radosgw", "ceph-mon", "ceph-osd"]),
   netns: () =>
     spawnSync("unshare", ["--net", "true"], { stdio: "ignore" }).status === 0

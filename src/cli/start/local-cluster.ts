@@ -31,6 +31,7 @@ import { type Lock, takeLock } from "../../lib/os/pid-lock.ts";
 import {
   autoPorts,
   type ClusterPorts,
+  gatewayPort,
   metricsEnvironments,
   requireFree,
   defaultClusterPorts,

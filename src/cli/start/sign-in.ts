@@ -41,7 +41,7 @@ export async function createOwnerToken(
       await users.revokeToken(id).catch(undefinedOn("NotFound"));
     }
     const { token } = await users.createToken(userName, { ttlMs });
-    if (layout !== undefined) replaceFile(tokenFile(layout), token);
+    if (layout !== undefined) saveToken(layout, token);
     return token;
   } finally {
     await client.close();
@@ -58,6 +58,14 @@ export function isPrivate({ isTTY, fd }: CliContext["stdout"]): boolean {
   if (isTTY === true) return true;
   const stat = fd === undefined ? undefined : fstatSync(fd);
   return stat !== undefined && stat.isFile() && (stat.mode & 0o077) === 0;
+}
+
+function saveToken(layout: Layout, token: string): void {
+  try {
+    replaceFile(tokenFile(layout), token);
+  } catch {
+    // The link works without its saved copy, and is most needed when a disk is full.
+  }
 }
 
 function tokenFile(layout: Layout): string {

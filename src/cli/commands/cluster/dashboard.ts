@@ -1,4 +1,5 @@
 /** `weir dashboard`: prints a link that signs the caller in to the dashboard. */
+import { dirname } from "node:path";
 import type { Command } from "commander";
 import { connectMasters, viewCluster } from "../../../client/admin/cluster-view.ts";
 import type { Config } from "../../../lib/config/config.ts";
@@ -13,10 +14,10 @@ import {
 } from "../../context.ts";
 import { addressesOf } from "../../endpoints.ts";
 import { printResult } from "../../output.ts";
-import { layoutOfConfig } from "../../start/restored.ts";
 import { createOwnerToken, linkTtlMs, savedOwnerToken, signInLink } from "../../start/sign-in.ts";
 import { parseDuration } from "../../units.ts";
 import { lockHolder } from "../../../lib/os/pid-lock.ts";
+import { layoutOf } from "../../../lib/config/local-layout.ts";
 
 interface DashboardOptions extends CommonOptions {
   readonly ttl?: number;
@@ -67,7 +68,10 @@ async function ownerToken(
   config: Config,
   options: DashboardOptions,
 ): Promise<string> {
-  const layout = layoutOfConfig(findConfig(context, options.config));
+  const path = findConfig(context, options.config);
+  const home = dirname(config.fuse.mountPoint);
+  const layouts = [layoutOf(home), layoutOf(home, { ephemeral: true })];
+  const layout = layouts.find((each) => each.config === path);
   if (layout !== undefined && (await viewCluster(config)).leader === undefined) {
     if (lockHolder(layout.lock) === undefined) {
       throw new WeirError(

@@ -6,7 +6,7 @@ import { type ErrorCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { silentLogger } from "../../lib/logger.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { RpcClient } from "../../rpc/transport/client.ts";
-import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { type Election, masterApi } from "../../rpc/protocol/master-api.ts";
 import { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import type { MountInfo, WorkerInfo } from "../../rpc/protocol/namespace.ts";
 import type { Method } from "../../rpc/transport/method.ts";
@@ -23,6 +23,8 @@ export interface MasterView {
   readonly stateHash: string | undefined;
   readonly hashIndex: number | undefined;
   readonly error: ErrorCode | undefined;
+  readonly commitIndex?: number | undefined;
+  readonly version?: string | undefined;
 }
 
 export interface ClusterView {
@@ -32,6 +34,8 @@ export interface ClusterView {
   readonly leader: string | undefined;
   readonly inodes: number | undefined;
   readonly masters: readonly MasterView[];
+  /** The elections that the reachable masters have seen since they started, newest first. */
+  readonly elections: readonly Election[];
   /** Empty while there is no leader. */
   readonly workers: readonly WorkerInfo[];
   /** Empty while there is no leader. */
@@ -109,31 +113,63 @@ export async function statusOf(
   }
 }
 
-/** Like `viewCluster`, but reuses a connection, for polling. */
+/** Asks the configured masters for their status or, with `followsMembership`, the current ones. */
+async function askMasters(
+  connection: MasterConnection,
+  config: Config,
+  deadlineMs: number,
+  followsMembership: boolean,
+) {
+  const ask = async (name: string, client: RpcClient) => {
+    const response = await client
+      .call(masterApi.status, { exact: false }, { deadlineMs })
+      .catch((thrown: unknown) => toWeirError(thrown, "Cannot query a master"));
+    return { name, client, response };
+  };
+  const configured = await Promise.all(
+    connection.each.map((client, index) => ask(config.masters[index]!.name, client)),
+  );
+  const [newest] = configured
+    .flatMap(({ response }) => (response instanceof Error ? [] : response))
+    .sort((a, b) => b.commitIndex - a.commitIndex);
+  if (!followsMembership || newest === undefined) return configured;
+  const members = newest.masters.map(async ({ name, address }) => {
+    // A master may be configured under another name or address than the one it advertises.
+    const known =
+      configured.find(({ client }) => client.address === address) ??
+      configured.find((each) => each.name === name && !(each.response instanceof Error));
+    if (known !== undefined) return [{ ...known, name }];
+    const client = connection.at(address);
+    return client === undefined ? [] : [await ask(name, client)];
+  });
+  return (await Promise.all(members)).flat().sort((a, b) => a.name.localeCompare(b.name));
+}
+
+/**
+ * Like `viewCluster`, but reuses a connection, for polling. `followsMembership` suits processes
+ * that keep running while masters are added and removed.
+ */
 export async function viewThrough(
   connection: MasterConnection,
   config: Config,
   deadlineMs: number,
+  { followsMembership = false } = {},
 ): Promise<ClusterView> {
-  const responses = await Promise.all(
-    connection.each.map((client) =>
-      client
-        .call(masterApi.status, { exact: false }, { deadlineMs })
-        .catch((thrown: unknown) => toWeirError(thrown, "Cannot query a master")),
-    ),
-  );
-  const masters = responses.map((response, index): MasterView => {
-    const { name, host, rpcPort } = config.masters[index]!;
+  const answers = await askMasters(connection, config, deadlineMs, followsMembership);
+  const responses = answers.map(({ response }) => response);
+  const masters = answers.map(({ name, client, response }): MasterView => {
     const failed = response instanceof Error;
     return {
       name,
-      address: `${host}:${rpcPort}`,
+      address: client.address,
       role: failed ? "unreachable" : response.role,
       term: failed ? undefined : response.term,
       appliedIndex: failed ? undefined : response.appliedIndex,
       stateHash: failed ? undefined : response.stateHash,
       hashIndex: failed ? undefined : response.hashIndex,
       error: failed ? response.code : undefined,
+      commitIndex: failed ? undefined : response.commitIndex,
+      version: failed ? undefined : response.version,
     };
   });
   // If two masters claim to be the leader, the one with the higher term is current.
@@ -143,7 +179,7 @@ export async function viewThrough(
     .sort((a, b) => b.master.term! - a.master.term!)[0];
   const answered = responses.find((response) => !(response instanceof Error));
   if (answered === undefined) responses.forEach(throwIfAuthenticationFailed);
-  const asked = leading && connection.each[leading.index];
+  const asked = leading && answers[leading.index]!.client;
   const ask = <Q, S>(method: Method<Q, S>, request: Q) =>
     asked?.call(method, request, { deadlineMs }).catch(() => undefined);
   const [workers, mounts, underReplicated] = await Promise.all([
@@ -157,6 +193,9 @@ export async function viewThrough(
     leader: leading?.master.name,
     inodes: answered instanceof Error ? undefined : answered?.inodes,
     masters,
+    elections: firstSightings(
+      responses.flatMap((each) => (each instanceof Error ? [] : (each.elections ?? []))),
+    ),
     workers: workers?.workers ?? [],
     mounts: mounts?.mounts ?? [],
     underReplicatedPaths: underReplicated?.count,
@@ -169,4 +208,10 @@ export async function viewThrough(
  */
 function throwIfAuthenticationFailed(response: unknown): void {
   if (response instanceof WeirError && response.code === "Unauthenticated") throw response;
+}
+
+/** Keeps the earliest report of each term, because a restarted master sees its leader late. */
+function firstSightings(reports: Election[]): Election[] {
+  reports.sort((a, b) => b.term - a.term || a.atMs - b.atMs);
+  return reports.filter(({ term }, index) => term !== reports[index - 1]?.term);
 }

@@ -1,6 +1,6 @@
 /** Records, runs and manages lineage: the jobs that compute files and can recompute them. */
 import { WeirError, undefinedOn } from "../../lib/errors.ts";
-import type { InodeId, LineageId } from "../../lib/ids.ts";
+import type { InodeId, LineageId, WorkerId } from "../../lib/ids.ts";
 import {
   hasLabels,
   type FileStatus,
@@ -10,6 +10,7 @@ import {
   type LineageNode,
   type RecoveryBound,
 } from "../../rpc/protocol/namespace.ts";
+import type { JobStatus, LossImpact, RecoveryInfo } from "../../rpc/protocol/lineage-status.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Paths } from "../paths.ts";
 import { placeholdersOf } from "./trace-placeholders.ts";
@@ -81,11 +82,40 @@ export class Lineages {
   async *all(labels: Readonly<Record<string, string>> = {}): AsyncGenerator<LineageInfo> {
     let after: LineageId | undefined;
     for (;;) {
-      const page = await this.#paths.read(masterApi.lineages, { after, limit: pageLimit, labels });
+      const page = await this.page({ after, limit: pageLimit, labels });
       for (const lineage of page.lineages) if (hasLabels(lineage.job, labels)) yield lineage;
       after = page.next ?? page.lineages.at(-1)?.id;
       if (!page.more || after === undefined) return;
     }
+  }
+
+  /** Examines the next `limit` lineages, and returns the visible ones that have all of `labels`. */
+  page(request: { after: LineageId | undefined; limit: number; labels: Job["labels"] }) {
+    return this.#paths.read(masterApi.lineages, request);
+  }
+
+  /**
+   * Returns the live state of the newest `limit` jobs, in topological order. `path` or `lineage`
+   * selects the jobs upstream and downstream of it.
+   */
+  async statuses(options: {
+    readonly path?: string | undefined;
+    readonly lineage?: LineageId | undefined;
+    readonly limit: number;
+  }): Promise<{ jobs: readonly JobStatus[]; more: boolean }> {
+    const { path, lineage, limit } = options;
+    const inode = path === undefined ? undefined : (await this.#paths.stat(path)).inode;
+    return this.#paths.read(masterApi.jobStatuses, { inode, lineage, limit });
+  }
+
+  /** Returns the active reruns of jobs with lost outputs, then the current leader's recent ones. */
+  async recoveries(): Promise<readonly RecoveryInfo[]> {
+    return (await this.#paths.read(masterApi.recoveries, {})).recoveries;
+  }
+
+  /** Predicts which files would be recomputed or lost if the worker died now. Superuser only. */
+  lossImpact(worker: WorkerId): Promise<LossImpact> {
+    return this.#paths.read(masterApi.lossImpact, { worker });
   }
 
   /** Returns the jobs upstream and downstream of a file, in topological order. */
@@ -223,12 +253,12 @@ export class Lineages {
   }
 
   /** Recomputes a lost file. Returns the number of jobs run: 0 if it was intact. */
-  async recover(path: string): Promise<number> {
-    return this.#recover((await this.#paths.stat(path)).inode);
+  async recover(path: string, signal?: AbortSignal): Promise<number> {
+    return this.#recover((await this.#paths.stat(path)).inode, signal);
   }
 
-  async #recover(inode: InodeId): Promise<number> {
-    const options = { deadlineMs: jobsTimeoutMs, idempotent: true };
+  async #recover(inode: InodeId, signal?: AbortSignal): Promise<number> {
+    const options = { deadlineMs: jobsTimeoutMs, idempotent: true, signal };
     return (await this.#paths.masters.call(masterApi.recover, { inode }, options)).jobs;
   }
 }

@@ -96,9 +96,9 @@ export class PathPolicies {
     );
   }
 
-  /** Yields all explicitly set policies, in inode order. */
-  async *all(): AsyncGenerator<SetPolicy> {
-    let after: InodeId | undefined;
+  /** Yields all explicitly set policies, in inode order, starting after the inode `start`. */
+  async *all(start?: InodeId): AsyncGenerator<SetPolicy> {
+    let after = start;
     for (;;) {
       const request = { after, limit: pageLimit };
       const page = await this.#paths.read(masterApi.policies, request);

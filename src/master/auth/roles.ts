@@ -71,6 +71,8 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   lineageOf: viewers,
   lineages: viewers,
   lineageGraph: viewers,
+  jobStatuses: viewers,
+  recoveries: viewers,
   recoveryPlan: viewers,
   recoveryBound: viewers,
 
@@ -78,6 +80,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
 
   writeback: admins,
   conflicts: admins,
+  lossImpact: admins,
   dataPolicies: admins,
   policies: admins,
   addMember: admins,

@@ -44,6 +44,7 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
       hashIndex: metastore.flushedIndex,
       longestPauseMs: parts.pauses.longestMs,
       longestTurnMs: parts.pauses.longestTurnMs,
+      elections: leadership.elections,
     };
   });
 

@@ -6,13 +6,18 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Caller, LineageInfo } from "../../rpc/protocol/namespace.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
 import { inodeOf, lineageInfoOf, lineageOf, may } from "../state/core/queries.ts";
-import { graphOf, nodeOf } from "../lineage/graph.ts";
+import { graphOf, maxNodes, nodeOf } from "../lineage/graph.ts";
+import { type Inspection, jobStatuses, newestJobs } from "../lineage/job-statuses.ts";
+import { lossImpactOf } from "../lineage/loss-impact.ts";
+import { TimeSlice } from "../runtime/time-slice.ts";
 import { maySee, type Viewer, viewerOf, withRedactedError } from "../lineage/visibility.ts";
 import { lineagesPage } from "../reads/listings.ts";
 import { type MasterParts, readBarrier, confirmedLeader } from "./context.ts";
 import { requireReachable, requireReadable, requireSuperuser } from "../auth/read-permissions.ts";
 
 const maxPageSize = 1000;
+/** Time per event loop iteration that all long inspections share. */
+const inspectionSliceMs = 4;
 
 export function serveLineage(server: RpcServer, parts: MasterParts): void {
   const { metastore } = parts;
@@ -64,6 +69,34 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     }
     const start = lineage === undefined ? { inode: inode! } : { lineage };
     return { appliedIndex, nodes: await graphOf(metastore, start, viewer) };
+  });
+
+  const time = new TimeSlice(parts.clock, inspectionSliceMs);
+  const inspect = async (signal: AbortSignal): Promise<Inspection> => {
+    const { layouts, recovery } = await confirmedLeader(parts, signal);
+    return { reader: metastore, layouts, recovery, rest: () => time.rest(signal) };
+  };
+
+  server.handle(masterApi.jobStatuses, async (request, { signal, principal }) => {
+    const { inode, lineage, limit, caller } = request;
+    const viewer = viewerOf(principal, caller);
+    const inspection = await inspect(signal);
+    if (lineage !== undefined) infoOf(lineage, viewer);
+    const file = inode === undefined ? undefined : { inode };
+    const start = lineage === undefined ? file : { lineage };
+    const related = start && (await graphOf(metastore, start, viewer));
+    const ids = related?.map(({ id }) => id).reverse() ?? newestJobs(metastore);
+    return jobStatuses(inspection, ids, { viewer, limit: Math.min(limit, maxNodes) });
+  });
+
+  server.handle(masterApi.recoveries, async ({ caller }, { signal, principal }) => {
+    const { recovery } = await confirmedLeader(parts, signal);
+    return { recoveries: recovery.history.list(viewerOf(principal, caller)) };
+  });
+
+  server.handle(masterApi.lossImpact, async ({ worker, caller }, { signal }) => {
+    requireSuperuser(caller, `Cannot examine the files of worker ${worker}`);
+    return lossImpactOf(await inspect(signal), worker);
   });
 
   server.handle(masterApi.recoveryPlan, async ({ inode, caller }, { signal, principal }) => {

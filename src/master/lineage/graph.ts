@@ -9,7 +9,7 @@ import { lineagesPage } from "../reads/listings.ts";
 import { maySee, type Viewer } from "./visibility.ts";
 
 /** Limits a response to a few megabytes. */
-const maxNodes = 10_000;
+export const maxNodes = 10_000;
 const pageLimit = 500;
 
 /**

@@ -39,6 +39,7 @@ import {
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { lineagesPage } from "../reads/listings.ts";
+import { RecoveryHistory } from "./recovery-history.ts";
 import { extentsPerInput, RecoverySurvey, type RecoverySurveyOptions } from "./recovery-survey.ts";
 import { abortable } from "../runtime/signals.ts";
 import { type Viewer, withRedactedError } from "./visibility.ts";
@@ -108,6 +109,7 @@ const pagePauseMs = 20;
 const pageLimit = 500;
 
 export class RecoveryService {
+  readonly history: RecoveryHistory;
   readonly #options: RecoveryOptions;
   readonly #survey: RecoverySurvey;
   readonly #attempts: JobAttempts;
@@ -120,6 +122,7 @@ export class RecoveryService {
 
   constructor(options: RecoveryOptions) {
     this.#options = options;
+    this.history = new RecoveryHistory(options);
     this.#survey = new RecoverySurvey(options);
     this.#scheduler = new JobScheduler(options);
     this.#attempts = new JobAttempts({
@@ -134,6 +137,11 @@ export class RecoveryService {
     for (const event of events) {
       if (event.kind === "lineageChanged") this.#attempts.changed(event.lineage);
     }
+  }
+
+  /** Returns whether the job is running or queued. */
+  isActive(lineage: LineageId): boolean {
+    return this.#runs.has(lineage);
   }
 
   /** Returns whether a running or queued job reads the file. */
@@ -300,11 +308,14 @@ export class RecoveryService {
       const parents = after.flatMap((parent) => this.#runs.get(parent) ?? []);
       const inputs = lineageOf(this.#options.reader, lineage)?.inputs ?? [];
       this.#countInputs(inputs, 1);
+      this.history.started(lineage);
       const ended = this.#execute(lineage, parents, () => run)
         .then((result) => (run.result = result))
         .finally(() => {
           this.#runs.delete(lineage);
           this.#countInputs(inputs, -1);
+          const shortfall = run.result === undefined ? "failed" : "interrupted";
+          this.history.ended(lineage, run.result === "done" ? "done" : shortfall);
         });
       const start = { result: undefined, isRead: false, interruption: undefined };
       const run: JobRun = { ended, parents, ...start };

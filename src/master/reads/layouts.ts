@@ -187,15 +187,16 @@ export class Layouts {
   /**
    * Returns true if some of the file's data is neither on a live worker nor in the UFS.
    * @param first The file's current first layout page, if the caller has it.
+   * @param without A worker to treat as lost.
    */
-  async isMissing(inode: InodeId, first?: FileLayout): Promise<boolean> {
+  async isMissing(inode: InodeId, first?: FileLayout, without?: WorkerId): Promise<boolean> {
     const file = inodeOf(this.#reader, inode);
     if (file === undefined || file.kind !== "file") return false;
     if (isUncomputed(this.#reader, file)) return true;
-    if (first !== undefined && first.end === undefined) return hasLostBytes(first);
+    if (first !== undefined && first.end === undefined) return hasLostBytes(first, without);
     for (let from: number | undefined = 0; from !== undefined; ) {
       const layout: FileLayout = await this.layoutOf(inode, from, undefined, layoutPageExtents);
-      if (hasLostBytes(layout)) return true;
+      if (hasLostBytes(layout, without)) return true;
       from = layout.end;
     }
     return false;
@@ -336,11 +337,11 @@ function hole(from: number, to: number): Segment {
   return { fileOffset: from, length: to - from, block: undefined, locations: [] };
 }
 
-function hasLostBytes(layout: FileLayout): boolean {
+function hasLostBytes(layout: FileLayout, without?: WorkerId): boolean {
   return layout.segments.some(
     ({ block, locations }) =>
       block !== undefined &&
-      locations.length === 0 &&
+      locations.every((worker) => worker === without) &&
       block.staged === undefined &&
       layout.ufs?.writeId !== block.writeId,
   );

@@ -14,9 +14,11 @@ import type { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { RateLimitedCalls } from "../../lib/event-loop.ts";
 import type { RaftStatus } from "../../raft/host/node.ts";
+import type { Election } from "../../rpc/protocol/master-api.ts";
 import { notLeader } from "../../rpc/transport/wire.ts";
 import { abortError } from "./signals.ts";
 
+const maxElections = 50;
 const bootstrapPauseMs = 100;
 /**
  * How long a call is held while no leader is known. Most elections finish sooner, so the client is
@@ -62,6 +64,7 @@ export class Leadership {
   /** Callbacks waiting for a change of leadership. */
   readonly #waiting = new Set<() => void>();
   readonly #released = new RateLimitedCalls();
+  #elections: readonly Election[] = [];
 
   constructor(options: LeadershipOptions) {
     this.#options = options;
@@ -71,6 +74,11 @@ export class Leadership {
   /** Handles a change of this node's Raft status. */
   update(status: RaftStatus): void {
     this.#status = status;
+    const { term, leaderName: leader } = status;
+    if (leader !== undefined && term !== this.#elections.at(-1)?.term) {
+      const election = { term, leader, atMs: this.#clock.wallMs() };
+      this.#elections = [...this.#elections, election].slice(-maxElections);
+    }
     const running = this.#leaderTerm;
     if (
       running !== undefined &&
@@ -94,6 +102,11 @@ export class Leadership {
 
   get status(): RaftStatus | undefined {
     return this.#status;
+  }
+
+  /** The latest leaders that this master has seen, oldest first. */
+  get elections(): readonly Election[] {
+    return this.#elections;
   }
 
   /** RPC address of the leader, as far as this master knows. */

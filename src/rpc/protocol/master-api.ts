@@ -31,6 +31,7 @@ import { clientCommand } from "./client-commands.ts";
 import { commandResult } from "./command-result.ts";
 import { fsckItem } from "./fsck-items.ts";
 import { blockFileId, inodeId as inode, sessionId as session } from "./ids.ts";
+import { jobStatus, lossImpact, recoveryInfo } from "./lineage-status.ts";
 import { fileLock } from "../posix/locks.ts";
 import { problem } from "./problems.ts";
 import { method, streamMethod } from "../transport/method.ts";
@@ -102,6 +103,10 @@ export const clusterMember = struct({
   isActive: optional(boolean),
 });
 export type ClusterMember = Infer<typeof clusterMember>;
+
+/** A term's leader, and when a master first saw it, in milliseconds since 1970. */
+const election = struct({ term: unsigned(), leader: text, atMs: unsigned() });
+export type Election = Infer<typeof election>;
 
 /** An unfinished write-back operation. */
 export const writebackEntry = struct({
@@ -549,6 +554,32 @@ export const masterApi = {
     }),
     struct({ appliedIndex, nodes: list(lineageNode) }),
   ),
+  /**
+   * Like `lineageGraph`, but with each job's live state, and for all jobs if neither a file nor a
+   * lineage is given. Returns the newest `limit` jobs, at most 10,000. Only the leader answers.
+   */
+  jobStatuses: method(
+    "jobStatuses",
+    struct({
+      inode: optional(inode),
+      lineage: optional(unsigned<LineageId>()),
+      limit: unsigned(),
+      caller: optionalCaller,
+    }),
+    struct({ jobs: list(jobStatus), more: boolean }),
+  ),
+  /** Lists the active reruns of jobs with lost outputs, then this leader's recent ones. */
+  recoveries: method(
+    "recoveries",
+    struct({ caller: optionalCaller }),
+    struct({ recoveries: list(recoveryInfo) }),
+  ),
+  /** Predicts which files would be recomputed or lost without a worker. Superuser only. */
+  lossImpact: method(
+    "lossImpact",
+    struct({ worker: unsigned<WorkerId>(), caller: optionalCaller }),
+    lossImpact,
+  ),
   /** Returns the jobs needed to recover a file, in dependency order; none if it is intact. */
   recoveryPlan: method(
     "recoveryPlan",
@@ -643,6 +674,8 @@ export const masterApi = {
        * the kernel's run queue, or stolen by the hypervisor).
        */
       longestTurnMs: appended(unsigned()),
+      /** The latest leaders that this master has seen since it started, oldest first. */
+      elections: appended(list(election)),
     }),
   ),
   /** Waits up to `waitMs` for a leader whose address differs from `than`. Any master can answer. */

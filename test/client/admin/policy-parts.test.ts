@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { merged } from "../../../../src/client/admin/policy-parts.ts";
-import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
+import { merged } from "../../../src/client/admin/policy-parts.ts";
+import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 
 describe("a policy with several fields", () => {
   const own = {

@@ -1,0 +1,65 @@
+/** Extends the cluster's status with totals. Never waits for a leader. */
+import type { Config } from "../../lib/config/config.ts";
+import { rootInodeId } from "../../lib/ids.ts";
+import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { type TierUsage, wholeUsage, type WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import { type ClusterView, viewThrough } from "./cluster-view.ts";
+
+export interface ClusterReport extends ClusterView {
+  /** Whether a majority has just confirmed the leader. If not, `workers` may be stale. */
+  readonly hasQuorum: boolean;
+  /** Totals of the live workers, fastest medium first. */
+  readonly capacity: readonly TierUsage[];
+  /** Total size of the files whose current version is in no UFS. */
+  readonly unpersistedBytes: number | undefined;
+  readonly pendingWriteback: number | undefined;
+}
+
+/**
+ * Returns the state of the cluster within four times `deadlineMs`.
+ * @throws WeirError `Unauthenticated` if the masters refuse the credential
+ */
+export async function reportCluster(
+  connection: MasterConnection,
+  config: Config,
+  deadlineMs = 1500,
+): Promise<ClusterReport> {
+  const view = await viewThrough(connection, config, deadlineMs, { followsMembership: true });
+  const [freshest] = view.masters
+    .filter(({ role }) => role !== "unreachable")
+    .sort((a, b) => b.appliedIndex! - a.appliedIndex!);
+  const leader = view.masters.find(({ name }) => name === view.leader);
+  const source = freshest && connection.at((leader ?? freshest).address);
+  const confirming = leader && source;
+  const options = { deadlineMs };
+  const absent = () => undefined;
+  const [confirmed, stale, usage, pending] = await Promise.all([
+    confirming?.call(masterApi.workers, { consistency: "linearizable" }, options).catch(absent),
+    source?.call(masterApi.workers, { consistency: "stale" }, options).catch(absent),
+    source
+      ?.call(masterApi.usageOf, { inodes: [rootInodeId], consistency: "stale" }, options)
+      .catch(absent),
+    confirming?.call(masterApi.pendingWritebackOps, { inode: undefined }, options).catch(absent),
+  ]);
+  const { workers } = confirmed ?? stale ?? view;
+  const root = usage?.usages[0];
+  return {
+    ...view,
+    workers,
+    hasQuorum: confirmed !== undefined,
+    capacity: capacityOf(workers),
+    unpersistedBytes: root && wholeUsage(root.usage).unpersistedBytes,
+    pendingWriteback: pending?.count,
+  };
+}
+
+function capacityOf(workers: readonly WorkerInfo[]): TierUsage[] {
+  const live = workers.flatMap(({ state, tiers }) => (state === "live" ? tiers : []));
+  return (["MEM", "SSD", "HDD"] as const).flatMap((medium) => {
+    const tiers = live.filter((tier) => tier.medium === medium);
+    const quotaBytes = tiers.reduce((sum, tier) => sum + tier.quotaBytes, 0);
+    const usedBytes = tiers.reduce((sum, tier) => sum + tier.usedBytes, 0);
+    return tiers.length === 0 ? [] : { medium, quotaBytes, usedBytes };
+  });
+}

@@ -1,0 +1,82 @@
+/** Describes many jobs at once, with the state of their outputs, for drawing the lineage graph. */
+import { undefinedOn } from "../../lib/errors.ts";
+import type { LineageId } from "../../lib/ids.ts";
+import type { JobStatus } from "../../rpc/protocol/lineage-status.ts";
+import type { StateReader } from "../metastore/types.ts";
+import type { Layouts } from "../reads/layouts.ts";
+import { lineageOfKey, lineageRange } from "../state/core/keys.ts";
+import type { Lineage } from "../state/core/model.ts";
+import { inodeOf, lineageOf, nextId } from "../state/core/queries.ts";
+import { nodeOf } from "./graph.ts";
+import type { RecoveryService } from "./recovery.ts";
+import { maySee, type Viewer } from "./visibility.ts";
+
+export interface Inspection {
+  readonly reader: StateReader;
+  readonly layouts: Layouts;
+  readonly recovery: RecoveryService;
+  /** Pauses when the time budget is spent, and throws when the call is cancelled. */
+  readonly rest: () => Promise<void>;
+}
+
+const idsPerPage = 500;
+/** Bounds the search for a user's jobs among those of other users. */
+const maxExamined = 50_000;
+const maxCommandLength = 120;
+
+/** Yields the ids of all jobs, newest first. */
+export async function* newestJobs(reader: StateReader): AsyncGenerator<LineageId> {
+  const keyAfter = (id: number) => lineageRange(Math.max(0, id) as LineageId).from;
+  for (let last = nextId(reader, "Lineage") - 1; last > 0; last -= idsPerPage) {
+    const range = { from: keyAfter(last - idsPerPage), to: keyAfter(last) };
+    yield* (await reader.iterate(range, idsPerPage)).map(([key]) => lineageOfKey(key)).reverse();
+  }
+}
+
+/** Describes the first `limit` visible jobs of `newestFirst`, in dependency order. */
+export async function jobStatuses(
+  inspection: Inspection,
+  newestFirst: AsyncIterable<LineageId> | Iterable<LineageId>,
+  { viewer, limit }: { readonly viewer: Viewer; readonly limit: number },
+): Promise<{ jobs: JobStatus[]; more: boolean }> {
+  const { reader, rest } = inspection;
+  const jobs: JobStatus[] = [];
+  let examined = 0;
+  for await (const id of newestFirst) {
+    await rest();
+    if (++examined > maxExamined) return { jobs: jobs.reverse(), more: true };
+    const record = lineageOf(reader, id);
+    if (record === undefined || !maySee(viewer, record)) continue;
+    if (jobs.length === limit) return { jobs: jobs.reverse(), more: true };
+    jobs.push({
+      node: nodeOf(reader, viewer, id, record),
+      condition: await conditionOf(inspection, id, record),
+      // The round trip replaces half of a surrogate pair at the cut.
+      command: Buffer.from(record.job.argv.join(" ").slice(0, maxCommandLength)).toString(),
+      worker: (record.running ?? record.attempts.at(-1))?.worker,
+    });
+  }
+  return { jobs: jobs.reverse(), more: false };
+}
+
+async function conditionOf(
+  { reader, layouts, recovery, rest }: Inspection,
+  id: LineageId,
+  { running, committed, state, outputs }: Lineage,
+): Promise<JobStatus["condition"]> {
+  if (running !== undefined) return committed ? "recovering" : "running";
+  if (recovery.isActive(id)) return "queued";
+  if (state === "failed") return "failed";
+  if (!committed) return "recorded";
+  let condition: JobStatus["condition"] = "deleted";
+  for (const { inode } of outputs) {
+    await rest();
+    const file = inodeOf(reader, inode);
+    if (file?.lineageId !== id || file.nlink === 0) continue;
+    if (file.persistence !== "persisted") {
+      if (await layouts.isMissing(inode).catch(undefinedOn("NotFound"))) return "lost";
+      condition = "cached";
+    } else if (condition === "deleted") condition = "persisted";
+  }
+  return condition;
+}

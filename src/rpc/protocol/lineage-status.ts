@@ -1,0 +1,64 @@
+/** Wire types for watching recorded jobs: their live state, reruns, and the risk of a loss. */
+import {
+  boolean,
+  type Infer,
+  list,
+  name,
+  optional,
+  struct,
+  text,
+  unsigned,
+  word,
+} from "../../lib/codec/schema.ts";
+import { lineageId, workerId } from "./ids.ts";
+import { lineageNode } from "./namespace.ts";
+
+export const jobStatus = struct({
+  node: lineageNode,
+  /** The last four describe the outputs of a finished job. `cached`: some are only on workers. */
+  condition: word(
+    "recorded",
+    "queued",
+    "running",
+    "recovering",
+    "failed",
+    "lost",
+    "cached",
+    "persisted",
+    "deleted",
+  ),
+  /** The start of the command line. */
+  command: text,
+  /** The worker of the latest attempt. */
+  worker: optional(workerId),
+});
+export type JobStatus = Infer<typeof jobStatus>;
+
+/** A rerun of a job whose outputs were lost. Times are in milliseconds since 1970. */
+export const recoveryInfo = struct({
+  lineage: lineageId,
+  /** The job's first output. */
+  path: name,
+  state: word("queued", "running", "done", "failed", "interrupted"),
+  worker: optional(workerId),
+  startedAtMs: unsigned(),
+  endedAtMs: optional(unsigned()),
+});
+export type RecoveryInfo = Infer<typeof recoveryInfo>;
+
+const affectedFiles = struct({
+  files: unsigned(),
+  bytes: unsigned(),
+  examples: list(struct({ path: name, size: unsigned() })),
+});
+
+/** The consequences of losing one worker now. */
+export const lossImpact = struct({
+  recomputed: affectedFiles,
+  lost: affectedFiles,
+  /** The jobs that would run, in dependency order. */
+  steps: list(lineageNode),
+  /** Whether the worker holds more files than were examined. */
+  more: boolean,
+});
+export type LossImpact = Infer<typeof lossImpact>;

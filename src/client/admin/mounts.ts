@@ -28,6 +28,14 @@ export class Mounts {
     return (await this.#paths.read(masterApi.mounts, {})).mounts;
   }
 
+  /** Returns the mount at a path, following symbolic links. @throws WeirError `NotFound` */
+  async get(path: string): Promise<MountInfo> {
+    const { mountPoint, mountId } = await this.#paths.stat(path);
+    const mount = (await this.all()).find(({ id }) => id === mountId);
+    if (mountPoint && mount !== undefined) return mount;
+    throw new WeirError("NotFound", `Cannot find a mount at "${path}": it is not a mount point`);
+  }
+
   /** Mounts a UFS at a path whose parent exists. Credentials in `options` cannot be read back. */
   async add(
     path: string,

@@ -14,6 +14,13 @@ import { decodeQueryValue } from "./paths.ts";
 import { sendProblem, sendThrown } from "./problem.ts";
 import { processRoutes } from "./routes/processes.ts";
 import { statsRoutes } from "./routes/stats.ts";
+import { mountRoutes } from "./routes/mounts.ts";
+import { policyRoutes } from "./routes/policies.ts";
+import { dataJobRoutes } from "./routes/data-jobs.ts";
+import { writebackRoutes } from "./routes/writeback.ts";
+import { lineageRoutes } from "./routes/lineage.ts";
+import { recoveryRoutes } from "./routes/recovery.ts";
+import { clusterRoutes } from "./routes/cluster.ts";
 import { whoamiRoutes } from "./routes/whoami.ts";
 
 const areas: readonly ((api: Api, gateway: Gateway) => void)[] = [
@@ -21,6 +28,13 @@ const areas: readonly ((api: Api, gateway: Gateway) => void)[] = [
   whoamiRoutes,
   statsRoutes,
   processRoutes,
+  mountRoutes,
+  policyRoutes,
+  dataJobRoutes,
+  writebackRoutes,
+  lineageRoutes,
+  recoveryRoutes,
+  clusterRoutes,
 ];
 
 /** Returns an application that answers the requests of `server`. */

@@ -13,7 +13,11 @@
 import type { Clock } from "../../lib/clock.ts";
 import type { MountId, WritebackOpId, WorkerId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
-import type { DiskTrouble, MisplacedPins } from "../../rpc/protocol/namespace.ts";
+import {
+  type DiskTrouble,
+  type MisplacedPins,
+  neverHeardMs,
+} from "../../rpc/protocol/namespace.ts";
 import type { BlockSpan, heartbeat, Task, UnhealthyMount } from "../../rpc/protocol/tasks.ts";
 import type { Locations } from "./locations.ts";
 import { ReportSlots } from "./report-slots.ts";
@@ -283,7 +287,7 @@ export class WorkerRegistry {
   /** Milliseconds since the last heartbeat; 2^32 when there was none. */
   silentMs(worker: WorkerId): number {
     const last = this.lastHeardMs(worker);
-    return last === undefined ? 2 ** 32 : Math.floor(this.#clock.monotonicMs() - last);
+    return last === undefined ? neverHeardMs : Math.floor(this.#clock.monotonicMs() - last);
   }
 
   metricsUrl(worker: WorkerId): string | undefined {

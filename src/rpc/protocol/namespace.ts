@@ -488,6 +488,8 @@ export const diskTrouble = struct({
 });
 export type DiskTrouble = Infer<typeof diskTrouble>;
 
+export const neverHeardMs = 2 ** 32;
+
 export const workerInfo = struct({
   id: workerId,
   /** Generated at the worker's first start and stored in its first tier. */
@@ -498,7 +500,7 @@ export const workerInfo = struct({
   address: text,
   state: workerState,
   tiers: list(tierUsage),
-  /** Time since this master last heard from the worker; very large if it never has. */
+  /** Time since this master last heard from the worker; `neverHeardMs` if it never has. */
   silentMs: unsigned(),
   misplaced: appended(list(misplacedPins)),
   /** Absent if there are no known disk problems. */

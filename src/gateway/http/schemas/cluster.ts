@@ -1,6 +1,7 @@
 /** Schemas for the state of the cluster: masters, workers, capacity and problems. */
-import { z } from "zod";
-import { bytesPerSecond, count, epochMs, flag, medium, shownPath, totalBytes } from "./fields.ts";
+import * as z from "zod";
+import { queryFlag } from "./common.ts";
+import { bytesPerSecond, count, epochMs, medium, shownPath, totalBytes } from "./fields.ts";
 
 const master = z.object({
   name: z.string(),
@@ -38,7 +39,7 @@ const worker = z.object({
 });
 export type Worker = z.infer<typeof worker>;
 
-/** `GET /api/v1/cluster`. Answers without a quorum too. */
+/** `GET /cluster`. Answers without a quorum too. */
 export const cluster = z.object({
   name: z.string(),
   id: z.string().optional(),
@@ -55,11 +56,11 @@ export const cluster = z.object({
 });
 export type Cluster = z.infer<typeof cluster>;
 
-/** `GET /api/v1/workers` */
+/** `GET /workers` */
 export const workerList = z.object({ workers: z.array(worker) });
 export type WorkerList = z.infer<typeof workerList>;
 
-/** `GET /api/v1/workers/{id}`, and the result of `PUT` and `DELETE /api/v1/workers/{id}/drain` */
+/** `GET /workers/{id}`, and the result of `PUT` and `DELETE /workers/{id}/drain` */
 export const workerDetail = worker.extend({
   unpersisted: z.object({
     blockFiles: count.describe("A draining worker is safe to stop when this is 0"),
@@ -70,12 +71,12 @@ export const workerDetail = worker.extend({
 });
 export type WorkerDetail = z.infer<typeof workerDetail>;
 
-/** Body of `PUT /api/v1/workers/{id}/drain` */
+/** Body of `PUT /workers/{id}/drain` */
 export const drainRequest = z.strictObject({ bytesPerSecond });
 
-/** Query of `DELETE /api/v1/workers/{id}`, which forgets a lost worker */
-export const forgetQuery = z.object({
-  force: flag.describe("Accept the loss of data that only this worker holds"),
+/** Query of `DELETE /workers/{id}`, which forgets a lost worker */
+export const forgetQuery = z.strictObject({
+  force: queryFlag.describe("Accept the loss of data that only this worker holds"),
 });
 export const forgottenWorker = z.object({ lostBlockFiles: count });
 
@@ -90,6 +91,6 @@ const clusterProblem = z.object({
 });
 export type ClusterProblem = z.infer<typeof clusterProblem>;
 
-/** `GET /api/v1/problems`. Answers without a quorum too. */
+/** `GET /problems`. Answers without a quorum too. */
 export const problemList = z.object({ problems: z.array(clusterProblem) });
 export type ProblemList = z.infer<typeof problemList>;

@@ -1,14 +1,7 @@
 /** Schemas for data jobs: operations on a file or tree that the masters run in the background. */
-import { z } from "zod";
-import {
-  bytesPerSecond,
-  count,
-  epochMs,
-  givenPath,
-  positive,
-  shownPath,
-  totalBytes,
-} from "./fields.ts";
+import * as z from "zod";
+import { apiPath } from "./common.ts";
+import { bytesPerSecond, count, epochMs, positive, shownPath, totalBytes } from "./fields.ts";
 
 const kinds = ["load", "free", "persist", "replicate"] as const;
 const settings = {
@@ -17,8 +10,8 @@ const settings = {
   bytesPerSecond,
 };
 
-/** Body of `POST /api/v1/data-jobs`, which returns the `DataJob` */
-export const newDataJob = z.strictObject({ kind: z.enum(kinds), path: givenPath, ...settings });
+/** Body of `POST /data-jobs`, which returns the `DataJob` */
+export const newDataJob = z.strictObject({ kind: z.enum(kinds), path: apiPath, ...settings });
 export type NewDataJob = z.input<typeof newDataJob>;
 
 export const jobProgress = z.object({
@@ -37,7 +30,7 @@ export const jobProgress = z.object({
   samples: z.array(shownPath).describe("The first few matches of a dry run"),
 });
 
-/** `GET /api/v1/data-jobs/{id}`, and the result of `POST /api/v1/data-jobs/{id}/cancel` */
+/** `GET /data-jobs/{id}`, and the result of `POST /data-jobs/{id}/cancel` */
 export const dataJob = jobProgress.extend({
   kind: z
     .enum([...kinds, "migrate", "change", "remove"])
@@ -51,6 +44,6 @@ export const dataJob = jobProgress.extend({
 });
 export type DataJob = z.infer<typeof dataJob>;
 
-/** `GET /api/v1/data-jobs`: running and recent jobs, oldest first */
+/** `GET /data-jobs`: running and recent jobs, oldest first */
 export const dataJobList = z.object({ jobs: z.array(dataJob) });
 export type DataJobList = z.infer<typeof dataJobList>;

@@ -1,5 +1,5 @@
 /** Fields that several administrative schemas share. A value that does not apply is omitted. */
-import { z } from "zod";
+import * as z from "zod";
 
 export const count = z.int().min(0);
 export const positive = z.int().min(1);
@@ -10,13 +10,10 @@ export const medium = z.enum(["MEM", "SSD", "HDD"]);
 export const textMap = z.record(z.string(), z.string());
 export const bytesPerSecond = positive.optional().describe("Rate limit; unlimited if absent");
 
-export const givenPath = z.string().regex(/^\//).describe("Absolute path");
 export const shownPath = z.string().describe("Absolute path");
-export const atPath = z.object({ path: givenPath });
 
 export const idText = z.coerce.number().int().min(1);
 export const idParams = z.object({ id: idText });
-export const flag = z.enum(["true", "false"]).default("false");
 export const pageLimit = z.coerce.number().int().min(1).max(1000).default(100);
 export const nextCursor = z
   .string()

@@ -1,10 +1,9 @@
 /** Schemas for recorded jobs, their graph and the recovery of lost files. */
-import { z } from "zod";
+import * as z from "zod";
+import { queryFlag, apiPath } from "./common.ts";
 import {
   count,
   epochMs,
-  flag,
-  givenPath,
   idText,
   nextCursor,
   pageLimit,
@@ -30,17 +29,17 @@ const settings = {
     .optional(),
 };
 
-/** Body of `POST /api/v1/lineage/jobs`, which returns the `LineageJob` without running it */
+/** Body of `POST /lineage/jobs`, which returns the `LineageJob` without running it */
 export const newLineageJob = z.strictObject({
-  inputs: z.array(givenPath).max(10_000).default([]),
-  outputs: z.array(givenPath).min(1).max(10_000),
+  inputs: z.array(apiPath).max(10_000).default([]),
+  outputs: z.array(apiPath).min(1).max(10_000),
   ...settings,
   argv: settings.argv.min(1),
   timeoutMs: z.int().min(1).max(86_400_000).default(600_000),
   environment: textMap.default({}),
 });
 
-/** `GET /api/v1/lineage/jobs/{id}` */
+/** `GET /lineage/jobs/{id}` */
 export const lineageJob = z.object({
   id: count,
   state: z.enum(["recorded", "running", "done", "failed"]),
@@ -55,8 +54,8 @@ export const lineageJob = z.object({
 });
 export type LineageJob = z.infer<typeof lineageJob>;
 
-/** `GET /api/v1/lineage/jobs` */
-export const lineageJobQuery = z.object({
+/** `GET /lineage/jobs` */
+export const lineageJobQuery = z.strictObject({
   label: z.string().regex(/=/).optional().describe("Only jobs with this label, as key=value"),
   after: z
     .string()
@@ -76,30 +75,32 @@ const attempt = z.object({
   log: z.string().describe("The reason for a failure, and the tail of standard output and error"),
 });
 
-/** `GET /api/v1/lineage/jobs/{id}/logs`: the last eight attempts, oldest first */
+/** `GET /lineage/jobs/{id}/logs`: the last eight attempts, oldest first */
 export const jobLogs = z.object({ attempts: z.array(attempt) });
 export type JobLogs = z.infer<typeof jobLogs>;
 
-export const waitQuery = z.object({
+export const waitQuery = z.strictObject({
   waitMs: z.coerce.number().int().min(1000).max(3_600_000).default(30_000),
 });
 const finished = z.boolean().describe("False if `waitMs` ran out. Repeat the request until true.");
 
-/** `POST /api/v1/lineage/jobs/{id}/run?waitMs=` */
+/** `POST /lineage/jobs/{id}/run?waitMs=` */
 export const runResult = z.object({ finished, job: lineageJob });
 export type RunResult = z.infer<typeof runResult>;
 
-/** `POST /api/v1/lineage/recover?waitMs=` with the body `{"path": ...}` */
+/** `POST /lineage/recover?waitMs=` with the body `{"path": ...}` */
 export const recoverResult = z.object({
   finished,
   jobsRun: count.optional().describe("0 if the file was intact"),
 });
 export type RecoverResult = z.infer<typeof recoverResult>;
 
-/** `DELETE /api/v1/lineage/jobs/{id}` and `POST /api/v1/lineage/jobs/{id}/invalidate` */
+/** `DELETE /lineage/jobs/{id}` and `POST /lineage/jobs/{id}/invalidate` */
 export const affectedJobs = z.object({ ids: z.array(count) });
-export const cascadeQuery = z.object({
-  cascade: flag.describe("Persist its outputs first, and remove jobs that could no longer run"),
+export const cascadeQuery = z.strictObject({
+  cascade: queryFlag.describe(
+    "Persist its outputs first, and remove jobs that could no longer run",
+  ),
 });
 
 const step = z.object({
@@ -111,7 +112,7 @@ const step = z.object({
 });
 export type PlanStep = z.infer<typeof step>;
 
-/** `GET /api/v1/lineage/plan?path=`: in dependency order, and empty if the file is intact */
+/** `GET /lineage/plan?path=`: in dependency order, and empty if the file is intact */
 export const recoveryPlan = z.object({ steps: z.array(step) });
 export type RecoveryPlan = z.infer<typeof recoveryPlan>;
 
@@ -134,9 +135,9 @@ const node = step.extend({
 });
 export type GraphNode = z.infer<typeof node>;
 
-/** `GET /api/v1/lineage/graph`: all jobs, or those upstream and downstream of a file or job */
-export const graphQuery = z.object({
-  path: givenPath.optional(),
+/** `GET /lineage/graph`: all jobs, or those upstream and downstream of a file or job */
+export const graphQuery = z.strictObject({
+  path: apiPath.optional(),
   job: idText.optional(),
   limit: z.coerce.number().int().min(1).max(10_000).default(2000),
 });
@@ -156,7 +157,7 @@ const recovery = z.object({
 });
 export type Recovery = z.infer<typeof recovery>;
 
-/** `GET /api/v1/lineage/recoveries`: active reruns, then this leader's recent ones, newest first */
+/** `GET /lineage/recoveries`: active reruns, then this leader's recent ones, newest first */
 export const recoveryList = z.object({ recoveries: z.array(recovery) });
 export type RecoveryList = z.infer<typeof recoveryList>;
 
@@ -166,7 +167,7 @@ const files = z.object({
   examples: z.array(z.object({ path: shownPath, size: count })).describe("The first 100"),
 });
 
-/** `GET /api/v1/workers/{id}/impact`: the consequences of losing this worker now. Admins only. */
+/** `GET /workers/{id}/impact`: the consequences of losing this worker now. Admins only. */
 export const workerImpact = z.object({
   recomputed: files.describe("Files that recorded jobs would produce again"),
   lost: files.describe("Files with data that could not be restored"),

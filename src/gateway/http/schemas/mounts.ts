@@ -1,6 +1,7 @@
 /** Schemas for UFS mounts. Credentials can be set but never read. */
-import { z } from "zod";
-import { atPath, count, flag, givenPath, shownPath, textMap } from "./fields.ts";
+import * as z from "zod";
+import { pathQuery, queryFlag, apiPath } from "./common.ts";
+import { count, shownPath, textMap } from "./fields.ts";
 
 const uri = z.string().describe("Such as file:///srv/data, s3://bucket/prefix or https://host/dir");
 const shownUfs = {
@@ -28,7 +29,7 @@ export const mount = z.object({
 });
 export type Mount = z.infer<typeof mount>;
 
-/** `GET /api/v1/mounts` */
+/** `GET /mounts` */
 export const mountList = z.object({ mounts: z.array(mount) });
 export type MountList = z.infer<typeof mountList>;
 
@@ -38,9 +39,9 @@ const givenUfs = {
 };
 const overlap = z.boolean().describe("Allow storage that another mount also covers");
 
-/** Body of `POST /api/v1/mounts`, which returns the `Mount` */
+/** Body of `POST /mounts`, which returns the `Mount` */
 export const newMount = z.strictObject({
-  path: givenPath,
+  path: apiPath,
   uri: uri.optional(),
   ...givenUfs,
   shared: mount.shape.shared.default(true),
@@ -59,7 +60,7 @@ const ufsChanges = {
   unset: z.array(z.string()).default([]).describe("UFS options to remove"),
 };
 
-/** Body of `PATCH /api/v1/mounts?path=`, which returns the `Mount` */
+/** Body of `PATCH /mounts?path=`, which returns the `Mount` */
 export const mountChanges = z.strictObject({
   ...ufsChanges,
   shared: mount.shape.shared.optional(),
@@ -70,6 +71,8 @@ export const mountChanges = z.strictObject({
     .describe("All layers of a union in their new order. Only new layers need `uri`."),
 });
 
-/** Query of `DELETE /api/v1/mounts` */
-export const unmountQuery = atPath.extend({ force: flag.describe("Discard unpersisted changes") });
+/** Query of `DELETE /mounts` */
+export const unmountQuery = pathQuery.extend({
+  force: queryFlag.describe("Discard unpersisted changes"),
+});
 export const unmounted = z.object({ discarded: count.describe("Write-back operations") });

@@ -1,11 +1,11 @@
 /** Schemas for path policies (pins, TTLs, replication, quotas) and data policies (migration). */
-import { z } from "zod";
+import * as z from "zod";
 import { jobProgress } from "./data-jobs.ts";
+import { apiPath } from "./common.ts";
 import {
   bytesPerSecond,
   count,
   epochMs,
-  givenPath,
   medium,
   nextCursor,
   pageLimit,
@@ -45,7 +45,7 @@ function removable<T extends Record<string, z.ZodType>>(keys: T) {
 const policy = z.object({ ...simpleKeys, ...compoundKeys(count.optional()) }).partial();
 export type Policy = z.infer<typeof policy>;
 
-/** `GET /api/v1/policy?path=`, and the result of `PATCH` and `DELETE` there */
+/** `GET /policy?path=`, and the result of `PATCH` and `DELETE` there */
 export const pathPolicy = z.object({
   own: policy.describe("Set on this path"),
   effective: policy.describe("Including inherited settings"),
@@ -61,14 +61,14 @@ export const pathPolicy = z.object({
 });
 export type PathPolicy = z.infer<typeof pathPolicy>;
 
-/** Body of `PATCH /api/v1/policy?path=`: `{"pin": {}}` pins, and `{"pin": null}` unpins. */
+/** Body of `PATCH /policy?path=`: `{"pin": {}}` pins, and `{"pin": null}` unpins. */
 export const policyChanges = z
   .strictObject(removable({ ...simpleKeys, ...compoundKeys(count.nullish()) }))
   .describe("An absent key stays unchanged, and null removes it");
 export type PolicyChanges = z.input<typeof policyChanges>;
 
-/** `GET /api/v1/policies` */
-export const policyQuery = z.object({
+/** `GET /policies` */
+export const policyQuery = z.strictObject({
   after: z
     .string()
     .regex(/^[0-9]{1,15}$/)
@@ -91,11 +91,11 @@ const rule = {
   everyMs: positive.optional().describe("Interval between runs; only on request if absent"),
 };
 
-/** Body of `PUT /api/v1/data-policies/{name}` */
-export const newDataPolicy = z.strictObject({ path: givenPath, ...rule });
+/** Body of `PUT /data-policies/{name}` */
+export const newDataPolicy = z.strictObject({ path: apiPath, ...rule });
 export const nameParams = z.object({ name: z.string().min(1) });
 
-/** `GET /api/v1/data-policies/{name}` */
+/** `GET /data-policies/{name}` */
 export const dataPolicy = z.object({
   name: z.string(),
   path: shownPath.optional().describe("Absent if the directory was deleted"),
@@ -108,10 +108,10 @@ export const dataPolicy = z.object({
 });
 export type DataPolicy = z.infer<typeof dataPolicy>;
 
-/** `GET /api/v1/data-policies` */
+/** `GET /data-policies` */
 export const dataPolicyList = z.object({ policies: z.array(dataPolicy) });
 
-/** Body of `POST /api/v1/data-policies/{name}/run`, which returns a `DataJob` */
+/** Body of `POST /data-policies/{name}/run`, which returns a `DataJob` */
 export const dataPolicyRun = z.strictObject({
   dryRun: z.boolean().default(false).describe("Only count the matching files"),
   bytesPerSecond: bytesPerSecond.describe("Overrides the policy's rate limit"),

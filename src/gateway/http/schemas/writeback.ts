@@ -1,6 +1,7 @@
 /** Schemas for the write-back queue and for conflicts with changes made directly in a UFS. */
-import { z } from "zod";
-import { count, epochMs, flag, nextCursor, pageLimit, positive, shownPath } from "./fields.ts";
+import * as z from "zod";
+import { queryFlag } from "./common.ts";
+import { count, epochMs, nextCursor, pageLimit, positive, shownPath } from "./fields.ts";
 
 const operation = z.object({
   id: count,
@@ -15,9 +16,9 @@ const operation = z.object({
 });
 export type WritebackOperation = z.infer<typeof operation>;
 
-/** `GET /api/v1/writeback` */
-export const writebackQuery = z.object({
-  failed: flag.describe("List only failed operations"),
+/** `GET /writeback` */
+export const writebackQuery = z.strictObject({
+  failed: queryFlag.describe("List only failed operations"),
   after: z
     .string()
     .regex(/^[0-9]{1,9}-[0-9]{1,15}$/)
@@ -33,7 +34,7 @@ export type WritebackPage = z.infer<typeof writebackPage>;
 
 const all = z.strictObject({ all: z.literal(true) });
 
-/** Body of `POST /api/v1/writeback/retry` and `POST /api/v1/writeback/discard` */
+/** Body of `POST /writeback/retry` and `POST /writeback/discard` */
 export const operationChoice = z.union([z.strictObject({ ids: z.array(positive).max(1000) }), all]);
 export const affected = z.object({ count });
 
@@ -55,18 +56,18 @@ const conflict = z.object({
 });
 export type Conflict = z.infer<typeof conflict>;
 
-/** `GET /api/v1/conflicts` */
-export const conflictQuery = z.object({ after: conflictId.optional() });
+/** `GET /conflicts` */
+export const conflictQuery = z.strictObject({ after: conflictId.optional() });
 export const conflictPage = z.object({ conflicts: z.array(conflict), next: nextCursor });
 export type ConflictPage = z.infer<typeof conflictPage>;
 
-/** Body of `POST /api/v1/conflicts/dismiss` */
+/** Body of `POST /conflicts/dismiss` */
 export const conflictChoice = z.union([
   z.strictObject({ ids: z.array(conflictId).max(1000) }),
   all,
 ]);
 
-/** `POST /api/v1/writeback/revert` with the body `{"path": ...}` */
+/** `POST /writeback/revert` with the body `{"path": ...}` */
 export const reverted = z.object({
   finished: z.boolean().describe("If false, it completes after earlier write-back"),
 });

@@ -17,6 +17,7 @@ describe("weir status", () => {
         clusterId: undefined,
         leader: "m",
         inodes: 1,
+        elections: [],
         underReplicatedPaths: 0,
       },
       ...{ masters: [], mounts: [], workers: [worker], mount: { path: "/mnt", mounted: false } },

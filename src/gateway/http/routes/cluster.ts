@@ -1,0 +1,132 @@
+/** Routes for the state of the cluster, its problems and its workers. */
+import { type ClusterReport, reportCluster } from "../../../client/admin/cluster-report.ts";
+import { listProblems } from "../../../client/admin/problems.ts";
+import { findNamedWorker, forgetWorker, stateOf } from "../../../client/admin/workers.ts";
+import type { WeirClient } from "../../../client/client.ts";
+import { neverHeardMs, type TierUsage, type WorkerInfo } from "../../../rpc/protocol/namespace.ts";
+import type { Gateway } from "../../context.ts";
+import type { Api } from "../api.ts";
+import * as schemas from "../schemas/cluster.ts";
+import { idParams } from "../schemas/fields.ts";
+import { describeIn } from "./describe.ts";
+
+const describe = describeIn("cluster");
+/** How long to wait for a master once the quorum is known to be lost. */
+const outageTimeoutMs = 700;
+
+export function clusterRoutes(api: Api, { config, quorum }: Gateway): void {
+  const health = { config: { health: true } };
+  const timeoutMs = () => (quorum.state === "lost" ? outageTimeoutMs : undefined);
+  const aboutWorker = { params: idParams, response: { 200: schemas.workerDetail } };
+
+  api.get(
+    "/cluster",
+    {
+      ...health,
+      ...describe("getCluster", "Show masters, elections, workers and capacity", {
+        response: { 200: schemas.cluster },
+      }),
+    },
+    async ({ client }) => clusterOf(await reportCluster(client.masters, config, timeoutMs())),
+  );
+
+  api.get(
+    "/problems",
+    {
+      ...health,
+      ...describe("listProblems", "List the conditions that need an operator", {
+        response: { 200: schemas.problemList },
+      }),
+    },
+    async ({ client }) => {
+      const problems = await listProblems(client.masters, config, timeoutMs());
+      return { problems: problems.map((each) => ({ ...each, examples: [...each.examples] })) };
+    },
+  );
+
+  api.get(
+    "/workers",
+    describe("listWorkers", "List the workers", { response: { 200: schemas.workerList } }),
+    async ({ client }) => ({ workers: (await client.replicas.workers()).map(workerOf) }),
+  );
+
+  api.get(
+    "/workers/:id",
+    describe("getWorker", "Show a worker and its unpersisted data", aboutWorker),
+    ({ client, params }) => detailOf(client, params),
+  );
+
+  api.put(
+    "/workers/:id/drain",
+    describe("drainWorker", "Start moving unpersisted data off a worker", {
+      ...aboutWorker,
+      body: schemas.drainRequest,
+    }),
+    async ({ client, params, body }) => {
+      await client.replicas.drain((await findWorker(client, params)).id, body);
+      return detailOf(client, params);
+    },
+  );
+
+  api.delete(
+    "/workers/:id/drain",
+    describe("undrainWorker", "Return a draining worker to service", aboutWorker),
+    async ({ client, params }) => {
+      await client.replicas.drain((await findWorker(client, params)).id, { end: true });
+      return detailOf(client, params);
+    },
+  );
+
+  api.delete(
+    "/workers/:id",
+    describe("forgetWorker", "Remove a lost worker from the cluster", {
+      params: idParams,
+      querystring: schemas.forgetQuery,
+      response: { 200: schemas.forgottenWorker },
+    }),
+    async ({ client, params, query }) => ({
+      lostBlockFiles: await forgetWorker(client.replicas, await findWorker(client, params), query),
+    }),
+  );
+}
+
+/** @throws WeirError `NotFound` */
+export async function findWorker(client: WeirClient, { id }: { id: number }): Promise<WorkerInfo> {
+  return findNamedWorker(String(id), await client.replicas.workers());
+}
+
+async function detailOf(client: WeirClient, params: { id: number }): Promise<schemas.WorkerDetail> {
+  const worker = await findWorker(client, params);
+  return { ...workerOf(worker), unpersisted: await client.replicas.unpersistedOn(worker.id) };
+}
+
+function clusterOf(report: ClusterReport): schemas.Cluster {
+  const committed = Math.max(...report.masters.map(({ commitIndex = 0 }) => commitIndex));
+  const lagOf = (applied?: number) =>
+    applied === undefined ? undefined : Math.max(0, committed - applied);
+  return {
+    ...report,
+    name: report.clusterName,
+    id: report.clusterId,
+    masters: report.masters.map((each) => ({ ...each, lagEntries: lagOf(each.appliedIndex) })),
+    elections: [...report.elections],
+    workers: report.workers.map(workerOf),
+    capacity: report.capacity.map(tierOf),
+    underReplicatedFiles: report.underReplicatedPaths,
+  };
+}
+
+function workerOf(worker: WorkerInfo): schemas.Worker {
+  return {
+    ...worker,
+    state: stateOf(worker),
+    tiers: worker.tiers.map(tierOf),
+    heartbeatAgeMs: worker.silentMs === neverHeardMs ? undefined : worker.silentMs,
+    unpersistedBytes: worker.dirtyBytes ?? 0,
+    failingDisks: [...(worker.disks?.failing ?? [])],
+  };
+}
+
+function tierOf({ medium, quotaBytes, usedBytes }: TierUsage): schemas.Tier {
+  return { medium, capacityBytes: quotaBytes, usedBytes };
+}

@@ -1,0 +1,100 @@
+/** Routes for the table of UFS mounts. */
+import type { FastifyReply } from "fastify";
+import { httpStatusOf, WeirError } from "../../../lib/errors.ts";
+import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
+import type { Gateway } from "../../context.ts";
+import type { Api } from "../api.ts";
+import { fromApiPath, toApiPath } from "../paths.ts";
+import { sendProblem } from "../problem.ts";
+import { pathQuery } from "../schemas/common.ts";
+import * as schemas from "../schemas/mounts.ts";
+import { describeIn } from "./describe.ts";
+
+const describe = describeIn("mounts");
+
+export function mountRoutes(api: Api, { quorum }: Gateway): void {
+  /**
+   * Awaits a change that makes a worker test the UFS, and returns whether it succeeded. In a
+   * healthy cluster, a UFS that does not answer is the request's fault, so it gets 422, not 503.
+   */
+  const isAccepted = async (reply: FastifyReply, change: Promise<unknown>): Promise<boolean> => {
+    try {
+      await change;
+      return true;
+    } catch (error) {
+      if (!(error instanceof WeirError) || httpStatusOf[error.code] < 500) throw error;
+      const isRefusal =
+        error.outcome === "notApplied" &&
+        error.code !== "SessionExpired" &&
+        error.code !== "DiskFull";
+      if (!isRefusal || quorum.state !== "present") throw error;
+      const workers = await reply.request.client.replicas.workers();
+      if (!workers.some(({ state }) => state === "live")) throw error;
+      sendProblem(reply, error, 422);
+      return false;
+    }
+  };
+
+  api.get(
+    "/mounts",
+    describe("listMounts", "List the mounts", { response: { 200: schemas.mountList } }),
+    async ({ client }) => ({ mounts: (await client.mounts.all()).map(mountOf) }),
+  );
+
+  api.post(
+    "/mounts",
+    describe("addMount", "Mount a UFS, or a union of several", {
+      body: schemas.newMount,
+      response: { 201: schemas.mount },
+    }),
+    async ({ client: { mounts }, body }, reply) => {
+      const { uri, layers } = body;
+      const path = fromApiPath(body.path);
+      if (uri === undefined ? layers === undefined : (layers ?? body.writeLayer) !== undefined) {
+        const expected = 'expected either "uri", or "layers" with an optional "writeLayer"';
+        throw new WeirError("InvalidArgument", `Cannot mount at "${path}": ${expected}`);
+      }
+      const adding = layers
+        ? mounts.addUnion(path, { ...body, layers })
+        : mounts.add(path, uri!, body);
+      if (!(await isAccepted(reply, adding))) return reply;
+      return reply.code(201).send(mountOf(await mounts.get(path)));
+    },
+  );
+
+  api.patch(
+    "/mounts",
+    describe("updateMount", "Change a mount while it is in use", {
+      querystring: pathQuery,
+      body: schemas.mountChanges,
+      response: { 200: schemas.mount },
+    }),
+    async ({ client: { mounts }, query, body }, reply) => {
+      const { path } = await mounts.get(fromApiPath(query.path));
+      if (!(await isAccepted(reply, mounts.update(path, body)))) return reply;
+      return mountOf(await mounts.get(path));
+    },
+  );
+
+  api.delete(
+    "/mounts",
+    describe("removeMount", "Remove a mount; its files stay in the UFS", {
+      querystring: schemas.unmountQuery,
+      response: { 200: schemas.unmounted },
+    }),
+    async ({ client, query }) => ({
+      discarded: await client.mounts.remove(fromApiPath(query.path), query),
+    }),
+  );
+}
+
+function mountOf(mount: MountInfo): schemas.Mount {
+  return {
+    ...mount,
+    path: toApiPath(mount.path),
+    shared: mount.shared ?? true,
+    pendingWriteback: mount.pendingOps ?? 0,
+    unhealthy: [...(mount.unhealthy ?? [])],
+    layers: mount.layers && [...mount.layers],
+  };
+}

@@ -1,0 +1,176 @@
+/** Routes for path policies and for data policies. */
+import { setPolicy } from "../../../client/admin/policy-parts.ts";
+import type { WeirClient } from "../../../client/client.ts";
+import type { InodeId } from "../../../lib/ids.ts";
+import type { DataPolicyInfo } from "../../../rpc/protocol/namespace.ts";
+import { policyKeys } from "../../../rpc/protocol/path-policy.ts";
+import type { Api } from "../api.ts";
+import { fromApiPath, toApiPath } from "../paths.ts";
+import { noContent, pathQuery } from "../schemas/common.ts";
+import { dataJob } from "../schemas/data-jobs.ts";
+import * as schemas from "../schemas/policies.ts";
+import { dataJobOf, progressOf } from "./data-jobs.ts";
+import { describeIn, epochMsOf } from "./describe.ts";
+
+const describe = describeIn("policies");
+
+export function policyRoutes(api: Api): void {
+  pathPolicyRoutes(api);
+  dataPolicyRoutes(api);
+}
+
+function pathPolicyRoutes(api: Api): void {
+  const aboutPath = { querystring: pathQuery, response: { 200: schemas.pathPolicy } };
+
+  api.get(
+    "/policies",
+    describe("listPolicies", "List the paths that have a policy of their own", {
+      querystring: schemas.policyQuery,
+      response: { 200: schemas.policyList },
+    }),
+    async ({ client, query: { after = "0", limit } }) => {
+      const policies = [];
+      for await (const { inode, path, policy } of client.policies.all(Number(after) as InodeId)) {
+        if (path !== "") policies.push({ path: toApiPath(path), policy });
+        if (policies.length === limit) return { policies, next: String(inode) };
+      }
+      return { policies };
+    },
+  );
+
+  api.get(
+    "/policy",
+    describe("getPolicy", "Show a path's policies and usage", aboutPath),
+    ({ client, query }) => policyAt(client, fromApiPath(query.path)),
+  );
+
+  api.patch(
+    "/policy",
+    describe("updatePolicy", "Set or remove a path's pin, TTL, quota and other policies", {
+      ...aboutPath,
+      body: schemas.policyChanges,
+    }),
+    async ({ client, query, body }) => {
+      const path = fromApiPath(query.path);
+      const changes = body.immutable === false ? { ...body, immutable: null } : body;
+      const { quota, replication, owner, ...whole } = changes;
+      const parts = {
+        quota: nullAs("none", quota),
+        replication: nullAs("none", replication),
+        owner: nullAs("none", owner),
+      };
+      const removed = policyKeys.filter((key) => changes[key] === null);
+      await setPolicy(client, path, nullAs(undefined, whole), parts, removed);
+      return policyAt(client, path);
+    },
+  );
+
+  api.delete(
+    "/policy",
+    describe("clearPolicy", "Remove all policies that are set on a path", aboutPath),
+    async ({ client, query }) => {
+      await client.policies.clear(fromApiPath(query.path));
+      return policyAt(client, fromApiPath(query.path));
+    },
+  );
+}
+
+function nullAs<const R, T extends object>(replacement: R, fields: T | null | undefined) {
+  const entries = Object.entries<unknown>(fields ?? {}).map(([key, value]) => [
+    key,
+    value ?? replacement,
+  ]);
+  return Object.fromEntries(entries) as { [K in keyof T]?: Exclude<T[K], null> | R };
+}
+
+async function policyAt({ policies }: WeirClient, path: string): Promise<schemas.PathPolicy> {
+  const [{ own, effective, replicas }, { usage, complete }] = await Promise.all([
+    policies.get(path),
+    policies.usage(path),
+  ]);
+  const sources = Object.fromEntries(effective.sources.map((at) => [at.key, toApiPath(at.path)]));
+  return { own, effective: effective.policy, sources, replicas, usage: { ...usage, complete } };
+}
+
+function dataPolicyRoutes(api: Api): void {
+  const aboutPolicy = { params: schemas.nameParams, response: { 200: schemas.dataPolicy } };
+
+  api.get(
+    "/data-policies",
+    describe("listDataPolicies", "List the rules that migrate files between layers", {
+      response: { 200: schemas.dataPolicyList },
+    }),
+    async ({ client }) => ({ policies: (await client.dataPolicies.all()).map(dataPolicyOf) }),
+  );
+
+  api.get(
+    "/data-policies/:name",
+    describe("getDataPolicy", "Show a data policy and its recent runs", aboutPolicy),
+    async ({ client, params }) => dataPolicyOf(await client.dataPolicies.get(params.name)),
+  );
+
+  api.put(
+    "/data-policies/:name",
+    describe("setDataPolicy", "Create or replace a data policy", {
+      ...aboutPolicy,
+      body: schemas.newDataPolicy,
+    }),
+    async ({ client, params: { name }, body }) => {
+      const { from, to, olderThanMs, bytesPerSecond, everyMs } = body;
+      const migration = {
+        ...{ from, to, olderThanMs, bytesPerSecond },
+        keep: body.copy,
+        pattern: body.pattern && fromApiPath(body.pattern),
+        atLeastBytes: body.minSizeBytes,
+      };
+      await client.dataPolicies.set(name, fromApiPath(body.path), { migration, everyMs });
+      return dataPolicyOf(await client.dataPolicies.get(name));
+    },
+  );
+
+  api.post(
+    "/data-policies/:name/run",
+    describe("runDataPolicy", "Start a run as a data job", {
+      params: schemas.nameParams,
+      body: schemas.dataPolicyRun,
+      response: { 201: dataJob },
+    }),
+    async ({ client, params, body: { dryRun: isDryRun, bytesPerSecond } }, reply) => {
+      const started = await client.dataPolicies.run(params.name, { isDryRun, bytesPerSecond });
+      return reply.code(201).send(dataJobOf(started));
+    },
+  );
+
+  api.delete(
+    "/data-policies/:name",
+    describe("deleteDataPolicy", "Delete a data policy and cancel its current run", {
+      params: schemas.nameParams,
+      response: { 204: noContent },
+    }),
+    async ({ client, params }, reply) => {
+      await client.dataPolicies.delete(params.name);
+      return reply.code(204).send(null);
+    },
+  );
+}
+
+function dataPolicyOf(policy: DataPolicyInfo): schemas.DataPolicy {
+  const { name, path, migration, everyMs, nextRunAt } = policy;
+  return {
+    ...migration,
+    name,
+    path: path && toApiPath(path),
+    copy: migration.keep,
+    pattern: migration.pattern && toApiPath(migration.pattern),
+    minSizeBytes: migration.atLeastBytes,
+    everyMs,
+    nextRunAtMs: nextRunAt && epochMsOf(nextRunAt),
+    runningJob: policy.running,
+    runs: policy.runs.map((run) => ({
+      ...progressOf(run),
+      id: run.treeOp,
+      dryRun: run.isDryRun,
+      endedAtMs: epochMsOf(run.endedAt),
+    })),
+  };
+}

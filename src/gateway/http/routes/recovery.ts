@@ -1,0 +1,132 @@
+/** Routes for the lineage graph, and for planning, starting and watching recoveries. */
+import type { FastifyReply } from "fastify";
+import { hasCode, WeirError } from "../../../lib/errors.ts";
+import type { LineageId } from "../../../lib/ids.ts";
+import type { LossImpact } from "../../../rpc/protocol/lineage-status.ts";
+import type { LineageNode } from "../../../rpc/protocol/namespace.ts";
+import type { Api } from "../api.ts";
+import { fromApiPath, toApiPath } from "../paths.ts";
+import { pathQuery } from "../schemas/common.ts";
+import { idParams } from "../schemas/fields.ts";
+import * as schemas from "../schemas/lineage.ts";
+import { findWorker } from "./cluster.ts";
+import { describeIn } from "./describe.ts";
+
+const describe = describeIn("lineage");
+
+export function recoveryRoutes(api: Api): void {
+  api.get(
+    "/lineage/graph",
+    describe("getGraph", "Show all jobs, or those upstream and downstream of a file or job", {
+      querystring: schemas.graphQuery,
+      response: { 200: schemas.lineageGraph },
+    }),
+    async ({ client, query: { path, job, limit } }) => {
+      if (path !== undefined && job !== undefined) {
+        throw new WeirError(
+          "InvalidArgument",
+          'Cannot show a graph: expected "path" or "job", not both',
+        );
+      }
+      const start = { path: path && fromApiPath(path), lineage: job as LineageId | undefined };
+      const { jobs, more } = await client.lineages.statuses({ ...start, limit });
+      const ids = new Set(jobs.map(({ node }) => node.id));
+      const nodes = jobs.map(({ node, condition, command, worker }) => {
+        const parents = node.parents.filter((id) => ids.has(id));
+        return { ...stepOf(node), parents, state: condition, command, worker };
+      });
+      return { nodes, truncated: more };
+    },
+  );
+
+  api.get(
+    "/lineage/plan",
+    describe("getRecoveryPlan", "List the jobs needed to restore a file, in order", {
+      querystring: pathQuery,
+      response: { 200: schemas.recoveryPlan },
+    }),
+    async ({ client, query }) => ({
+      steps: (await client.lineages.plan(fromApiPath(query.path))).map(stepOf),
+    }),
+  );
+
+  api.post(
+    "/lineage/recover",
+    describe("recoverFile", "Recompute a file if it is lost", {
+      querystring: schemas.waitQuery,
+      body: pathQuery,
+      response: { 200: schemas.recoverResult },
+    }),
+    async ({ client, query, body }, reply) => {
+      const jobsRun = await waitFor(reply, query.waitMs, (signal) =>
+        client.lineages.recover(fromApiPath(body.path), signal),
+      );
+      return { finished: jobsRun !== undefined, jobsRun };
+    },
+  );
+
+  api.get(
+    "/lineage/recoveries",
+    describe("listRecoveries", "List active and recent reruns of jobs with lost outputs", {
+      response: { 200: schemas.recoveryList },
+    }),
+    async ({ client }) => ({
+      recoveries: (await client.lineages.recoveries()).map((each) => ({
+        ...withApiPath(each),
+        job: each.lineage,
+      })),
+    }),
+  );
+
+  api.get(
+    "/workers/:id/impact",
+    describe("getWorkerImpact", "Predict what would be recomputed or lost if a worker died", {
+      params: idParams,
+      response: { 200: schemas.workerImpact },
+    }),
+    async ({ client, params }) => {
+      const impact = await client.lineages.lossImpact((await findWorker(client, params)).id);
+      return {
+        recomputed: filesOf(impact.recomputed),
+        lost: filesOf(impact.lost),
+        jobs: impact.steps.map(stepOf),
+        computeMs: impact.steps.reduce((sum, { durationMs = 0 }) => sum + durationMs, 0),
+        truncated: impact.more,
+      };
+    },
+  );
+}
+
+/**
+ * Waits for jobs until `waitMs` has passed or the caller disconnects, and then returns undefined.
+ * The jobs continue either way.
+ */
+export async function waitFor<T>(
+  reply: FastifyReply,
+  waitMs: number,
+  wait: (signal: AbortSignal) => Promise<T>,
+): Promise<T | undefined> {
+  const waiting = new AbortController();
+  const timer = setTimeout(() => waiting.abort(), waitMs);
+  reply.raw.once("close", () => waiting.abort());
+  try {
+    return await wait(waiting.signal);
+  } catch (error) {
+    if (hasCode(error, "Cancelled") && waiting.signal.aborted) return undefined;
+    throw error;
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+function withApiPath<T extends { readonly path: string }>(value: T): T {
+  return { ...value, path: toApiPath(value.path) };
+}
+
+function stepOf(node: LineageNode): schemas.PlanStep {
+  return { ...withApiPath(node), parents: [...node.parents] };
+}
+
+function filesOf(files: LossImpact["lost"]) {
+  return { ...files, examples: files.examples.map(withApiPath) };
+}

@@ -1,0 +1,123 @@
+/** Routes for the write-back queue and for conflicts with changes made directly in a UFS. */
+import { withAbsolutePaths } from "../../../client/admin/writeback.ts";
+import { httpStatusOf, WeirError, withOutcomeUnknown } from "../../../lib/errors.ts";
+import type { MountId, WritebackOpId } from "../../../lib/ids.ts";
+import type { WritebackEntry } from "../../../rpc/protocol/master-api.ts";
+import type { Api } from "../api.ts";
+import { fromApiPath, toApiMessage, toApiPath } from "../paths.ts";
+import { pathQuery } from "../schemas/common.ts";
+import * as schemas from "../schemas/writeback.ts";
+import { describeIn, epochMsOf } from "./describe.ts";
+
+const describe = describeIn("write-back");
+const decisions = [
+  ["retry", "Retry failed operations"],
+  ["discard", "Discard failed operations without applying them to the UFS"],
+] as const;
+
+// A conflict's id can contain any bytes.
+const encodeId = (id: string) => Buffer.from(id, "latin1").toString("base64url");
+const decodeId = (id: string) => Buffer.from(id, "base64url").toString("latin1");
+
+export function writebackRoutes(api: Api): void {
+  api.get(
+    "/writeback",
+    describe("listWriteback", "List the changes that have not reached the UFS yet", {
+      querystring: schemas.writebackQuery,
+      response: { 200: schemas.writebackPage },
+    }),
+    async ({ client, query: { after = "0-0", failed, limit } }) => {
+      const [mountId, op] = after.split("-").map(Number) as [MountId, WritebackOpId];
+      const [{ writeback, next }, total] = await Promise.all([
+        client.writeback.page({ after: { mountId, op }, onlyFailed: failed, limit }),
+        client.writeback.count(),
+      ]);
+      return {
+        total,
+        operations: writeback.map(operationOf),
+        next: next && `${next.mountId}-${next.op}`,
+      };
+    },
+  );
+
+  for (const [verb, summary] of decisions) {
+    api.post(
+      `/writeback/${verb}`,
+      describe(`${verb}Writeback`, summary, {
+        body: schemas.operationChoice,
+        response: { 200: schemas.affected },
+      }),
+      async ({ client: { writeback }, body }) => {
+        const ops =
+          "ids" in body
+            ? ([...new Set(body.ids)] as WritebackOpId[])
+            : (await writeback.list({ onlyFailed: true })).map(({ op }) => op);
+        // One refusal must not keep the later operations stuck.
+        let refusal: unknown;
+        for (const op of ops) {
+          await writeback[verb]([op]).catch((error: unknown) => {
+            if (!(error instanceof WeirError) || httpStatusOf[error.code] >= 500) throw error;
+            refusal ??= error;
+          });
+        }
+        if (refusal instanceof WeirError)
+          throw ops.length > 1 ? withOutcomeUnknown(refusal) : refusal;
+        return { count: ops.length };
+      },
+    );
+  }
+
+  api.post(
+    "/writeback/revert",
+    describe("revertFile", "Return a file to its UFS version, keeping NAME.partial-N", {
+      body: pathQuery,
+      response: { 200: schemas.reverted },
+    }),
+    async ({ client, body }) => ({
+      finished: await client.writeback.revert(fromApiPath(body.path)),
+    }),
+  );
+
+  api.get(
+    "/conflicts",
+    describe("listConflicts", "List conflict copies and changes that were not applied", {
+      querystring: schemas.conflictQuery,
+      response: { 200: schemas.conflictPage },
+    }),
+    async ({ client, query: { after } }) => {
+      const page = await client.writeback.conflictsPage(after && decodeId(after));
+      const conflicts = page.conflicts.map((each) => ({
+        ...each,
+        id: encodeId(each.id),
+        path: toApiPath(each.path),
+        atMs: epochMsOf(each.at),
+      }));
+      return { conflicts, next: page.next && encodeId(page.next) };
+    },
+  );
+
+  api.post(
+    "/conflicts/dismiss",
+    describe("dismissConflicts", "Stop reporting conflicts; their files are kept", {
+      body: schemas.conflictChoice,
+      response: { 200: schemas.affected },
+    }),
+    async ({ client: { writeback }, body }) => {
+      const chosen =
+        "ids" in body ? body.ids.map((id) => ({ id: decodeId(id) })) : await writeback.conflicts();
+      await writeback.dismiss(chosen);
+      return { count: chosen.length };
+    },
+  );
+}
+
+function operationOf(entry: WritebackEntry): schemas.WritebackOperation {
+  const { op, path, to, error, ...rest } = withAbsolutePaths(entry);
+  return {
+    ...rest,
+    id: op,
+    path: toApiPath(path),
+    to: to && toApiPath(to),
+    error: error && toApiMessage(error),
+  };
+}

@@ -59,7 +59,7 @@ import { ifVisible } from "./auth/visible-reads.ts";
 import { TokenKeys } from "./auth/token-keys.ts";
 import type { Monitor } from "../metrics/monitor.ts";
 import { rpcObserver } from "../metrics/requests.ts";
-import { monitorMaster } from "./metrics.ts";
+import { monitorMaster } from "./monitoring/metrics.ts";
 
 /**
  * At shutdown, how long to wait for the next leader to commit or replace the log entries in flight.
@@ -328,7 +328,7 @@ async function start(
   statistics.serve(server);
   serveBackup(server, parts);
   serveFsck(server, parts);
-  if (monitor !== undefined) monitorMaster(monitor, parts);
+  if (monitor !== undefined) monitorMaster(monitor, parts, statistics);
 
   return {
     rpcPort: server.port,

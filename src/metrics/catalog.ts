@@ -63,6 +63,16 @@ const leader = {
   weir_raft_member_lag_entries: gauge("Log entries that the master has yet to store.", "member"),
 };
 
+const traffic = {
+  weir_cluster_read_bytes_total: counter("Bytes that clients read."),
+  weir_cluster_short_circuit_bytes_total: counter("Bytes that clients read directly from a tier."),
+  weir_cluster_cache_miss_bytes_total: counter("Bytes fetched from a UFS for readers."),
+  weir_cluster_written_bytes_total: counter("Bytes that clients wrote."),
+  weir_cluster_ufs_read_bytes_total: counter("Bytes read from a UFS, including by load jobs."),
+  weir_cluster_ufs_written_bytes_total: counter("Bytes written to a UFS."),
+  weir_cluster_metadata_operations_total: counter("Namespace queries and commands of clients."),
+};
+
 const worker = {
   weir_worker_streamed_bytes_total: counter("Bytes sent to readers, except by short-circuit I/O."),
   weir_worker_loaded_bytes_total: counter("Bytes loaded from a UFS."),
@@ -107,12 +117,22 @@ export const metricGroups: Readonly<Record<string, Readonly<Record<string, Metri
   "Masters and workers": rpc,
   Masters: master,
   "The leader": leader,
+  "Cluster traffic (sum over all masters)": traffic,
   Workers: worker,
   "FUSE mounts": mount,
   Gateways: gateway,
 };
 
-export const catalog = { ...common, ...rpc, ...master, ...leader, ...worker, ...mount, ...gateway };
+export const catalog = {
+  ...common,
+  ...rpc,
+  ...master,
+  ...leader,
+  ...traffic,
+  ...worker,
+  ...mount,
+  ...gateway,
+};
 
 export type MetricName<Type extends MetricDefinition["type"]> = {
   [Name in keyof typeof catalog]: (typeof catalog)[Name]["type"] extends Type ? Name : never;

@@ -1,17 +1,23 @@
 /** The metrics and the readiness check of a master. */
 import { statfs } from "node:fs/promises";
-import { timeoutSignal } from "../lib/clock.ts";
-import type { Monitor } from "../metrics/monitor.ts";
-import type { Metrics, Reading } from "../metrics/registry.ts";
-import { problemKinds } from "../rpc/protocol/problems.ts";
-import { type MasterParts, readBarrier } from "./handlers/context.ts";
-import { leaderProblems } from "./handlers/problems.ts";
-import { clusterOf, inodeCount, mountsOf, workersOf } from "./state/core/queries.ts";
+import { timeoutSignal } from "../../lib/clock.ts";
+import type { Monitor } from "../../metrics/monitor.ts";
+import type { Metrics, Reading } from "../../metrics/registry.ts";
+import { problemKinds } from "../../rpc/protocol/problems.ts";
+import { type MasterParts, readBarrier } from "../handlers/context.ts";
+import { leaderProblems } from "../handlers/problems.ts";
+import { clusterOf, inodeCount, mountsOf, workersOf } from "../state/core/queries.ts";
+import type { Statistics } from "./statistics.ts";
 
 /** Shorter than one second, the default timeout of a Kubernetes probe. */
 const readinessTimeoutMs = 800;
 
-export function monitorMaster(monitor: Monitor, parts: MasterParts): void {
+/** Only clients detect the other kinds. A constant 0 would wrongly suggest their absence. */
+const leaderKinds = problemKinds.filter(
+  (kind) => kind !== "noQuorum" && kind !== "deadMount" && kind !== "expiringCertificate",
+);
+
+export function monitorMaster(monitor: Monitor, parts: MasterParts, statistics: Statistics): void {
   monitor.whyNotReady = () => whyNotReady(parts);
   const { metrics } = monitor;
   if (metrics === undefined) return;
@@ -27,6 +33,21 @@ export function monitorMaster(monitor: Monitor, parts: MasterParts): void {
     return bavail * bsize;
   });
   collectCluster(metrics, parts);
+  collectTraffic(metrics, statistics);
+}
+
+/** Followers keep exporting what they counted as leaders, so that a failover resets no counter. */
+function collectTraffic(metrics: Metrics, statistics: Statistics): void {
+  metrics.collect("weir_cluster_read_bytes_total", () => statistics.totals.readBytes);
+  metrics.collect(
+    "weir_cluster_short_circuit_bytes_total",
+    () => statistics.totals.shortCircuitBytes,
+  );
+  metrics.collect("weir_cluster_cache_miss_bytes_total", () => statistics.totals.missBytes);
+  metrics.collect("weir_cluster_written_bytes_total", () => statistics.totals.writeBytes);
+  metrics.collect("weir_cluster_ufs_read_bytes_total", () => statistics.totals.ufsReadBytes);
+  metrics.collect("weir_cluster_ufs_written_bytes_total", () => statistics.totals.ufsWriteBytes);
+  metrics.collect("weir_cluster_metadata_operations_total", () => statistics.totals.metadataOps);
 }
 
 /** A master is ready if it can serve a linearizable read, as in etcd. */
@@ -51,7 +72,7 @@ function collectCluster(metrics: Metrics, parts: MasterParts): void {
     metrics.collect(name, () => (parts.leading() === undefined ? undefined : read()));
   collect("weir_cluster_problems", async () => {
     const found = (await leaderProblems(parts, parts.leading()!)).map(({ kind }) => kind);
-    return countEach(problemKinds, found);
+    return countEach(leaderKinds, found);
   });
   collect("weir_cluster_workers", () => {
     const states = workersOf(metastore).map(({ state }) => state);

@@ -9,6 +9,7 @@ RUN npm ci --no-audit --no-fund
 COPY tsconfig.json tsconfig.build.json ./
 COPY scripts/build.sh scripts/launcher.js ./scripts/
 COPY src ./src
+COPY dashboard ./dashboard
 RUN sh scripts/build.sh \
   && npm prune --omit=dev --no-audit --no-fund
 

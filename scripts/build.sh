@@ -1,12 +1,13 @@
 #!/bin/sh
 # Rebuilds stale outputs:
-#   dist/programs   one bundle per program and thread, for faster startup (see launcher.js)
+#   dist/programs   one bundle per program and thread, for faster startup (see launcher.js),
+#                   and the dashboard's static files
 #   dist/src        separate modules with types, for programs that import Weir. This is slow
 #                   and not needed to run Weir, so `build.sh programs` skips it.
 set -eu
 cd "$(dirname "$0")/.."
 is_stale() {
-  [ ! -e "$1" ] || [ -n "$(find src scripts/build.sh scripts/launcher.js package.json tsconfig.json tsconfig.build.json -newer "$1" -print | head -n 1)" ]
+  [ ! -e "$1" ] || [ -n "$(find src dashboard scripts/build.sh scripts/launcher.js package.json tsconfig.json tsconfig.build.json -newer "$1" -print | head -n 1)" ]
 }
 
 stamp=dist/.programs-built
@@ -28,6 +29,13 @@ if is_stale "$stamp"; then
     # Ignore the result: the program only has to be loaded.
     WEIR_KEEP_COMPILED=1 node "dist/programs/$program.js" --help >/dev/null 2>&1 || :
   done
+  node_modules/.bin/esbuild dashboard/main.tsx dashboard/index.html dashboard/logo.svg \
+    --bundle --minify --format=esm --target=es2022 --loader:.html=copy --loader:.svg=copy --loader:.woff2=file \
+    --outdir=dist/programs/dashboard --log-level=warning
+  for package in preact uplot lucide-preact @dagrejs/dagre @fontsource-variable/inter; do
+    printf '\n== %s\n\n' "$package"
+    cat "node_modules/$package/LICENSE"
+  done >dist/programs/dashboard/licenses.txt
   chmod +x dist/programs/cli/main.js
   mv dist/.building "$stamp"
 fi

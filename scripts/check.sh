@@ -18,6 +18,7 @@ check() {
 
 # Also catches errors that would keep `npm run build` from emitting type declarations.
 check types "" tsc --declaration
+check "dashboard types" "" tsc -p dashboard
 check lint "" oxlint --type-aware --format unix
 check imports "" node --import tsx scripts/check-imports.ts
 check docs "" node --import tsx scripts/generate-docs.ts --check

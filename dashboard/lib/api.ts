@@ -1,0 +1,67 @@
+/** Calls the REST API with the session's token. */
+import type { ProblemDetails } from "../../src/gateway/http/schemas/common.ts";
+import { type Query, withQuery } from "./router.ts";
+import { session, signOut } from "./session.ts";
+
+const readTimeoutMs = 20_000;
+
+export class ApiError extends Error {
+  /** The HTTP status, or 0 if the gateway did not answer. */
+  readonly status: number;
+  /** Weir's error code, such as `NotFound`. */
+  readonly code: string;
+
+  constructor(message: string, status = 0, code = "Unavailable") {
+    super(message);
+    this.status = status;
+    this.code = code;
+  }
+
+  static from(error: unknown): ApiError {
+    return error instanceof ApiError ? error : new ApiError(String(error));
+  }
+}
+
+export interface ApiRequest {
+  readonly method?: "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
+  readonly query?: Query | undefined;
+  /** Sent as JSON. */
+  readonly body?: unknown;
+  readonly signal?: AbortSignal;
+}
+
+/** The URL is relative, so that a reverse proxy can serve the dashboard under a prefix. */
+export function apiUrl(path: string, query?: Query): string {
+  return withQuery(`api/v1${path}`, query);
+}
+
+/**
+ * Sends a request to a path such as `/cluster`, and returns the JSON body, if any.
+ * A refused token ends the session.
+ * @throws ApiError
+ */
+export async function api<T = void>(path: string, request: ApiRequest = {}): Promise<T> {
+  const { method = "GET", query, body, signal } = request;
+  const { token } = session.value;
+  const timeout = method === "GET" ? AbortSignal.timeout(readTimeoutMs) : undefined;
+  const response = await fetch(apiUrl(path, query), {
+    method,
+    headers: {
+      ...(token !== "" && { authorization: `Bearer ${token}` }),
+      ...(body !== undefined && { "content-type": "application/json" }),
+    },
+    body: body === undefined ? null : JSON.stringify(body),
+    signal: AbortSignal.any([signal, timeout].filter((each) => each !== undefined)),
+  }).catch(() => {
+    throw new ApiError(
+      timeout?.aborted ? "The gateway did not answer in time" : "Cannot reach the gateway",
+    );
+  });
+  if (response.ok) return (response.status === 204 ? undefined : await response.json()) as T;
+
+  // A proxy's error page is not JSON.
+  const problem = (await response.json().catch(() => ({}))) as Partial<ProblemDetails>;
+  const message = problem.detail ?? `The request failed with HTTP status ${response.status}`;
+  if (response.status === 401 && token !== "" && token === session.value.token) signOut(message);
+  throw new ApiError(message, response.status, problem.code);
+}

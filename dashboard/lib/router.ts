@@ -1,0 +1,45 @@
+/** Routes live in the URL fragment, such as `#/files?path=/data`, so every view can be linked. */
+import { signIn } from "./session.ts";
+import { Store, useStore } from "./store.ts";
+
+export type Query = Readonly<Record<string, string | number | boolean | undefined>>;
+
+export interface Route {
+  readonly path: string;
+  readonly query: URLSearchParams;
+}
+
+/** Appends the parameters that are not undefined. */
+export function withQuery(path: string, query: Query = {}): string {
+  const pairs = Object.entries(query).flatMap(([name, value]) =>
+    value === undefined ? [] : [[name, String(value)]],
+  );
+  const text = new URLSearchParams(pairs).toString().replaceAll("%2F", "/");
+  return text === "" ? path : `${path}?${text}`;
+}
+
+export function href(path: string, query?: Query): string {
+  return `#${withQuery(path, query)}`;
+}
+
+export function navigate(path: string, query?: Query): void {
+  location.hash = href(path, query);
+}
+
+/** Parses the fragment. A sign-in link is consumed, and replaced in the tab's history. */
+function readLocation(): Route {
+  const token = /^#token=(.*)/.exec(location.hash)?.[1];
+  if (token !== undefined) {
+    history.replaceState(null, "", "#/");
+    signIn(token);
+  }
+  const [path, ...query] = location.hash.slice(1).split("?");
+  return { path: path || "/", query: new URLSearchParams(query.join("?")) };
+}
+
+const route = new Store(readLocation());
+addEventListener("hashchange", () => (route.value = readLocation()));
+
+export function useRoute(): Route {
+  return useStore(route);
+}

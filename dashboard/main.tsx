@@ -1,0 +1,34 @@
+/** The dashboard's entry point: shows the sign-in page or the signed-in shell. */
+import "./styles/base.css";
+import "./styles/controls.css";
+import "./styles/components.css";
+import "./styles/table.css";
+import "./styles/shell.css";
+import { render } from "preact";
+import type { Whoami } from "../src/gateway/http/schemas/whoami.ts";
+import { Loading } from "./components/status.tsx";
+import { api } from "./lib/api.ts";
+import { usePoll } from "./lib/poll.ts";
+import { session, UserContext } from "./lib/session.ts";
+import { useStore } from "./lib/store.ts";
+import { Shell } from "./shell/shell.tsx";
+import { SignIn } from "./shell/sign-in.tsx";
+
+function App() {
+  const { token, refusal } = useStore(session);
+  // Without a token, one request finds out whether the cluster needs one.
+  const { data: user, error } = usePoll(
+    token,
+    (signal) => api<Whoami>("/whoami", { signal }),
+    token === "" ? 0 : 5000,
+  );
+  if (error?.status === 401) return <SignIn error={refusal} />;
+  if (user === undefined) return error ? <SignIn error={error.message} /> : <Loading />;
+  return (
+    <UserContext.Provider value={user}>
+      <Shell />
+    </UserContext.Provider>
+  );
+}
+
+render(<App />, document.getElementById("app")!);

@@ -1,0 +1,96 @@
+/** The navigation, with the cluster's health and the signed-in user. */
+import { LogOut, Menu, Moon, Sun, X } from "lucide-preact";
+import { useState } from "preact/hooks";
+import { Badge } from "../components/status.tsx";
+import { formatDuration, plural } from "../lib/format.ts";
+import { useHealth } from "../lib/health.ts";
+import { href, useRoute } from "../lib/router.ts";
+import { signOut, useUser } from "../lib/session.ts";
+import { useStore } from "../lib/store.ts";
+import { theme, toggleTheme } from "../lib/theme.ts";
+import { type Screen, sections } from "./screens.ts";
+
+export function Sidebar({ onSkip }: { onSkip: () => void }) {
+  const [isOpen, setOpen] = useState(false);
+  return (
+    <header class={isOpen ? "sidebar open" : "sidebar"}>
+      <button class="sr-only" onClick={onSkip}>
+        Skip to content
+      </button>
+      <div class="brand">
+        <img src="logo.svg" alt="" width={32} height={32} />
+        <div>
+          <strong>Weir</strong>
+        </div>
+        <span role="status">
+          <HealthBadge />
+        </span>
+        <button
+          class="quiet menu-button"
+          aria-label="Menu"
+          aria-expanded={isOpen}
+          onClick={() => setOpen(!isOpen)}
+        >
+          {isOpen ? <X /> : <Menu />}
+        </button>
+      </div>
+      <nav aria-label="Screens" onClick={() => setOpen(false)}>
+        {Object.entries(sections).map(([name, screens]) => (
+          <Section name={name} screens={screens} />
+        ))}
+      </nav>
+      <Account />
+    </header>
+  );
+}
+
+function HealthBadge() {
+  const { cluster, problems } = useHealth();
+  if (cluster.error ?? problems.error) return <Badge tone="bad">Offline</Badge>;
+  if (cluster.data?.hasQuorum === false) return <Badge tone="bad">No quorum</Badge>;
+  const count = problems.data?.problems.length;
+  if (count === undefined) return null;
+  if (count === 0) return <Badge tone="good">Healthy</Badge>;
+  return <Badge tone="warn">{plural(count, "problem")}</Badge>;
+}
+
+function Section({ name, screens }: { name: string; screens: readonly Screen[] }) {
+  const route = useRoute();
+  const { role } = useUser();
+  const allowed = screens.filter(({ adminOnly }) => !adminOnly || role === "admin");
+  if (allowed.length === 0) return null;
+  return (
+    <>
+      <p>{name}</p>
+      {allowed.map(({ path, title, icon: Icon }) => (
+        <a href={href(path)} aria-current={path === route.path ? "page" : undefined}>
+          <Icon />
+          {title}
+        </a>
+      ))}
+    </>
+  );
+}
+
+function Account() {
+  const { name, role, insecure, expiresAtMs } = useUser();
+  const isDark = useStore(theme) === "dark";
+  const themeLabel = `Switch to the ${isDark ? "light" : "dark"} theme`;
+  const expiry = expiresAtMs && `The token expires in ${formatDuration(expiresAtMs - Date.now())}`;
+  return (
+    <div class="account">
+      <div title={expiry || undefined}>
+        <p>{name}</p>
+        <p class="muted small">{insecure ? "Authentication is off" : role}</p>
+      </div>
+      <button class="quiet" aria-label={themeLabel} title={themeLabel} onClick={toggleTheme}>
+        {isDark ? <Sun /> : <Moon />}
+      </button>
+      {!insecure && (
+        <button class="quiet" aria-label="Sign out" title="Sign out" onClick={() => signOut()}>
+          <LogOut />
+        </button>
+      )}
+    </div>
+  );
+}

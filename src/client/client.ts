@@ -25,6 +25,8 @@ import type {
   RenameOptions,
   XattrMode,
 } from "./file-system.ts";
+import { openSnapshot, replaceFile, type ReplaceOptions } from "./files/whole-files.ts";
+import type { Published } from "./metadata/inode-commands.ts";
 import type { InodeClient } from "./inode-client.ts";
 import { Lineages } from "./admin/lineages.ts";
 import { Mounts } from "./admin/mounts.ts";
@@ -140,11 +142,34 @@ export class WeirClient {
     path: string,
     { namesOnly = false }: ListOptions = {},
   ): AsyncGenerator<DirectoryEntry> {
-    const status = await this.#paths.stat(path);
-    if (status.kind !== "directory") {
-      throw new WeirError("NotDirectory", `Cannot list "${path}": it is a ${status.kind}`);
+    yield* this.inodes.list(await this.#directoryAt(path), undefined, namesOnly);
+  }
+
+  /** Returns up to `limit` entries that follow the name `after`, without caching them. */
+  async listPage(
+    path: string,
+    { after, limit, namesOnly }: ListOptions & { after?: string | undefined; limit: number },
+  ): Promise<{ entries: DirectoryEntry[]; more: boolean }> {
+    const directory = await this.#directoryAt(path);
+    const entries: DirectoryEntry[] = [];
+    for (;;) {
+      const page = await this.#paths.read(masterApi.list, {
+        directory,
+        after: entries.at(-1)?.name ?? after,
+        limit: limit - entries.length,
+        namesOnly,
+        consistency: "linearizable",
+      });
+      entries.push(...page.entries);
+      const more = page.more && page.entries.length > 0;
+      if (!more || entries.length >= limit) return { entries, more };
     }
-    yield* this.inodes.list(status.inode, undefined, namesOnly);
+  }
+
+  async #directoryAt(path: string): Promise<InodeId> {
+    const { kind, inode } = await this.#paths.stat(path);
+    if (kind === "directory") return inode;
+    throw new WeirError("NotDirectory", `Cannot list "${path}": it is a ${kind}`);
   }
 
   /** Walks a tree in pre-order, without following symbolic links inside it. */
@@ -278,6 +303,25 @@ export class WeirClient {
       // Appending needs no read permission; that is checked on the first read.
       access: isAppending ? permission.write : undefined,
     });
+  }
+
+  /** Opens the current version of a file. Reads return that version, or fail with `Stale`. */
+  openSnapshot(path: string): Promise<FileHandle> {
+    return openSnapshot(this.#paths, path);
+  }
+
+  /**
+   * Creates or replaces a file atomically. Nothing changes if `source` throws or this process dies.
+   * The new file keeps the old one's owner, mode and ACL, but not its hard links, other extended
+   * attributes or own policy. Requires write permission on both the file and its directory.
+   * @throws WeirError `VersionConflict` if the precondition fails; errors of `writeFile`
+   */
+  replaceFile(
+    path: string,
+    source: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
+    options: ReplaceOptions = {},
+  ): Promise<Published> {
+    return replaceFile(this.#paths, path, source, options);
   }
 
   /** Yields a file, or the byte range given, in chunks of up to 1 MiB. */

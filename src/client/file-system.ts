@@ -89,9 +89,15 @@ export interface OpenOptions {
    * version.
    */
   readonly followsCuts?: boolean | undefined;
+  /** Reads only the version that was committed at the open, or fails with `Stale`. */
+  readonly snapshot?: boolean | undefined;
+  /** See `CreateOptions.unnamed`. */
+  readonly unnamed?: boolean | undefined;
 }
 
 export interface CreateOptions extends Ownership {
+  /** With `exclusive`, creates the file without a name. Closing it before `publish` discards it. */
+  readonly unnamed?: boolean | undefined;
   /** Fail with `AlreadyExists` when the name is taken; otherwise the existing file is opened. */
   readonly exclusive: boolean;
   readonly writeType?: WriteType | undefined;

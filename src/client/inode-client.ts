@@ -23,7 +23,7 @@ import type {
   XattrMode,
 } from "./file-system.ts";
 import { FileLocks } from "./files/file-locks.ts";
-import { InodeCommands } from "./metadata/inode-commands.ts";
+import { type ExpectedFile, InodeCommands, type Published } from "./metadata/inode-commands.ts";
 import { InodeMetadata } from "./metadata/inode-metadata.ts";
 import type { Layouts } from "./read/layouts.ts";
 import { OpenFiles } from "./files/open-files.ts";
@@ -120,6 +120,11 @@ export class InodeClient implements FileSystem {
 
   symlink(parent: InodeId, name: string, options: SymlinkOptions): Promise<FileStatus> {
     return this.makeNode(parent, name, { ...options, mode: 0o777, kind: "symlink" });
+  }
+
+  /** Names a flushed, still open `unnamed` file. @throws WeirError `VersionConflict` */
+  publish(inode: InodeId, place: PathPlace, expected?: ExpectedFile): Promise<Published> {
+    return this.#commands.publish(inode, place, expected);
   }
 
   link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {

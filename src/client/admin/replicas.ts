@@ -4,7 +4,13 @@ import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { FileStatus, Segment, UfsObject, WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import type {
+  CacheState,
+  FileStatus,
+  Segment,
+  UfsObject,
+  WorkerInfo,
+} from "../../rpc/protocol/namespace.ts";
 import { inPages } from "../read/layouts.ts";
 import type { Paths } from "../paths.ts";
 import { retryWhileBusy } from "../retry-while-busy.ts";
@@ -14,6 +20,8 @@ import { retryWhileBusy } from "../retry-while-busy.ts";
  * after close(2) has returned, so a file that was just closed can be `Busy` for a moment.
  */
 const lastCloseWaitMs = 2000;
+
+const inodesPerRequest = 500;
 
 export interface FileLocations {
   readonly status: FileStatus;
@@ -77,6 +85,17 @@ export class Replicas {
       }
     }
     return blockFiles;
+  }
+
+  /** Returns the cached bytes and the pin of each inode that still exists. */
+  async cacheStates(all: readonly InodeId[]): Promise<Map<InodeId, CacheState>> {
+    const found = new Map<InodeId, CacheState>();
+    for (let from = 0; from < all.length; from += inodesPerRequest) {
+      const inodes = all.slice(from, from + inodesPerRequest);
+      const { states } = await this.#paths.read(masterApi.cacheStates, { inodes });
+      for (const state of states) found.set(state.inode, state);
+    }
+    return found;
   }
 
   async locations(path: string): Promise<FileLocations> {

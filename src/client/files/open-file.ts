@@ -5,7 +5,7 @@
  * 1. All writes of this client to one inode go through one `InodeWriter`.
  * 2. Each handle reads one version of the file. It switches to this client's commits immediately.
  *    It switches to another client's commit when a read reaches end of file, before this client
- *    writes, and, with `followsCuts`, when that commit shrinks the file.
+ *    writes, and, with `followsCuts`, when that commit shrinks the file. A `snapshot` never does.
  */
 import { toWeirError, WeirError, withOutcomeUnknown, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -133,6 +133,8 @@ export class OpenFile implements FileHandle {
    */
   readonly #options: OpenOptions;
   readonly #reader: FileReader;
+  /** With the option `snapshot`, the only version that this handle may read. */
+  readonly #snapshot: FileStatus | undefined;
   #failure: WeirError | undefined;
   #closed = false;
   #wrote = false;
@@ -151,6 +153,7 @@ export class OpenFile implements FileHandle {
     this.#file = file;
     this.#options = options;
     this.#reader = new FileReader(host.reads, status);
+    this.#snapshot = options.snapshot === true ? status : undefined;
     file.handles.add(this);
     const session = options.draft && host.writes.session.current;
     if (options.draft !== undefined && session !== undefined) {
@@ -181,7 +184,7 @@ export class OpenFile implements FileHandle {
   }
 
   get status(): FileStatus {
-    return this.#file.overlay(this.#reader.status);
+    return this.#snapshot ?? this.#file.overlay(this.#reader.status);
   }
 
   get draft(): DraftKind | undefined {
@@ -190,6 +193,7 @@ export class OpenFile implements FileHandle {
   }
 
   get size(): number {
+    if (this.#snapshot !== undefined) return this.#snapshot.size;
     const { writer } = this.#file;
     return writer?.dirty === true ? writer.size : this.#reader.status.size;
   }
@@ -244,12 +248,22 @@ export class OpenFile implements FileHandle {
       this.#reportedVersion = status.version;
       this.#host.onRead(status);
     }
+    if (this.#snapshot !== undefined) return this.#readSnapshot(this.#snapshot, target, offset);
     const { writer } = this.#file;
     if (writer !== undefined && writer.dirty) return this.#readThrough(writer, target, offset);
     if (this.#options.followsCuts === true) this.#followCut();
     if (target.length > 0) await this.#followAtEnd(offset);
     const got = await this.#reader.readInto(target, offset);
     return got > 0 && got < target.length ? this.#readAppended(target, offset, got) : got;
+  }
+
+  async #readSnapshot({ inode, version }: FileStatus, target: Uint8Array, offset: number) {
+    const count = await this.#reader.readInto(target, offset);
+    if (this.#reader.status.version === version) return count;
+    throw new WeirError(
+      "Stale",
+      `Cannot read version ${version} of inode ${inode}: it has changed`,
+    );
   }
 
   readInPlace(range: ReadRange, take: BytesTaker): boolean {
@@ -385,6 +399,7 @@ export class OpenFile implements FileHandle {
 
   /** Switches this handle to the file version in `status`, unless it already reads a newer one. */
   follow(status: FileStatus): void {
+    if (this.#snapshot !== undefined) return;
     if (status.version >= this.#reader.status.version) this.#reader.adopt(status);
   }
 
@@ -475,7 +490,7 @@ export class OpenFile implements FileHandle {
 
   /** For write-through types, waits until all of this client's commits are in the UFS. */
   async #untilPersisted(): Promise<void> {
-    if (!this.#isWriteThrough) return;
+    if (!this.#isWriteThrough || this.#options.unnamed === true) return;
     const { unpersistedVersion } = this.#file;
     if (unpersistedVersion <= this.#awaitedVersion) return;
     // Report a write-back failure only once.

@@ -66,11 +66,12 @@ export class OpenFiles {
   }
 
   async create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle> {
-    const { writeReplicas, append, followsCuts } = options;
+    const { writeReplicas, append, followsCuts, unnamed } = options;
     const { status, writeId, token } = await retryWhileBusy(this.#host.writes, () =>
       this.#commands.create(parent, name, { ...options, kind: "file", lease: true }),
     );
     const file = this.#file(status.inode);
+    if (unnamed === true) file.unlinked = true;
     const session = this.#session.current;
     const usable = writeId !== undefined && !this.#spent.has(writeId);
     if (usable && session !== undefined && file.writer === undefined) {
@@ -78,7 +79,15 @@ export class OpenFiles {
       file.writer = new InodeWriter(this.#host.writes, status, { writeReplicas, lease });
     }
     const draft = status.draft === "new" ? status.draft : undefined;
-    const openOptions = { read: true, write: true, append, writeReplicas, followsCuts, draft };
+    const openOptions = {
+      read: unnamed !== true,
+      write: true,
+      append,
+      writeReplicas,
+      followsCuts,
+      draft,
+      unnamed,
+    };
     const handle = new OpenFile(this.#host, file, status, openOptions);
     if (append === true && status.lineageId !== undefined) await this.#releaseLeaseForJob(handle);
     return handle;
@@ -194,7 +203,7 @@ export class OpenFiles {
     // a read-only mount.
     const asks = isSuperuser && (needed & permission.write) === 0 ? undefined : needed;
     const writer = this.#files.get(inode)?.writer;
-    if (writer !== undefined && writer.busy) {
+    if (writer !== undefined && writer.busy && options.snapshot !== true) {
       const fresh = await this.#metadata.freshStatus(inode, asks);
       const own = writer.show();
       // Prefer the masters' status if it is newer. The local writer may not know yet that its lease

@@ -26,6 +26,19 @@ export interface NewInode extends NodeOptions {
   /** Also acquire the write lease. */
   readonly lease: boolean;
   readonly writeType?: WriteType | undefined;
+  readonly unnamed?: boolean | undefined;
+}
+
+/** The file that a name must refer to. Both fields are undefined if the name must be free. */
+export interface ExpectedFile {
+  readonly inode: InodeId | undefined;
+  readonly version: number | undefined;
+}
+
+export interface Published {
+  readonly status: FileStatus;
+  /** False if a file was replaced. */
+  readonly isNew: boolean;
 }
 
 export class InodeCommands {
@@ -62,12 +75,13 @@ export class InodeCommands {
   }> {
     const { kind: fileKind, mode, uid, gid, umask, target, rdev, lease, exclusive } = options;
     const own = fileKind === "file" ? this.#ownWriteType : undefined;
-    const { writeType = own } = options;
+    const { writeType = own, unnamed } = options;
+    const draft = (lease && unnamed !== true) || undefined;
     const byDefault = options.writeType === undefined && own !== undefined ? true : undefined;
     const created = this.#session.execute(
       {
         ...{ kind: "create", parent, name, fileKind, mode, uid, gid, target },
-        ...{ lease, exclusive, writeType, rdev, umask, byDefault, draft: lease || undefined },
+        ...{ lease, exclusive, writeType, rdev, umask, byDefault, draft, unnamed },
       },
       `Cannot create "${name}" in directory ${parent}`,
     );
@@ -76,7 +90,18 @@ export class InodeCommands {
       if (hasCode(error, "AlreadyExists")) this.#cache.forgetName(parent, name);
       throw error;
     });
+    if (unnamed === true) return { status: status!, writeId, token };
     return { status: this.#cacheNewName(parent, name, status, at), writeId, token };
+  }
+
+  async publish(inode: InodeId, place: PathPlace, expected?: ExpectedFile): Promise<Published> {
+    const { parent, name } = place;
+    const { status, id, ...at } = await this.#session.execute(
+      { kind: "publish", inode, parent, name, expected },
+      `Cannot write "${name}"`,
+    );
+    if (id !== undefined) this.#cache.invalidateStatus(id as InodeId, at.index);
+    return { status: this.#cacheNewName(parent, name, status, at), isNew: id === undefined };
   }
 
   async link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {

@@ -55,6 +55,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   syncInterval: readers,
   statFs: readers,
   treeOps: readers,
+  cacheStates: readers,
   usageOf: readers,
   policyOf: readers,
   recover: readers,
@@ -133,6 +134,7 @@ const commandRoles: Record<ClientCommand["kind"], Roles> = {
   resumeSession: readers,
 
   create: writers,
+  publish: writers,
   link: writers,
   unlink: writers,
   rmdir: writers,

@@ -16,6 +16,7 @@ import {
   writebackErrorOf,
   treeOf,
 } from "../state/core/queries.ts";
+import { cacheStatesOf } from "../reads/cache-states.ts";
 import { policiesPage } from "../reads/listings.ts";
 import { withReadBarrier, type MasterParts, readBarrier, existingInode } from "./context.ts";
 import { requireReachable, requireSuperuser } from "../auth/read-permissions.ts";
@@ -70,6 +71,12 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
     const driftMs = from === undefined ? 0 : clockDriftMs(from, now);
     const trusted = from === undefined || isClockTrusted(from, now);
     return { trusted, driftMs, toleranceMs: clockToleranceMs };
+  });
+
+  server.handle(masterApi.cacheStates, async ({ inodes }, { signal }) => {
+    checkBatchSize(inodes.length);
+    const { layouts } = await parts.leader(signal);
+    return { states: await cacheStatesOf(metastore, layouts, inodes) };
   });
 
   server.handle(masterApi.pinned, ({ inodes }) => {

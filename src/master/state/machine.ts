@@ -29,6 +29,7 @@ import { clearExtentsStep } from "./content/truncation.ts";
 import { compactContent, endCompaction, startCompaction } from "./content/compaction.ts";
 import { endBlockFileGc, moveExtents, startBlockFileGc } from "./content/block-file-gc.ts";
 import { lowerHeight } from "./namespace/heights.ts";
+import { publish } from "./namespace/publish.ts";
 import { endDraft } from "./writeback/drafts.ts";
 import { fenceLease } from "./content/leases.ts";
 import { endLockWait, lock, unlock } from "./sessions/locks.ts";
@@ -382,6 +383,7 @@ const handlers: Handlers = {
   commit,
   revert,
   endDraft,
+  publish,
   releaseLease,
   retain,
   release,

@@ -70,7 +70,7 @@ export class Revalidation {
     for (const command of commands) {
       if (command.kind === "create") {
         this.#add(names, command, { opensExisting: !command.exclusive });
-      } else if (command.kind === "link") {
+      } else if (command.kind === "link" || command.kind === "publish") {
         this.#add(names, command);
       } else if (command.kind === "rename") {
         this.#add(names, { parent: command.sourceParent, name: command.sourceName });

@@ -66,6 +66,22 @@ export const clientCommands = {
     byDefault: appended(boolean),
     /** With `lease`, marks the new file as unfinished, which delays write-back (see `endDraft`). */
     draft: appended(boolean),
+    /**
+     * With `lease`, creates a file without a directory entry, which the session holds until
+     * `release`. It fails now if `publish` could not give the file this name.
+     */
+    unnamed: appended(boolean),
+  },
+  /**
+   * Names a file that was created `unnamed` in `parent`. It replaces a file of that name, and takes
+   * over its owner and permissions. Result: the status; `id` is the replaced inode, if any.
+   */
+  publish: {
+    inode,
+    parent: inode,
+    name,
+    /** Fails with `VersionConflict` unless the name has this file, or none if both are absent. */
+    expected: optional(struct({ inode: optional(inode), version: optional(unsigned()) })),
   },
   link: { inode, parent: inode, name },
   /**

@@ -37,6 +37,7 @@ import { problem } from "./problems.ts";
 import { method, streamMethod } from "../transport/method.ts";
 import {
   postOpAttributes,
+  cacheState,
   caller,
   dataPolicyInfo,
   fileReplicas,
@@ -448,6 +449,12 @@ export const masterApi = {
     "usageOf",
     struct({ inodes: list(inode), consistency, caller: optionalCaller }),
     struct({ appliedIndex, usages: list(inodeUsage) }),
+  ),
+  /** Returns the cache state of up to 500 inodes, omitting those that do not exist. */
+  cacheStates: method(
+    "cacheStates",
+    struct({ inodes: list(inode), caller: optionalCaller }),
+    struct({ states: list(cacheState) }),
   ),
   /** Returns an inode's own policy and its effective policy after inheritance. */
   policyOf: method(

@@ -331,6 +331,14 @@ export const fileReplicas = struct({
 });
 export type FileReplicas = Infer<typeof fileReplicas>;
 
+/** Whether a pin applies to an inode and, for a file, how much of it live workers have. */
+export const cacheState = struct({
+  inode: inodeId,
+  pinned: boolean,
+  cachedBytes: optional(unsigned()),
+});
+export type CacheState = Infer<typeof cacheState>;
+
 /** Limits for a subtree. An absent field is unlimited. */
 export const quota = struct({
   bytes: optional(unsigned()),

@@ -51,7 +51,8 @@ export function isVisible(reader: PointReader, user: Caller, inode: Inode): bool
   // A session belongs to this user if its `owner` string ends in `:<uid>`; see `sessionOwnerOf`.
   const isOwn = (use: { readonly session: SessionId } | undefined) =>
     use !== undefined && sessionOf(reader, use.session)?.owner?.endsWith(`:${user.uid}`) === true;
-  return isOwn(lease) || isOwn(draft) || (inode.holds > 0 && readingsOf(reader, id).some(isOwn));
+  if (isOwn(lease) || isOwn(draft) || isOwn(inode.unpublished)) return true;
+  return inode.holds > 0 && readingsOf(reader, id).some(isOwn);
 }
 
 /** Returns whether the inode exists but is not visible to the user. */

@@ -288,7 +288,9 @@ export function releaseHold(context: Context, session: SessionId, inode: Inode["
   if (context.state.get(key) === undefined) return;
   context.state.delete(key);
   dropReadings(context, inode, () => true, session);
-  patchInternal(context, inode, { holds: inodeOf(context.state, inode)!.holds - 1 });
+  const { holds, unpublished } = inodeOf(context.state, inode)!;
+  patchInternal(context, inode, { holds: holds - 1 });
+  if (unpublished?.session === session) patchInternal(context, inode, { unpublished: undefined });
   retireInode(context, inode);
 }
 

@@ -296,6 +296,7 @@ export function patchInternal(
       | "height"
       | "readers"
       | "lastParent"
+      | "unpublished"
     >
   >,
 ): void {

@@ -334,6 +334,8 @@ export const inode = struct({
    * who may still access the inode.
    */
   lastParent: appended(unsigned<InodeId>()),
+  /** For a file that has no name yet, the session that may publish it and its future directory. */
+  unpublished: appended(struct({ session: sessionId, parent: unsigned<InodeId>() })),
 });
 export type Inode = Infer<typeof inode>;
 

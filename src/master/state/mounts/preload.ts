@@ -18,7 +18,7 @@ function dependenciesOf(command: Command): readonly Dependency[] {
   if (command.kind === "create" || command.kind === "link" || command.kind === "unlink") {
     return [{ ...command, needsChildren: false }];
   }
-  if (command.kind === "deleteTree" || command.kind === "unmount")
+  if (command.kind === "deleteTree" || command.kind === "unmount" || command.kind === "publish")
     return [{ ...command, needsChildren: false }];
   if (command.kind === "rmdir" || command.kind === "mount")
     return [{ ...command, needsChildren: true }];

@@ -97,15 +97,20 @@ export function requireWritableDirectory(context: Context, id: InodeId): Inode {
 export function create(context: Context, command: CommandOf<"create">): CommandResult {
   requireValidName(command.name);
   const existing = edgeOf(context.state, command.parent, command.name);
+  const isUnnamed = command.unnamed === true;
+  if (isUnnamed && !(command.lease && command.exclusive)) {
+    refuse("InvalidArgument", "an unnamed file must be created exclusively and with a lease");
+  }
   if (existing !== undefined && !command.exclusive && command.fileKind === "file") {
     requireSearch(context, inodeOf(context.state, command.parent)!);
     return openExisting(context, existing.child, existing.kind, command.lease);
   }
   const parent = requireWritableDirectory(context, command.parent);
-  if (existing !== undefined) refuse("AlreadyExists", `"${command.name}" exists already`);
+  if (isUnnamed) fileToReplace(context, parent, command.name);
+  else if (existing !== undefined) refuse("AlreadyExists", `"${command.name}" exists already`);
   requireUnreserved(command.name);
   requireWriteIn(context, parent);
-  requireKnown(context, parent, command.name);
+  if (existing === undefined) requireKnown(context, parent, command.name);
   requireInTree(context, parent.id);
   const link: Link = { parent: parent.id, name: command.name };
   if (command.fileKind === "directory") requireDepthToCreate(context, link);
@@ -160,12 +165,21 @@ export function create(context: Context, command: CommandOf<"create">): CommandR
       target: command.target,
       rdev: command.rdev,
     },
-    { writeType: writeTypeOfNew(command, writeType), link, lease, createdAtMs },
+    {
+      writeType: writeTypeOfNew(command, writeType),
+      link: isUnnamed ? undefined : link,
+      lease,
+      createdAtMs,
+    },
   );
   if (rights.access !== undefined || rights.defaults !== undefined) {
     created = patchKnown(context, created, putNewRights(context, created.id, rights));
   }
-  addEdge(context, created, link);
+  if (isUnnamed) {
+    const unpublished = { session: context.session, parent: parent.id };
+    created = patchKnown(context, created, { nlink: 0, unpublished });
+    holdInode(context, created.id);
+  } else addEdge(context, created, link);
   if (lease !== undefined) context.state.put(leaseKey(lease.session, created.id), presence);
   if (lease !== undefined && command.draft === true) created = beginDraft(context, created.id);
   const writeId = lease?.writeId;
@@ -179,6 +193,22 @@ export function create(context: Context, command: CommandOf<"create">): CommandR
   if (created.kind === "directory" || created.kind === "symlink") queueCreate(context, created);
   else persistByWriteType(context, created.id);
   return statusResult(context, created.id);
+}
+
+/** Returns the file at `name`, if any. The caller must be allowed to both write and remove it. */
+export function fileToReplace(context: Context, parent: Inode, name: string): Inode | undefined {
+  const edge = edgeOf(context.state, parent.id, name);
+  if (edge === undefined) return undefined;
+  requireRegularFile(edge.kind);
+  const file = inodeOf(context.state, edge.child)!;
+  requireRemovable(context, parent, file);
+  requireWrite(context, file);
+  return file;
+}
+
+function requireRegularFile(kind: FileKind): void {
+  if (kind === "directory") refuse("IsDirectory", "a directory has this name");
+  if (kind !== "file") refuse("AlreadyExists", `a ${kind} has this name`);
 }
 
 function writeTypeOfNew(
@@ -213,8 +243,7 @@ function openExisting(
   kind: FileKind,
   wantsLease: boolean,
 ): CommandResult {
-  if (kind === "directory") refuse("IsDirectory", "a directory has this name");
-  if (kind !== "file") refuse("AlreadyExists", `a ${kind} has this name`);
+  requireRegularFile(kind);
   if (!wantsLease) return statusResult(context, id);
   requireWrite(context, inodeOf(context.state, id)!);
   return statusResult(context, id, grantLease(context, id));

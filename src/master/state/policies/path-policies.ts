@@ -115,7 +115,8 @@ export function defaultsBelow(
 export function leasedStatusOf(reader: PointReader, inode: Inode): FileStatus {
   const status = statusOf(inode);
   if ((treeOf(reader)?.transfers ?? 0) === 0) return status;
-  const found = nearest(reader, inode.id, ["writeReplicas", "replication", "strictWriteReplicas"]);
+  const from = (inode.unpublished && inodeOf(reader, inode.unpublished.parent)) ?? inode;
+  const found = nearest(reader, from.id, ["writeReplicas", "replication", "strictWriteReplicas"]);
   const wanted = found.get("writeReplicas")?.policy.writeReplicas ?? 0;
   const min = found.get("replication")?.policy.replication?.min ?? 0;
   const writeReplicas = Math.max(wanted, min);

@@ -18,6 +18,7 @@ import type {
   MountLayer,
   WriteType,
 } from "../../../../src/rpc/protocol/namespace.ts";
+import { inodeOf } from "../../../../src/master/state/core/queries.ts";
 import { noPolicy, type PathPolicy, policyKeys } from "../../../../src/rpc/protocol/path-policy.ts";
 import { blockSizeBytes, commitCommand, createCommand, extentsOver } from "../machine-fixture.ts";
 import { migrationOf } from "../union-fixture.ts";
@@ -94,7 +95,17 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       exclusive: !isPlain || present.once(2),
       writeType: present.one(writeTypes),
       ...(fileKind === "charDevice" ? { rdev: 5 } : {}),
+      ...(isPlain && present.once(4) && { unnamed: true, exclusive: true, draft: false }),
     });
+  },
+  publish: (present) => {
+    const inode = present.file(
+      ({ unpublished, lease }) => unpublished?.session === present.session && !lease,
+    );
+    const parent =
+      inodeOf(present.machine.state, inode)?.unpublished?.parent ?? present.directory();
+    const expected = present.once(5) ? { inode: undefined, version: undefined } : undefined;
+    return { kind: "publish", inode, parent, name: present.name(), expected };
   },
   link: (present) => ({
     kind: "link",

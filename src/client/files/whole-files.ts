@@ -1,0 +1,103 @@
+/** Replaces a file atomically, and reads a single version of it, as an object store does. */
+import { hasCode, undefinedOn, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
+import type { FileHandle } from "../file-system.ts";
+import type { ExpectedFile, Published } from "../metadata/inode-commands.ts";
+import { type PathPlace, splitPath } from "../path-names.ts";
+import type { Paths } from "../paths.ts";
+
+/** How often to try again when other clients keep replacing the file. */
+const maxAttempts = 20;
+
+export interface ReplaceOptions {
+  /** Default: the path's policy. A file that is in the UFS never becomes `MUST_CACHE`. */
+  readonly writeType?: WriteType | undefined;
+  readonly writeReplicas?: number | undefined;
+  /** Permission bits if the file is new. Default: 0o644. */
+  readonly mode?: number | undefined;
+  /**
+   * Decides whether to replace the current file, which is undefined if there is none. The content
+   * that it accepts is exactly the content that is replaced. It may be called several times.
+   */
+  readonly precondition?: ((current: FileStatus | undefined) => boolean) | undefined;
+}
+
+/** Implements `WeirClient.replaceFile`. */
+export async function replaceFile(
+  paths: Paths,
+  path: string,
+  source: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
+  { precondition, mode = 0o644, writeType, writeReplicas }: ReplaceOptions,
+): Promise<Published> {
+  if (splitPath(path).length === 0 || path.endsWith("/")) {
+    throw new WeirError("IsDirectory", `Cannot write "${path}": the path ends in "/"`);
+  }
+  const place = await paths.placeOfTarget(path);
+  const check = async (): Promise<ExpectedFile | undefined> => {
+    if (precondition === undefined) return undefined;
+    const current = await currentAt(paths, place);
+    if (precondition(current)) return { inode: current?.inode, version: current?.version };
+    throw new WeirError("VersionConflict", `Cannot write "${path}": the precondition failed`);
+  };
+  let expected = await check();
+  const options = {
+    ...paths.owner,
+    mode,
+    writeType,
+    writeReplicas,
+    exclusive: true,
+    unnamed: true,
+  };
+  const handle = await paths.inodes.create(place.parent, place.name, options);
+  try {
+    for await (const chunk of source) await handle.write(handle.size, chunk);
+    await handle.flush();
+    for (let attempt = 1; ; attempt++) {
+      try {
+        const published = await paths.inodes.publish(handle.status.inode, place, expected);
+        return { ...published, status: await writeThrough(paths, published.status) };
+      } catch (error) {
+        if (!hasCode(error, "VersionConflict") || attempt === maxAttempts) throw error;
+        expected = await check();
+      }
+    }
+  } finally {
+    // Closing discards the file unless it was published, in which case nothing is left to flush.
+    await handle.close().catch(() => undefined);
+  }
+}
+
+async function currentAt(paths: Paths, place: PathPlace): Promise<FileStatus | undefined> {
+  const request = { ...place, consistency: "linearizable" } as const;
+  return (await paths.read(masterApi.lookup, request).catch(undefinedOn("NotFound")))?.status;
+}
+
+/** Waits for the UFS if the file's write type requires it. */
+async function writeThrough({ inodes }: Paths, status: FileStatus): Promise<FileStatus> {
+  const { inode, version, writeType } = status;
+  if (writeType !== "CACHE_THROUGH" && writeType !== "THROUGH") return status;
+  try {
+    await inodes.waitPersisted(inode, version);
+    if (writeType === "THROUGH") await inodes.free(inode);
+    return { ...status, persistence: "persisted" };
+  } catch (error) {
+    throw error instanceof WeirError ? withOutcomeUnknown(error) : error;
+  }
+}
+
+/** Implements `WeirClient.openSnapshot`. */
+export async function openSnapshot(paths: Paths, path: string): Promise<FileHandle> {
+  let { inode } = await paths.stat(path);
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return await paths.inodes.open(inode, { read: true, write: false, snapshot: true });
+    } catch (error) {
+      if (!hasCode(error, "NotFound", "Lost") || attempt === maxAttempts) throw error;
+      // The file may have been replaced between the lookup and the open.
+      const current = await paths.stat(path);
+      if (current.inode === inode) throw error;
+      inode = current.inode;
+    }
+  }
+}

@@ -1,0 +1,67 @@
+/**
+ * Atomic replacement of files, like O_TMPFILE followed by a linkat(2) that may replace its target.
+ * A session creates a file without a name, writes it, and publishes it. If the session releases the
+ * file or ends first, the file is collected like any unlinked one.
+ *
+ * Invariant: an `unpublished` inode has no link, and its session holds it.
+ */
+import { encodeAcl, accessAclName } from "../../../rpc/posix/acl.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import { requireWriteIn } from "../access/permissions.ts";
+import { putXattr } from "../access/xattrs.ts";
+import { type Context, patchInode, refuse, requireInode, requireInTree } from "../core/context.ts";
+import type { Inode, Link } from "../core/model.ts";
+import { aclOf, inodeOf, statusOf } from "../core/queries.ts";
+import { oldObjectOf } from "../writeback/old-objects.ts";
+import { persistByWriteType, ufsMayHold } from "../writeback/queue.ts";
+import { requireStorableName } from "../writeback/ufs-limits.ts";
+import { fileToReplace, requireWritableDirectory } from "./commands.ts";
+import { addLink, dropFileLink, forgetFileLink, requireFree } from "./links.ts";
+
+/** Names an unnamed file. Returns its status; `id` is the inode that it replaced, if any. */
+export function publish(context: Context, command: CommandOf<"publish">): CommandResult {
+  const parent = requireWritableDirectory(context, command.parent);
+  const file = requireInode(context, command.inode);
+  if (file.unpublished?.session !== context.session || file.unpublished.parent !== parent.id) {
+    refuse("LeaseLost", "the session holds no such unnamed file for this directory");
+  }
+  if (file.lease !== undefined || file.draft !== undefined) {
+    refuse("InvalidArgument", "it is being written; flush it first");
+  }
+  requireInTree(context, parent.id);
+  requireWriteIn(context, parent);
+  const link: Link = { parent: parent.id, name: command.name };
+  const old = fileToReplace(context, parent, link.name);
+  if (old === undefined) requireFree(context, parent, link.name);
+  requireStorableName(context.state, file, link);
+  const { expected } = command;
+  if (expected && (expected.inode !== old?.id || expected.version !== old?.version)) {
+    refuse("VersionConflict", `"${link.name}" has changed`);
+  }
+  if (old !== undefined) takeOver(context, { file, old }, link);
+  const now = context.wallTime;
+  const named = { nlink: 1, unpublished: undefined, mtime: now, ctime: now };
+  addLink(context, patchInode(context, file.id, named), link);
+  persistByWriteType(context, file.id);
+  return { ok: true, status: statusOf(inodeOf(context.state, file.id)!), id: old?.id };
+}
+
+/** Unlinks `old`, and gives its permissions and its place in the UFS to `file`. */
+function takeOver(context: Context, { file, old }: { file: Inode; old: Inode }, link: Link): void {
+  const acl = aclOf(context.state, old);
+  // The old object stays until the upload overwrites it, so the UFS always has a whole version. It
+  // must move away instead if another hard link or a recorded job still needs it.
+  const isOverwritten = old.nlink === 1 && old.readers === undefined;
+  const mustPersist = file.writeType === "MUST_CACHE" && ufsMayHold(old);
+  patchInode(context, file.id, {
+    ...putXattr(context, file, accessAclName, acl && encodeAcl(acl)),
+    mode: old.mode & 0o777,
+    uid: old.uid,
+    gid: old.gid,
+    writeType: mustPersist ? "ASYNC_THROUGH" : file.writeType,
+    oldObject: isOverwritten ? oldObjectOf(old) : undefined,
+  });
+  if (isOverwritten) forgetFileLink(context, old, link);
+  else dropFileLink(context, old, link);
+}

@@ -19,6 +19,7 @@ const benches: Readonly<
   stream: () => import("./stream.ts"),
   fuse: () => import("./fuse.ts"),
   s3: () => import("./s3.ts"),
+  gateway: () => import("./gateway.ts"),
   lineage: () => import("./lineage.ts"),
   load: () => import("./load.ts"),
   eviction: () => import("./eviction.ts"),
@@ -40,6 +41,8 @@ export interface BenchOptions {
   readonly files: number | undefined;
   /** Text that each job of `lineage` sorts, in KiB. */
   readonly jobKib: number;
+  /** Size of the file that `gateway` uploads and downloads, in MiB. */
+  readonly fileMib: number;
   /** Number of masters in `scale` and `fuse`. */
   readonly masters: 1 | 3;
   /** `scale`: prefill one master's metastore, then measure startup and adding a member. */
@@ -50,7 +53,8 @@ export interface BenchOptions {
 
 const known = Object.keys(benches).join(", ");
 const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [--files N] [--masters N]
-                                [--filled] [--apart] [--job-kib N] [--only LIST] [--profile DIR]
+                                [--filled] [--apart] [--job-kib N] [--file-mib N] [--only LIST]
+                                [--profile DIR]
   NAME          one of ${known}
   --json        print one JSON object per line instead of a table
   --seconds N   length of one measurement (default: 10)
@@ -60,10 +64,12 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
   --filled      scale: prefill one master, then measure only startup and adding a member
   --apart       scale: give the leader a dedicated CPU
   --job-kib N   lineage: KiB of text that each job sorts (default: 1024)
+  --file-mib N  gateway: MiB to upload and download (default: 5120)
   --only LIST   run only the listed measurements
                 metadata (skips etcd): alone, create, batched, stat, stale, any, stale-any, list,
                   rename, delete
                 lineage: chain, fan, grid, write
+                gateway: get, memory, metrics
                 fuse: native, kernel, passthrough
   --profile DIR metadata: write CPU profiles of the client and masters to DIR (skips etcd)
 `;
@@ -78,6 +84,7 @@ const { values, positionals } = readCommandLine("run a bench", usage, {
     kills: { type: "string" },
     files: { type: "string" },
     "job-kib": { type: "string" },
+    "file-mib": { type: "string" },
     masters: { type: "string" },
     filled: { type: "boolean", default: false },
     apart: { type: "boolean", default: false },
@@ -109,12 +116,17 @@ const jobKib = Number(values["job-kib"] ?? 1024);
 if (!(Number.isInteger(jobKib) && jobKib >= 1 && jobKib <= 8192)) {
   refuse(`Cannot have jobs sort "${values["job-kib"] ?? ""}" KiB: expected 1 to 8192`, usage);
 }
+const fileMib = Number(values["file-mib"] ?? 5120);
+if (!(Number.isInteger(fileMib) && fileMib >= 1)) {
+  refuse(`Cannot move "${values["file-mib"] ?? ""}" MiB: expected a positive integer`, usage);
+}
 try {
   const figures = await (await load()).run({
     seconds,
     kills,
     files,
     jobKib,
+    fileMib,
     masters: values.filled ? 1 : masters,
     filled: values.filled,
     apart: values.apart,

@@ -72,9 +72,11 @@ export async function runSecurity(options: BenchOptions): Promise<Figure[]> {
 type Access = "insecure" | "certificate" | "token";
 const tokenUid = 15_001;
 
-async function measureOurs(
+/** Measures a new cluster whose processes have the additional `environment`. */
+export async function measureOurs(
   options: BenchOptions,
   access: Access = "certificate",
+  environment: Readonly<Record<string, string>> = {},
 ): Promise<Figure[]> {
   const directory = await mkdtemp(join(tmpdir(), "weir-bench-metadata-"));
   if (options.profile !== undefined) {
@@ -84,7 +86,8 @@ async function measureOurs(
     await import("./profile-preload.ts");
   }
   const overrides = { security: { insecure: access === "insecure" } };
-  return await withCluster({ directory, masters: 3, workers: 1, overrides }, async (cluster) => {
+  const setup = { directory, workers: 1, overrides, environmentOf: () => environment };
+  return await withCluster({ ...setup, masters: 3 }, async (cluster) => {
     let { config } = cluster;
     if (access === "token") {
       const admin = await WeirClient.connect({ config, logger: silentLogger, name: "bench" });

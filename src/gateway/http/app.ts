@@ -21,11 +21,17 @@ import { writebackRoutes } from "./routes/writeback.ts";
 import { lineageRoutes } from "./routes/lineage.ts";
 import { recoveryRoutes } from "./routes/recovery.ts";
 import { clusterRoutes } from "./routes/cluster.ts";
+import { downloadRoutes } from "./routes/downloads.ts";
+import { fileRoutes } from "./routes/files.ts";
+import { uploadRoutes } from "./routes/uploads.ts";
 import { whoamiRoutes } from "./routes/whoami.ts";
 
 const areas: readonly ((api: Api, gateway: Gateway) => void)[] = [
   // In the order of the OpenAPI document.
   whoamiRoutes,
+  fileRoutes,
+  downloadRoutes,
+  uploadRoutes,
   statsRoutes,
   processRoutes,
   mountRoutes,

@@ -26,6 +26,7 @@ export function requireCaller(api: Api, gateway: Gateway): void {
     const { handler, config: { health = false, tokenInForm = false } = {} } = route;
     route.handler = async function (request, reply) {
       if (tokenInForm) await admit(gateway, request, (request.body as { token?: string }).token);
+      refuseIgnoredCondition(request);
       // The idle timeout is meant for a stalled peer, not for one that waits for a slow operation.
       reply.raw.on("timeout", () => {
         if (!request.raw.complete || reply.raw.writableLength > 0) reply.raw.destroy();
@@ -43,6 +44,14 @@ export function requireCaller(api: Api, gateway: Gateway): void {
       });
     };
   });
+}
+
+/** A caller who makes a change conditional must never get an unconditional one. */
+function refuseIgnoredCondition({ method, headers, routeOptions }: FastifyRequest): void {
+  if (method === "GET" || routeOptions.schema?.headers !== undefined) return;
+  const name = ["if-match", "if-none-match", "if-unmodified-since"].find((each) => each in headers);
+  if (name === undefined) return;
+  throw new WeirError("NotSupported", `Cannot apply the header "${name}" to this route`);
 }
 
 async function admit(

@@ -33,7 +33,10 @@ export const fileInfo = z
     lineageId: z.int().optional().describe("The job that produces the file"),
     writeType: writeType.optional(),
     attributesPending: z.boolean().optional().describe("Mode, owner and times are placeholders"),
-    cachedBytes: z.int().optional().describe("Bytes of a file that are readable without the UFS"),
+    cachedBytes: z
+      .int()
+      .optional()
+      .describe("Bytes of a file that are cached; estimated for huge files"),
     pinned: z.boolean().optional().describe("A pin applies, possibly from a parent directory"),
   })
   .meta({ id: "FileInfo" });
@@ -58,6 +61,9 @@ export const fileList = z.object({
   next: z.string().optional().describe("`after` for the next page; absent on the last one"),
 });
 export type FileList = z.infer<typeof fileList>;
+
+/** File content, which is streamed and never parsed. */
+export const fileBytes = z.unknown().meta({ type: "string", format: "binary" });
 
 /** `POST /files/append` takes the bytes as its body, and returns `fileInfo`. */
 export const writeQuery = pathQuery.extend({

@@ -1,0 +1,60 @@
+/** Entity tags, conditional requests and byte ranges (RFC 9110, sections 8.8, 13 and 14). */
+import type { IncomingHttpHeaders } from "node:http";
+import parseRange from "range-parser";
+import type { ReadRange } from "../../client/file-system.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+
+/**
+ * Returns a strong entity tag that all gateways agree on. Inode and version identify the content.
+ * The mtime keeps tags distinct when a restored or recreated cluster reuses those numbers.
+ */
+export function etagOf({ inode, version, mtime }: FileStatus): string {
+  return `"${[inode, version, mtime.sec, mtime.nsec].map((part) => part.toString(36)).join("-")}"`;
+}
+
+/** Returns the `Last-Modified` date, which must not lie in the future. */
+export function lastModifiedOf({ mtime }: FileStatus): string {
+  return new Date(Math.min(Math.max(mtime.sec * 1000, 0), Date.now())).toUTCString();
+}
+
+/** Returns whether `If-Match` or `If-Unmodified-Since` accepts the file, which may be missing. */
+export function isExpected(headers: IncomingHttpHeaders, file: FileStatus | undefined): boolean {
+  const { "if-match": tags, "if-unmodified-since": date = "" } = headers;
+  if (tags !== undefined) return isListed(tags, file);
+  return !(file !== undefined && file.mtime.sec * 1000 > Date.parse(date));
+}
+
+/** Returns whether `If-None-Match` names the file. It uses the weak comparison. */
+export function isExcluded(headers: IncomingHttpHeaders, file: FileStatus | undefined): boolean {
+  return isListed(headers["if-none-match"]?.replaceAll('W/"', '"') ?? "", file);
+}
+
+/** Returns whether the caller of a GET or HEAD already has this version. */
+export function isUnmodified(headers: IncomingHttpHeaders, file: FileStatus): boolean {
+  if (headers["if-none-match"] !== undefined) return isExcluded(headers, file);
+  return file.mtime.sec * 1000 <= Date.parse(headers["if-modified-since"] ?? "");
+}
+
+function isListed(tags: string, file: FileStatus | undefined): boolean {
+  if (file === undefined) return false;
+  return tags === "*" || tags.split(",").some((tag) => tag.trim() === etagOf(file));
+}
+
+/**
+ * Returns the requested range, or undefined for the whole file. Malformed and multiple ranges are
+ * ignored. `If-Range` matches only an entity tag, because two versions can share a date.
+ */
+export function rangeOf(
+  { range = "", "if-range": validator }: IncomingHttpHeaders,
+  file: FileStatus,
+): ReadRange | "unsatisfiable" | undefined {
+  if (!/^bytes=/i.test(range)) return undefined;
+  if (validator !== undefined && validator !== etagOf(file)) return undefined;
+  // A suffix that is longer than the file selects all of it.
+  const suffixBytes = Number(/=-(\d+)$/.exec(range)?.[1]);
+  const ranges = parseRange(file.size, suffixBytes > file.size ? "bytes=0-" : range);
+  if (ranges === -1) return "unsatisfiable";
+  if (ranges === -2 || ranges.length !== 1) return undefined;
+  const { start, end } = ranges[0]!;
+  return { offset: start, length: end - start + 1 };
+}

@@ -1,0 +1,119 @@
+/**
+ * Routes that stream a file's content. All bytes of a response belong to the version that its ETag
+ * names. If that version becomes unreadable, the connection ends short of `Content-Length`.
+ */
+import type { OutgoingHttpHeaders } from "node:http";
+import { posix } from "node:path";
+import contentDisposition from "content-disposition";
+import type { FastifyReply } from "fastify";
+import type { FileHandle } from "../../../client/file-system.ts";
+import { hasCode, WeirError } from "../../../lib/errors.ts";
+import type { Logger } from "../../../lib/logger.ts";
+import type { Gateway } from "../../context.ts";
+import { sendRange } from "../../send-range.ts";
+import type { Api } from "../api.ts";
+import { etagOf, isExpected, isUnmodified, lastModifiedOf, rangeOf } from "../conditions.ts";
+import { fromApiPath } from "../paths.ts";
+import { sendProblem } from "../problem.ts";
+import { noContent, pathQuery } from "../schemas/common.ts";
+import { downloadForm, fileBytes, readHeaders } from "../schemas/files.ts";
+
+/** No browser renders or executes this type, whatever the file contains. */
+const binaryType = "application/octet-stream";
+const formType = "application/x-www-form-urlencoded";
+/** How often to start again if the file is replaced before its first byte is read. */
+const maxAttempts = 5;
+
+const content = { [binaryType]: { schema: fileBytes } };
+const common = {
+  tags: ["files"],
+  querystring: pathQuery,
+  response: {
+    200: { description: "The whole file", content },
+    206: { description: "The requested range", content },
+    304: noContent.describe("Not modified"),
+  },
+};
+
+export function downloadRoutes(api: Api, { logger }: Gateway): void {
+  for (const [method, summary] of [
+    ["GET", "Read a file, or one byte range of it"],
+    ["HEAD", "Return the size and ETag of a file"],
+  ] as const) {
+    api.route({
+      method,
+      url: "/files/content",
+      schema: { ...common, operationId: "readFile", summary, headers: readHeaders },
+      handler: ({ query }, reply) => download(reply, query.path, logger),
+    });
+  }
+
+  api.addContentTypeParser(formType, { parseAs: "string" }, (_request, body, done) =>
+    done(null, Object.fromEntries(new URLSearchParams(body.toString()))),
+  );
+  api.post("/files/download", {
+    config: { tokenInForm: true },
+    bodyLimit: 16 * 1024,
+    schema: {
+      ...common,
+      operationId: "downloadFile",
+      summary: "Download a file with an HTML form, which keeps the token out of the URL",
+      security: [],
+      consumes: [formType],
+      body: downloadForm,
+    },
+    handler: ({ query }, reply) => download(reply, query.path, logger),
+  });
+}
+
+async function download(reply: FastifyReply, path: string, logger: Logger): Promise<void> {
+  for (let attempt = 1; !reply.sent; attempt++) {
+    const file = await reply.request.client.openSnapshot(fromApiPath(path));
+    try {
+      await respond(reply, file, posix.basename(path));
+      return;
+    } catch (error) {
+      if (reply.raw.headersSent && !reply.raw.writableEnded) {
+        logger.warn({ inode: file.status.inode, error: String(error) }, "download aborted");
+        reply.raw.destroy();
+      } else if (!hasCode(error, "Stale", "Lost", "NotFound") || attempt === maxAttempts) {
+        throw error;
+      }
+    } finally {
+      await file.close();
+    }
+  }
+}
+
+async function respond(reply: FastifyReply, file: FileHandle, name: string): Promise<void> {
+  const { method, headers } = reply.request;
+  const { status, size } = file;
+  if (!isExpected(headers, status)) {
+    throw new WeirError("VersionConflict", "Cannot read the file: the precondition failed");
+  }
+  const validators = { etag: etagOf(status), "last-modified": lastModifiedOf(status) };
+  if (isUnmodified(headers, status)) return reply.code(304).headers(validators).send();
+  const range = method === "GET" ? rangeOf(headers, status) : undefined;
+  if (range === "unsatisfiable") {
+    const message = `Cannot read the range: the file has ${size} bytes`;
+    reply.header("content-range", `bytes */${size}`);
+    sendProblem(reply, new WeirError("InvalidArgument", message), 416);
+    return reply;
+  }
+  const { offset, length } = range ?? { offset: 0, length: size };
+  const head = {
+    ...(reply.getHeaders() as OutgoingHttpHeaders),
+    ...validators,
+    ...(range && { "content-range": `bytes ${offset}-${offset + length - 1}/${size}` }),
+    "accept-ranges": "bytes",
+    "content-type": binaryType,
+    "content-disposition": contentDisposition(name, { fallback: name.replace(/[^ -~]/g, "_") }),
+    "content-length": length,
+  };
+  await sendRange(reply.raw, file, { offset, length: method === "HEAD" ? 0 : length }, () => {
+    // The request has already been refused if the quorum was lost meanwhile.
+    if (reply.sent) return false;
+    reply.hijack().raw.writeHead(range === undefined ? 200 : 206, head);
+    return true;
+  });
+}

@@ -1,0 +1,124 @@
+/** Routes for the names and attributes of files. */
+import { timestampAt } from "../../../rpc/posix/relatime.ts";
+import type { Api } from "../api.ts";
+import { fileInfoOf, locationsOf, parseMode } from "../file-info.ts";
+import { fromApiPath, toApiPath } from "../paths.ts";
+import { noContent, pathQuery } from "../schemas/common.ts";
+import * as schemas from "../schemas/files.ts";
+
+const tags = ["files"];
+
+export function fileRoutes(api: Api): void {
+  addQueries(api);
+  addChanges(api);
+}
+
+function addQueries(api: Api): void {
+  api.get("/files/stat", {
+    schema: {
+      operationId: "statFile",
+      summary: "Return the attributes of a path",
+      tags,
+      querystring: schemas.statQuery,
+      response: { 200: schemas.fileInfo },
+    },
+    handler: async ({ client, query: { path, follow, cache } }) => {
+      const status = await client.stat(fromApiPath(path), { follow });
+      const states = await client.replicas.cacheStates(cache ? [status.inode] : []);
+      return fileInfoOf(path, status, states.get(status.inode));
+    },
+  });
+
+  api.get("/files/list", {
+    schema: {
+      operationId: "listFiles",
+      summary: "List one page of a directory",
+      tags,
+      querystring: schemas.listQuery,
+      response: { 200: schemas.fileList },
+    },
+    handler: async ({ client, query: { path, after, limit, namesOnly, cache } }) => {
+      const options = { after: after ? fromApiPath(after) : undefined, limit, namesOnly };
+      const page = await client.listPage(fromApiPath(path), options);
+      const inodes = cache ? page.entries.map(({ status }) => status.inode) : [];
+      const states = await client.replicas.cacheStates(inodes);
+      const prefix = path.endsWith("/") ? path : `${path}/`;
+      const entries = page.entries.map(({ name, status }) =>
+        fileInfoOf(prefix + toApiPath(name), status, states.get(status.inode)),
+      );
+      return { entries, next: page.more ? entries.at(-1)?.name : undefined };
+    },
+  });
+
+  api.get("/files/locations", {
+    schema: {
+      operationId: "locateFile",
+      summary: "List the hosts that have each block of a file",
+      tags,
+      querystring: schemas.locationsQuery,
+      response: { 200: schemas.fileLocations },
+    },
+    handler: async ({ client, query: { path, offset, length = Infinity } }) =>
+      locationsOf(await client.replicas.locations(fromApiPath(path)), { offset, length }),
+  });
+}
+
+function addChanges(api: Api): void {
+  api.post("/files/mkdir", {
+    schema: {
+      operationId: "makeDirectory",
+      summary: "Create a directory",
+      tags,
+      body: schemas.mkdirRequest,
+      response: { 200: schemas.fileInfo },
+    },
+    handler: async ({ client, body: { path, parents, mode } }) =>
+      fileInfoOf(path, await client.mkdir(fromApiPath(path), { parents, mode: parseMode(mode) })),
+  });
+
+  api.post("/files/rename", {
+    schema: {
+      operationId: "renameFile",
+      summary: "Rename a file or directory within one mount",
+      tags,
+      body: schemas.renameRequest,
+      response: { 204: noContent },
+    },
+    handler: async ({ client, body: { from, to, noReplace } }, reply) => {
+      await client.rename(fromApiPath(from), fromApiPath(to), { noReplace });
+      return reply.code(204).send(null);
+    },
+  });
+
+  api.patch("/files/attributes", {
+    schema: {
+      operationId: "setFileAttributes",
+      summary: "Change the mode, owner or times of a path",
+      tags,
+      querystring: pathQuery,
+      body: schemas.attributeChanges,
+      response: { 200: schemas.fileInfo },
+    },
+    handler: async ({ client, query: { path }, body: { mode, uid, gid, atimeMs, mtimeMs } }) => {
+      const [atime, mtime] = [atimeMs, mtimeMs].map((ms) =>
+        ms === undefined ? undefined : timestampAt(Math.floor(ms)),
+      );
+      const changes = { mode: parseMode(mode), uid, gid, atime, mtime };
+      return fileInfoOf(path, await client.setAttributes(fromApiPath(path), changes));
+    },
+  });
+
+  api.delete("/files", {
+    schema: {
+      operationId: "deleteFile",
+      summary: "Delete a file, an empty directory or a tree",
+      tags,
+      querystring: schemas.deleteQuery,
+      response: { 204: noContent },
+    },
+    handler: async ({ client, query: { path, recursive } }, reply) => {
+      await client.remove(fromApiPath(path), { recursive });
+      return reply.code(204).send(null);
+    },
+  });
+}

@@ -1,0 +1,111 @@
+/** Routes that stream a request's body into a file. */
+import type { IncomingMessage } from "node:http";
+import { posix } from "node:path";
+import type { FastifyRequest } from "fastify";
+import { splitPath } from "../../../client/path-names.ts";
+import { WeirError } from "../../../lib/errors.ts";
+import type { Api } from "../api.ts";
+import { etagOf, isExcluded, isExpected } from "../conditions.ts";
+import { fileInfoOf, parseMode } from "../file-info.ts";
+import { fromApiPath } from "../paths.ts";
+import { fileBytes, fileInfo, writeHeaders, writeQuery } from "../schemas/files.ts";
+
+/** The largest write that the client commits as a whole. */
+const atomicAppendBytes = 1024 * 1024;
+const common = {
+  tags: ["files"],
+  consumes: ["application/octet-stream"],
+  querystring: writeQuery,
+  body: fileBytes,
+};
+
+export function uploadRoutes(api: Api): void {
+  // The body is file content, whichever type the caller declares.
+  api.addContentTypeParser("*", (_request, _body, done) => done(null));
+  api.addHook("onRequest", ({ raw }, _reply, done) => {
+    delete raw.headers["content-type"];
+    done();
+  });
+
+  api.put("/files/content", {
+    schema: {
+      ...common,
+      operationId: "writeFile",
+      summary: "Create or replace a file atomically",
+      headers: writeHeaders,
+      response: { 200: fileInfo, 201: fileInfo },
+    },
+    handler: async (request, reply) => {
+      const { client, query, raw } = request;
+      const { headers } = raw;
+      const isConditional = Object.keys(writeHeaders.shape).some((name) => name in headers);
+      const path = await prepare(request, query);
+      const { status, isNew } = await client.replaceFile(path, bodyOf(raw), {
+        ...query,
+        mode: parseMode(query.mode),
+        precondition: isConditional
+          ? (current) => isExpected(headers, current) && !isExcluded(headers, current)
+          : undefined,
+      });
+      reply.code(isNew ? 201 : 200).header("etag", etagOf(status));
+      return fileInfoOf(query.path, status);
+    },
+  });
+
+  api.post("/files/append", {
+    schema: {
+      ...common,
+      operationId: "appendToFile",
+      summary: "Append to a file, creating it if necessary",
+      response: { 200: fileInfo },
+    },
+    handler: async (request) => {
+      const { client, query, raw } = request;
+      const path = await prepare(request, query);
+      const options = { ...query, mode: parseMode(query.mode), append: true };
+      return fileInfoOf(query.path, await client.writeFile(path, coalesced(bodyOf(raw)), options));
+    },
+  });
+}
+
+/** Creates the parent directories if asked to, and returns the path for the client. */
+async function prepare(
+  { client, headers }: Pick<FastifyRequest, "client" | "headers">,
+  query: { readonly path: string; readonly parents: boolean },
+): Promise<string> {
+  const path = fromApiPath(query.path);
+  // Ignoring the header would store a part as the whole file (RFC 9110, section 14.5).
+  if (headers["content-range"] !== undefined) {
+    throw new WeirError("InvalidArgument", `Cannot write "${path}": Content-Range is unsupported`);
+  }
+  if (query.parents && splitPath(path).length > 1) {
+    await client.mkdir(posix.dirname(path), { parents: true });
+  }
+  return path;
+}
+
+/** Yields the body, and throws if the connection ends before the body does. */
+async function* bodyOf(request: IncomingMessage): AsyncGenerator<Uint8Array> {
+  try {
+    yield* request.iterator({ destroyOnReturn: false });
+  } catch (cause) {
+    throw new WeirError("Cancelled", "Cannot read the body: the connection ended", { cause });
+  } finally {
+    // Discard the rest after a failed write. Many clients read the error only after sending it all.
+    request.resume();
+  }
+}
+
+/** Joins chunks, so that a small append is one write and never interleaves with another. */
+async function* coalesced(source: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+  const chunks: Uint8Array[] = [];
+  let size = 0;
+  for await (const chunk of source) {
+    chunks.push(chunk);
+    size += chunk.length;
+    if (size < atomicAppendBytes) continue;
+    yield Buffer.concat(chunks.splice(0));
+    size = 0;
+  }
+  if (size > 0) yield Buffer.concat(chunks);
+}

@@ -23,7 +23,10 @@ const pinoLevels = new Map<unknown, LogLevel>([
 ]);
 
 export function logRecordOf(line: string): LogRecord {
-  const { time, level, msg, component: _component, pid: _pid, ...fields } = fieldsOf(line);
+  const { time, level, msg, ...fields } = fieldsOf(line);
+  // These are the same on every line of a process.
+  delete fields["component"];
+  delete fields["pid"];
   return {
     time: typeof time === "string" ? time : "",
     level: pinoLevels.get(level) ?? "error",

@@ -160,7 +160,9 @@ export class Processes {
     try {
       return await client.call(method, addressed, { deadlineMs: callDeadlineMs });
     } catch (cause) {
-      if (!hasCode(cause, "Unavailable", "DeadlineExceeded")) throw cause;
+      // The masters accepted our credential for the list, so a failed authentication points to this
+      // one process, for example to its expired certificate.
+      if (!hasCode(cause, "Unavailable", "DeadlineExceeded", "Unauthenticated")) throw cause;
       const { message, outcome } = cause;
       throw new WeirError("Unavailable", `Cannot reach ${id}: ${message}`, { cause, outcome });
     } finally {

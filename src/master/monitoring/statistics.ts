@@ -30,12 +30,17 @@ const clientCounts = new Set<keyof Traffic>(["readBytes", "shortCircuitBytes", "
 const maxCount = 2 ** 40;
 /** A follower copies this much history again, because late reports still change it. */
 const recopyMs = 3000;
+/** A longer gap between the reports of this master means that its process was stalled. */
+const stallMs = 2500;
+const backlogMs = 200;
 
 /** Returns how many metadata operations a call performed for a client. */
 export function metadataOpsOf({ method, request, result, principal }: CallOutcome): number {
   if (request === undefined || principal?.role === "worker") return 0;
   if (hasCode(result, "NotLeader")) return 0;
   if (method === "mutate") return (request as { commands: unknown[] }).commands.length;
+  // Idle clients poll the root's status to check their change feed.
+  if (method === "getStatus" && (request as { inode: number }).inode === rootInodeId) return 0;
   return namespaceReads.has(method) ? 1 : 0;
 }
 
@@ -48,12 +53,15 @@ export class Statistics {
   readonly #reporter: TrafficReporter;
   #leader: RpcClient | undefined;
   #copiedUntilMs = 0;
+  #awakeAtMs: number;
+  #resumedAtMs = Number.NEGATIVE_INFINITY;
   #isClosed = false;
 
   /** `metadataOps` returns the number of operations that this master has served. */
   constructor(parts: MasterParts, credentials: Credentials | undefined, metadataOps: () => number) {
     this.#parts = parts;
     this.#credentials = credentials;
+    this.#awakeAtMs = parts.clock.monotonicMs();
     this.#reporter = new TrafficReporter(
       () => ({ metadataOps: metadataOps() }),
       (report) => this.#everySecond(report),
@@ -84,6 +92,8 @@ export class Statistics {
   }
 
   async #everySecond(own: TrafficReport): Promise<void> {
+    this.#awakeAtMs = this.#parts.clock.monotonicMs();
+    if (own.spanMs > stallMs) this.#resumedAtMs = this.#awakeAtMs;
     this.#history.prune(this.#parts.clock.wallMs());
     const isLeader = this.#parts.leading() !== undefined;
     // The leader's empty reports create the samples of an idle cluster.
@@ -102,7 +112,13 @@ export class Statistics {
       await this.#connectLeader().call(masterApi.reportTraffic, report, limits);
       return;
     }
-    this.#history.add(report, this.#parts.clock.wallMs(), this.unpersistedBytes);
+    const { clock } = this.#parts;
+    const nowMs = clock.monotonicMs();
+    if (nowMs - this.#awakeAtMs > stallMs) this.#resumedAtMs = nowMs;
+    // Reports that queued up while this process was stalled arrive together, and would be a spike.
+    if (nowMs - this.#resumedAtMs > backlogMs) {
+      this.#history.add(report, clock.wallMs(), this.unpersistedBytes);
+    }
     this.totals = trafficOf((key) => this.totals[key] + report.traffic[key]);
   }
 

@@ -45,7 +45,7 @@ export function statsRoutes(api: Api, { config }: Gateway): void {
         const url = urls.get(id);
         if (url === undefined) return [];
         const { host, protocol } = new URL(url);
-        const labels = { cluster: config.clusterName, instance: id, component: kind };
+        const labels = { cluster: config.clusterName, job: `weir-${kind}`, instance: id };
         return [{ targets: [host], labels: { __scheme__: protocol.slice(0, -1), ...labels } }];
       });
     },

@@ -88,3 +88,11 @@ export function seededRandom(seed: number): Random {
   for (let i = 0; i < 16; i++) next();
   return { below: (limit) => Math.floor((next() / 2 ** 32) * limit) };
 }
+
+/** Returns the promise's result, or undefined after `delayMs`. It does not cancel the work. */
+export function waitAtMost<T>(delayMs: number, promise: Promise<T>): Promise<T | undefined> {
+  return new Promise((resolve, reject) => {
+    const timer = setTimeout(resolve, delayMs, undefined);
+    void promise.then(resolve, reject).finally(() => clearTimeout(timer));
+  });
+}

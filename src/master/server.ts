@@ -29,6 +29,7 @@ import { type AppliedEvent, MachineHost } from "./runtime/machine-host.ts";
 import type { MasterParts } from "./handlers/context.ts";
 import { PauseMonitor } from "./runtime/pause-monitor.ts";
 import { PendingMoves } from "./reads/pending-moves.ts";
+import { MasterChecks } from "./problems/master-checks.ts";
 import { Proposer } from "./runtime/proposer.ts";
 import { serveBackup } from "./handlers/backup.ts";
 import { serveFlush } from "./handlers/flush.ts";
@@ -264,6 +265,15 @@ async function start(
     clock,
     logger,
   });
+  const masterChecks = new MasterChecks({
+    name: own.name,
+    config,
+    raft: node,
+    journal,
+    credentials,
+    clock,
+  });
+  opened.push(masterChecks);
   const pauses = new PauseMonitor(clock);
   opened.push({ close: async () => pauses.close() });
   let metadataOps = 0;
@@ -295,6 +305,7 @@ async function start(
     feed,
     locations,
     registry,
+    masterChecks,
     pauses,
     secret,
     blockTokens: BlockTokens.of(config, secret, clock),
@@ -341,6 +352,7 @@ async function start(
       registry.releasePolls();
       await statistics.close();
       await server.close();
+      await masterChecks.close();
       pauses.close();
       await node.stop();
       await metastore.close();

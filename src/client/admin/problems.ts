@@ -6,34 +6,41 @@ import { askAboutMount, servedMounts } from "../../lib/os/mount-presence.ts";
 import { isWeirMount, mountAt } from "../../lib/os/mount-table.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
-import { newProblem, type Problem } from "../../rpc/protocol/problems.ts";
+import { deadMaster, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import { toText } from "../path-names.ts";
 import { findExpiringCertificates } from "./expiring-certificates.ts";
 
+const masterTimeoutMs = 1000;
 const mountTimeoutMs = 3000;
 const certificateTimeoutMs = 2000;
 
 /**
  * Returns all problems, with paths as text; none for a healthy cluster. A leader that does not
- * answer within `deadlineMs` is reported as `noQuorum`, not thrown.
+ * answer within `deadlineMs` is reported as `noQuorum`, not thrown. `thorough` tests every UFS
+ * first, and needs a deadline above `ufsTestTimeoutMs`.
  */
 export async function listProblems(
   masters: MasterConnection,
   config: Config,
   deadlineMs = 5000,
+  { thorough = false } = {},
 ): Promise<Problem[]> {
   const found = await Promise.all([
-    askLeader(masters, deadlineMs),
+    askLeader(masters, config, { deadlineMs, thorough }),
     findDeadMount(config),
     findExpiringCertificates(masters, config, Math.min(deadlineMs, certificateTimeoutMs)),
   ]);
   return found.flat();
 }
 
-async function askLeader(masters: MasterConnection, deadlineMs: number): Promise<Problem[]> {
+async function askLeader(
+  masters: MasterConnection,
+  config: Config,
+  { deadlineMs, thorough }: { deadlineMs: number; thorough: boolean },
+): Promise<Problem[]> {
   try {
     const options = { deadlineMs, idempotent: true };
-    const { problems } = await masters.call(masterApi.problems, {}, options);
+    const { problems } = await masters.call(masterApi.problems, { thorough }, options);
     return problems.map((problem) => ({
       ...problem,
       examples: problem.examples.map(({ path, detail }) => ({ path: toText(path), detail })),
@@ -42,8 +49,27 @@ async function askLeader(masters: MasterConnection, deadlineMs: number): Promise
     if (!hasCode(error, "Unavailable", "DeadlineExceeded", "NotLeader")) throw error;
     const message = "No leader answers: a majority of the masters is down or unreachable";
     const hint = "Start the missing masters (weir master), or the local cluster (weir start)";
-    return [newProblem({ kind: "noQuorum", message, hint })];
+    return [
+      newProblem({ kind: "noQuorum", message, hint }),
+      ...(await askEachMaster(masters, config)),
+    ];
   }
+}
+
+/** Explains a lost quorum. Returns nothing if all masters are down, which `noQuorum` says already. */
+async function askEachMaster(masters: MasterConnection, config: Config): Promise<Problem[]> {
+  const responses = await Promise.all(
+    masters.each.map((master) =>
+      master
+        .call(masterApi.ownProblems, {}, { deadlineMs: masterTimeoutMs })
+        .catch(() => undefined),
+    ),
+  );
+  if (responses.every((response) => response === undefined)) return [];
+  return config.masters.flatMap(
+    ({ name, host, rpcPort }, i) =>
+      responses[i]?.problems ?? deadMaster(name, `${host}:${rpcPort}`),
+  );
 }
 
 /**

@@ -28,6 +28,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   otherLeader: members,
   natsLogin: members,
   whoami: members,
+  ownProblems: members,
 
   resolve: readersAndWorkers,
   layout: readersAndWorkers,

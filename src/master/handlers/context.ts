@@ -16,6 +16,7 @@ import type { Leadership } from "../runtime/leadership.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { MachineHost } from "../runtime/machine-host.ts";
 import type { PauseMonitor } from "../runtime/pause-monitor.ts";
+import type { MasterChecks } from "../problems/master-checks.ts";
 import type { Proposer } from "../runtime/proposer.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import type { CallContext } from "../../rpc/transport/server.ts";
@@ -40,6 +41,7 @@ export interface MasterParts {
   readonly feed: ChangeFeed;
   readonly locations: Locations;
   readonly registry: WorkerRegistry;
+  readonly masterChecks: MasterChecks;
   readonly pauses: PauseMonitor;
   /** The secret shared by masters and workers, if configured. */
   readonly secret: ClusterSecret | undefined;

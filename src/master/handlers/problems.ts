@@ -12,11 +12,14 @@ import {
   inodeOf,
   mountOf,
   mountsOf,
+  mountTargetOf,
   pathOf,
   workersOf,
 } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { findConflicts, conflictsPage } from "../writeback/conflicts.ts";
+import type { UfsChecks } from "../problems/ufs-checks.ts";
+import { workerDiskProblems } from "../problems/worker-disks.ts";
 import { lostFiles } from "../reads/listings.ts";
 import { pathsOf } from "../writeback/mount-queue.ts";
 import { type MasterParts, readBarrier, confirmedLeader } from "./context.ts";
@@ -41,6 +44,7 @@ export interface ProblemSources {
   readonly registry: WorkerRegistry;
   readonly writeback: WritebackQueue;
   readonly staging: Pick<StagingObjects, "errorOf">;
+  readonly ufsChecks: UfsChecks;
   readonly workerTimeoutMs: number;
 }
 
@@ -49,7 +53,9 @@ type Finder = (sources: ProblemSources) => Problem[] | Promise<Problem[]>;
 /** Ordered so that a cause (a lost worker) is listed before its consequences (lost files). */
 const finders: readonly Finder[] = [
   findMissingWorkers,
+  findWorkerDisks,
   findLostFiles,
+  findDeniedUfs,
   findUnreachableUfs,
   findStuckWriteback,
   findConflicts,
@@ -63,8 +69,10 @@ export function serveProblems(server: RpcServer, parts: MasterParts): void {
     await readBarrier(parts, "linearizable", { signal });
     return conflictsPage(reader, after);
   });
-  server.handle(masterApi.problems, async ({ caller }, { signal }) => {
-    const problems = await leaderProblems(parts, await confirmedLeader(parts, signal));
+  server.handle(masterApi.ownProblems, async () => ({ problems: await parts.masterChecks.own() }));
+  server.handle(masterApi.problems, async ({ caller, thorough }, { signal }) => {
+    const leader = await confirmedLeader(parts, signal);
+    const problems = await leaderProblems(parts, leader, caller === undefined && thorough);
     if (caller === undefined) return { problems };
     return { problems: problems.flatMap((problem) => redacted(reader, caller, problem) ?? []) };
   });
@@ -72,11 +80,18 @@ export function serveProblems(server: RpcServer, parts: MasterParts): void {
 
 /** Returns the problems for `weir status` and for the metric `weir_cluster_problems`. */
 export async function leaderProblems(
-  { metastore: reader, registry, config }: MasterParts,
-  { writeback, staging }: Pick<ProblemSources, "writeback" | "staging">,
+  { metastore: reader, registry, config, masterChecks }: MasterParts,
+  { writeback, staging, ufsChecks }: Pick<ProblemSources, "writeback" | "staging" | "ufsChecks">,
+  thorough = false,
 ): Promise<Problem[]> {
   const { workerTimeoutMs } = config.master;
-  const problems = await findProblems({ reader, registry, writeback, staging, workerTimeoutMs });
+  const workers = liveWorkers(reader).map(({ id }) => id);
+  const [problems] = await Promise.all([
+    masterChecks.all(),
+    ufsChecks.refresh(mountsOf(reader).map(mountTargetOf), workers, thorough),
+  ]);
+  const sources = { reader, registry, writeback, staging, ufsChecks, workerTimeoutMs };
+  for (const find of finders) problems.push(...(await find(sources)));
   return config.security.insecure ? [...problems, insecure] : problems;
 }
 
@@ -86,7 +101,7 @@ function redacted(reader: StateReader, user: Caller, problem: Problem): Problem 
   const mount = mountOf(reader, problem.mountId);
   if (mount === undefined || !mayTraverse(reader, user, mount.root)) return undefined;
   // These messages end in ": <UFS error>". Cut that off, as it may name another user's file.
-  const quotesUfs = problem.kind === "unreachableUfs" || problem.kind === "failingSpill";
+  const quotesUfs = ["unreachableUfs", "ufsAccessDenied", "failingSpill"].includes(problem.kind);
   return {
     ...problem,
     examples: [],
@@ -94,11 +109,12 @@ function redacted(reader: StateReader, user: Caller, problem: Problem): Problem 
   };
 }
 
-/** Returns every problem that the leader can see; none for a healthy cluster. */
-export async function findProblems(sources: ProblemSources): Promise<Problem[]> {
-  const problems: Problem[] = [];
-  for (const find of finders) problems.push(...(await find(sources)));
-  return problems;
+function liveWorkers(reader: StateReader) {
+  return workersOf(reader).filter(({ state }) => state !== "lost");
+}
+
+function findWorkerDisks({ reader, registry }: ProblemSources): Problem[] {
+  return liveWorkers(reader).flatMap((each) => workerDiskProblems(each, registry.disks(each.id)));
 }
 
 function findMissingWorkers({ reader }: ProblemSources): Problem[] {
@@ -146,17 +162,38 @@ async function findLostFiles({ reader }: ProblemSources): Promise<Problem[]> {
   ];
 }
 
-function findUnreachableUfs({ reader, registry, workerTimeoutMs }: ProblemSources): Problem[] {
+function findDeniedUfs({ reader, ufsChecks }: ProblemSources): Problem[] {
+  return mountsOf(reader).flatMap((mount) => {
+    const denied = ufsChecks.failuresOf(mount.id).find(({ isDenied }) => isDenied);
+    if (denied === undefined) return [];
+    return newProblem({
+      kind: "ufsAccessDenied",
+      mountId: mount.id,
+      message: `The UFS of ${mountLabel(reader, mount)} denies access to worker ${denied.worker}: ${denied.reason}`,
+      hint: mount.uri.startsWith("file:")
+        ? "Give the worker's user access to the directory, and list it in worker.localRoots"
+        : "Restore the permissions in the storage, or set new credentials: " +
+          "weir fs update-mount PATH --option KEY=@env:NAME",
+    });
+  });
+}
+
+function findUnreachableUfs(sources: ProblemSources): Problem[] {
+  const { reader, registry, ufsChecks, workerTimeoutMs } = sources;
   return mountsOf(reader).flatMap((mount) => {
     const reports = registry.unhealthyAt(mount.id, workerTimeoutMs);
     const [longest] = reports.sort((a, b) => b.forMs - a.forMs);
-    if (longest === undefined) return [];
-    const ufs = longest.layer === undefined ? "The UFS" : `Layer "${longest.layer}"`;
-    const since = `worker ${longest.worker} for ${Math.round(longest.forMs / 1000)} s`;
+    const failure = longest ?? ufsChecks.failuresOf(mount.id).find(({ isDenied }) => !isDenied);
+    if (failure === undefined) return [];
+    const ufs = longest?.layer === undefined ? "The UFS" : `Layer "${longest.layer}"`;
+    const state =
+      longest === undefined
+        ? `cannot be listed by worker ${failure.worker}`
+        : `has not answered worker ${longest.worker} for ${Math.round(longest.forMs / 1000)} s`;
     return newProblem({
       kind: "unreachableUfs",
       mountId: mount.id,
-      message: `${ufs} of ${mountLabel(reader, mount)} has not answered ${since}: ${longest.reason}`,
+      message: `${ufs} of ${mountLabel(reader, mount)} ${state}: ${failure.reason}`,
       hint: "Check the storage and the network, or correct the options: weir fs update-mount",
     });
   });

@@ -41,6 +41,7 @@ import { TreeOps } from "../tree-ops/runner.ts";
 import { WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import { WritebackDelay } from "../writeback/coalescing.ts";
+import { UfsChecks } from "../problems/ufs-checks.ts";
 import { UfsFreeSpace } from "../workers/ufs-free-space.ts";
 
 /** Polling interval while waiting for a worker's first heartbeat. */
@@ -86,6 +87,7 @@ export class LeaderServices {
   readonly replicas: Replicator;
   readonly staging: StagingObjects;
   readonly spiller: Spiller;
+  readonly ufsChecks: UfsChecks;
   readonly ufsFreeSpace: UfsFreeSpace;
   readonly releases = new Releases();
   readonly #prefetchBase: (inode: InodeId) => void;
@@ -274,6 +276,7 @@ export class LeaderServices {
     const spilling = { ...shared, shortOfSpace };
     this.staging = new StagingObjects({ ...shared, packedLayoutOf });
     this.spiller = new Spiller({ ...spilling, staging: this.staging, writeback: this.writeback });
+    this.ufsChecks = new UfsChecks(shared);
     this.ufsFreeSpace = new UfsFreeSpace(shared);
     void reclaimEarly({
       ...spilling,

@@ -473,9 +473,15 @@ export const masterApi = {
   /** Lists the conditions that need an operator. Only the leader answers. */
   problems: method(
     "problems",
-    struct({ caller: optionalCaller }),
+    struct({
+      caller: optionalCaller,
+      /** First test every UFS from every worker. Ignored unless the caller is an admin. */
+      thorough: appended(boolean),
+    }),
     struct({ problems: list(problem) }),
   ),
+  /** Lists the problems of the called master's own disk. Needs no leader. */
+  ownProblems: method("ownProblems", nothing, struct({ problems: list(problem) })),
   /** Lists one page of conflicts between write-back and external UFS changes. Superuser only. */
   conflicts: method(
     "conflicts",

@@ -493,6 +493,8 @@ export const diskTrouble = struct({
       hangs: appended(boolean),
     }),
   ),
+  /** Directories whose file system is full. */
+  full: appended(list(text)),
 });
 export type DiskTrouble = Infer<typeof diskTrouble>;
 

@@ -39,6 +39,9 @@ const problemKind = word(...problemKinds);
 /** A problem lists at most this many of the paths that it affects. */
 export const maxExamples = 5;
 
+/** How long a `thorough` request waits for UFS tests. A worker gives up on a call after 10 s. */
+export const ufsTestTimeoutMs = 12_000;
+
 export const problem = struct({
   kind: word(...problemKinds),
   /** Description of the problem. It contains no file names, because every user may read it. */
@@ -47,7 +50,7 @@ export const problem = struct({
   hint: text,
   /** Number of affected files or operations; 1 for other kinds. */
   count: unsigned(),
-  /** Some affected paths of the namespace. Empty unless the caller is a superuser. */
+  /** Some affected files or tier directories. Empty unless the caller is a superuser. */
   examples: list(struct({ path: name, detail: text })),
   mountId: optional(mountId),
   worker: optional(workerId),
@@ -60,4 +63,14 @@ export function newProblem(
 ): Problem {
   const { count = 1, examples = [] } = fields;
   return { ...fields, count, examples, mountId: fields.mountId, worker: fields.worker };
+}
+
+export function deadMaster(master: string, address: string): Problem {
+  return newProblem({
+    kind: "deadMaster",
+    message: `Master ${master} at ${address} does not respond`,
+    hint:
+      `Read its log, and start it again: weir master --name ${master}. ` +
+      `If its data is lost, also run: weir cluster replace ${master}`,
+  });
 }

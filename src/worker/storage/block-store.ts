@@ -165,16 +165,16 @@ export class BlockStore {
   /** Known disk problems, or undefined if there are none. */
   get diskTrouble(): DiskTrouble | undefined {
     const { damagedBlocks, repairedBlocks } = this.checks;
-    const failing = this.#options.tiers
-      .flatMap((tier) => tier.directories)
-      .flatMap((directory) => {
-        const { path, failure: reason, hangs } = directory;
-        if (reason === undefined) return [];
-        const entry = { path, reason, blockFiles: this.dirtyCountIn(directory) };
-        return [hangs ? { ...entry, hangs } : entry];
-      });
-    if (damagedBlocks + failing.length === 0) return undefined;
-    return { damagedBlocks, repairedBlocks, failing };
+    const directories = this.#options.tiers.flatMap((tier) => tier.directories);
+    const full = directories.filter(({ isDiskFull }) => isDiskFull).map(({ path }) => path);
+    const failing = directories.flatMap((directory) => {
+      const { path, failure: reason, hangs } = directory;
+      if (reason === undefined) return [];
+      const entry = { path, reason, blockFiles: this.dirtyCountIn(directory) };
+      return [hangs ? { ...entry, hangs } : entry];
+    });
+    if (damagedBlocks + failing.length + full.length === 0) return undefined;
+    return { damagedBlocks, repairedBlocks, failing, ...(full.length > 0 && { full }) };
   }
 
   /** Whether a write was refused for lack of space in the last few seconds. */

@@ -33,6 +33,8 @@ import { once } from "node:events";
 
 /** Read errors after which the directory is taken out of service. */
 const maxReadErrors = 5;
+/** A disk is reported as full if less than this, and less than 1 % of it, is free. */
+const minFreeBytes = 64 * 1024 ** 2;
 const hanging = "its disk does not answer";
 
 export class TierDirectory {
@@ -48,6 +50,8 @@ export class TierDirectory {
   readonly #calls: DiskCalls;
   /** Bytes used or reserved by block files. */
   usedBytes = 0;
+  /** Whether the file system was out of space or inodes when it was last measured. */
+  isDiskFull = false;
   /** Capacity for block files, as of the last statfs or ENOSPC. */
   #spaceBytes = Infinity;
   #device: number | undefined;
@@ -167,8 +171,10 @@ export class TierDirectory {
   /** Measures free space. On error, the previous value remains. */
   async look(): Promise<void> {
     try {
-      const { device, freeBytes } = await this.call(() => this.fileSystem());
+      const { device, totalBytes, freeBytes, hasInodes } = await this.call(() => this.fileSystem());
       this.#device = device;
+      // Eviction keeps 5 % free by default, so a cache as large as its disk does not count.
+      this.isDiskFull = !hasInodes || freeBytes < Math.min(minFreeBytes, totalBytes / 100);
       this.#spaceBytes = this.usedBytes + freeBytes;
     } catch (error) {
       this.noteError(error, "read");
@@ -225,12 +231,18 @@ export class TierDirectory {
   }
 
   /** Returns the file system's device number, size and available space. */
-  async fileSystem(): Promise<{ device: number; totalBytes: number; freeBytes: number }> {
-    const [{ dev }, { blocks, bavail, bsize }] = await Promise.all([
+  async fileSystem(): Promise<{
+    device: number;
+    totalBytes: number;
+    freeBytes: number;
+    hasInodes: boolean;
+  }> {
+    const [{ dev }, { blocks, bavail, bsize, files, ffree }] = await Promise.all([
       stat(this.path),
       statfs(this.path),
     ]);
-    return { device: dev, totalBytes: blocks * bsize, freeBytes: bavail * bsize };
+    const hasInodes = files === 0 || ffree > 0;
+    return { device: dev, totalBytes: blocks * bsize, freeBytes: bavail * bsize, hasInodes };
   }
 
   async close(): Promise<void> {

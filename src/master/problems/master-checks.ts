@@ -1,0 +1,124 @@
+/**
+ * Finds dead masters and their disk problems. Each master examines its own disk, and the leader
+ * collects the results. An I/O error ends a master, so it shows up as a dead master.
+ */
+import { statfs } from "node:fs/promises";
+import { type Clock, sleep, waitAtMost } from "../../lib/clock.ts";
+import type { Config } from "../../lib/config/config.ts";
+import { silentLogger } from "../../lib/logger.ts";
+import type { MemberStatus } from "../../raft/host/members.ts";
+import { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { deadMaster, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
+import type { Credentials } from "../../security/credentials.ts";
+
+const peerTimeoutMs = 1000;
+const pollIntervalMs = 50;
+const statfsTimeoutMs = 300;
+/** A journal write that takes this long indicates a failing disk. */
+const hungWriteMs = 10_000;
+
+interface MasterChecksOptions {
+  readonly name: string;
+  readonly config: Config;
+  readonly raft: { members(): readonly MemberStatus[] };
+  readonly journal: { oldestWriteAgeMs(): number };
+  readonly credentials: Credentials | undefined;
+  readonly clock: Clock;
+}
+
+export class MasterChecks {
+  readonly #options: MasterChecksOptions;
+  readonly #peers: MasterConnection;
+  /** The running statfs call. It is shared, so that a hung disk blocks only one thread. */
+  #measuring: Promise<void> | undefined;
+  #measured: Problem[] = [];
+
+  constructor(options: MasterChecksOptions) {
+    const { config, credentials, clock } = options;
+    const masters = config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort }));
+    this.#options = options;
+    this.#peers = new MasterConnection({ masters, credentials, clock, logger: silentLogger });
+  }
+
+  /** Returns the problems of this master's disk. */
+  async own(): Promise<Problem[]> {
+    const ageMs = this.#options.journal.oldestWriteAgeMs();
+    if (ageMs >= hungWriteMs) {
+      return [this.#failingDisk(`a write has been waiting for ${Math.round(ageMs / 1000)} s`)];
+    }
+    this.#measuring ??= this.#measure().then((problems) => {
+      this.#measured = problems;
+      this.#measuring = undefined;
+    });
+    await waitAtMost(statfsTimeoutMs, this.#measuring);
+    return this.#measured;
+  }
+
+  /** Returns the problems of all masters within about a second. Call it on the leader. */
+  async all(): Promise<Problem[]> {
+    const { raft, name } = this.#options;
+    const found = raft.members().map((each) => (each.name === name ? this.own() : this.#ask(each)));
+    return (await Promise.all(found)).flat();
+  }
+
+  async close(): Promise<void> {
+    this.#peers.close();
+  }
+
+  async #ask({ nodeId, name, host, rpcPort, raftPort }: MemberStatus): Promise<Problem[]> {
+    const { raft, clock } = this.#options;
+    const address = `${host}:${rpcPort}`;
+    const endMs = clock.monotonicMs() + peerTimeoutMs;
+    const response = await this.#peers
+      .at(address)
+      ?.call(masterApi.ownProblems, {}, { deadlineMs: peerTimeoutMs })
+      .catch(() => undefined);
+    const isSilent = () =>
+      raft.members().some((each) => each.nodeId === nodeId && each.isActive === false);
+    if (response === undefined) return isSilent() ? [deadMaster(name, address)] : [];
+    if (response.problems.length > 0) return [...response.problems];
+    // A master that has just started or stalled needs a moment to answer a Raft heartbeat.
+    while (isSilent() && clock.monotonicMs() < endMs) await sleep(pollIntervalMs);
+    if (!isSilent()) return [];
+    return [
+      newProblem({
+        kind: "deadMaster",
+        message: `Master ${name} at ${address} is running, but does not follow the leader`,
+        hint:
+          `Read its log, and check that the masters can reach its port ${raftPort}. ` +
+          `If it has lost its data, run: weir cluster replace ${name}`,
+      }),
+    ];
+  }
+
+  async #measure(): Promise<Problem[]> {
+    const { dataDir, reservedDiskBytes } = this.#options.config.master;
+    try {
+      const { bavail, bsize, files, ffree } = await statfs(dataDir);
+      if (files > 0 && ffree === 0) return [this.#fullDisk("it has no free inodes")];
+      if (bavail * bsize >= reservedDiskBytes) return [];
+      return [this.#fullDisk("less than master.reservedDiskBytes is free")];
+    } catch (error) {
+      const { code = "an error" } = error as NodeJS.ErrnoException;
+      return [this.#failingDisk(`access to master.dataDir fails with ${code}`)];
+    }
+  }
+
+  #fullDisk(reason: string): Problem {
+    return newProblem({
+      kind: "fullDisk",
+      message: `The disk of master ${this.#options.name} is full: ${reason}`,
+      hint: "Free space on the file system of its master.dataDir, but delete nothing in that directory",
+    });
+  }
+
+  #failingDisk(reason: string): Problem {
+    const { name } = this.#options;
+    return newProblem({
+      kind: "failingDisk",
+      message: `The disk of master ${name} is failing: ${reason}`,
+      hint: `Check the disk with dmesg. After replacing it, run: weir cluster replace ${name}`,
+    });
+  }
+}

@@ -1,0 +1,115 @@
+/**
+ * Tests that workers can list each mount's UFS, which finds revoked credentials and outages on idle
+ * mounts too. Tests run only when someone asks for the problems. Workers take turns, because their
+ * own credentials and routes may differ, and because object stores charge per request.
+ *
+ * Invariant: at most one test per worker is in flight for the current settings of a mount.
+ */
+import { isDeepStrictEqual } from "node:util";
+import { type Clock, waitAtMost } from "../../lib/clock.ts";
+import type { MountId, WorkerId } from "../../lib/ids.ts";
+import { ufsTestTimeoutMs } from "../../rpc/protocol/problems.ts";
+import type { MountTarget } from "../../rpc/protocol/tasks.ts";
+import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+
+const healthyIntervalMs = 30_000;
+const failingIntervalMs = 2000;
+const workersPerRound = 2;
+/** How long a request waits for the tests that it starts. The next request sees later results. */
+const waitMs = 500;
+
+export interface UfsFailure {
+  readonly worker: WorkerId;
+  readonly isDenied: boolean;
+  readonly reason: string;
+}
+
+interface WorkerTest {
+  readonly worker: WorkerId;
+  startedMs: number;
+  running?: Promise<void> | undefined;
+  failure?: UfsFailure | undefined;
+}
+
+interface MountTests {
+  readonly target: MountTarget;
+  readonly tests: readonly WorkerTest[];
+}
+
+interface UfsChecksOptions {
+  readonly run: TaskDispatcher["run"];
+  readonly leaderTerm: { readonly signal: AbortSignal };
+  readonly clock: Clock;
+}
+
+/** Lives for one leader term. */
+export class UfsChecks {
+  readonly #options: UfsChecksOptions;
+  #mounts = new Map<MountId, MountTests>();
+
+  constructor(options: UfsChecksOptions) {
+    this.#options = options;
+  }
+
+  failuresOf(mount: MountId): UfsFailure[] {
+    return this.#mounts.get(mount)?.tests.flatMap(({ failure }) => failure ?? []) ?? [];
+  }
+
+  /**
+   * Runs the tests that are due, or all tests if `thorough`. Forgets the results for other workers,
+   * other mounts and earlier settings.
+   */
+  async refresh(
+    targets: readonly MountTarget[],
+    workers: readonly WorkerId[],
+    thorough: boolean,
+  ): Promise<void> {
+    this.#mounts = new Map(targets.map((target) => [target.id, this.#testsOf(target, workers)]));
+    const running = [...this.#mounts.values()].flatMap(({ target, tests }) =>
+      (thorough ? tests : this.#due(tests)).map(
+        (test) => (test.running ??= this.#run(target, test, thorough)),
+      ),
+    );
+    await waitAtMost(thorough ? ufsTestTimeoutMs : waitMs, Promise.all(running));
+  }
+
+  #testsOf(target: MountTarget, workers: readonly WorkerId[]): MountTests {
+    const known = this.#mounts.get(target.id);
+    const kept = known !== undefined && isDeepStrictEqual(known.target, target) ? known.tests : [];
+    const byWorker = new Map(kept.map((test) => [test.worker, test]));
+    const startedMs = Number.MIN_SAFE_INTEGER;
+    return {
+      target,
+      tests: workers.map((worker) => byWorker.get(worker) ?? { worker, startedMs }),
+    };
+  }
+
+  /** Selects the failed tests, and once per interval the oldest of the others. */
+  #due(tests: readonly WorkerTest[]): WorkerTest[] {
+    const nowMs = this.#options.clock.monotonicMs();
+    const failed = tests.filter(
+      ({ failure, startedMs }) => failure !== undefined && nowMs - startedMs >= failingIntervalMs,
+    );
+    const passed = tests.filter(({ failure }) => failure === undefined);
+    const isRoundDue = passed.every(({ startedMs }) => nowMs - startedMs >= healthyIntervalMs);
+    const isIdle = ({ running }: WorkerTest) => running === undefined;
+    const oldest = passed.filter(isIdle).sort((a, b) => a.startedMs - b.startedMs);
+    return [...failed.filter(isIdle), ...oldest.slice(0, isRoundDue ? workersPerRound : 0)];
+  }
+
+  async #run(mount: MountTarget, test: WorkerTest, urgent: boolean): Promise<void> {
+    const { run, leaderTerm, clock } = this.#options;
+    const { worker } = test;
+    test.startedMs = clock.monotonicMs();
+    const task = { kind: "listDirectory", mount, path: "", after: undefined, limit: 0 } as const;
+    // Neither a lost worker nor a busy one says anything about the UFS.
+    const result = await run(task, { only: worker, urgent }, leaderTerm.signal).catch(
+      () => undefined,
+    );
+    test.running = undefined;
+    if (result?.kind === "listed") test.failure = undefined;
+    if (result?.kind !== "failed" || ["Busy", "Cancelled"].includes(result.code)) return;
+    const isDenied = ["PermissionDenied", "NotPermitted"].includes(result.code);
+    test.failure = { worker, isDenied, reason: result.message };
+  }
+}

@@ -1,0 +1,37 @@
+/** Turns a worker's disk report into problems. Only the examples, which admins see, name paths. */
+import type { WorkerId } from "../../lib/ids.ts";
+import type { DiskTrouble } from "../../rpc/protocol/namespace.ts";
+import { newProblem, type Problem } from "../../rpc/protocol/problems.ts";
+
+export function workerDiskProblems(
+  { id: worker, address }: { readonly id: WorkerId; readonly address: string },
+  trouble: DiskTrouble | undefined,
+): Problem[] {
+  const { failing = [], full = [] } = trouble ?? {};
+  const disk = `A disk of worker ${worker} at ${address}`;
+  const example = (path: string, detail: string) => [
+    { path: Buffer.from(path).toString("latin1"), detail },
+  ];
+  return [
+    ...failing.map(({ path, reason, hangs = false }) =>
+      newProblem({
+        kind: "failingDisk",
+        worker,
+        message: `${disk} ${hangs ? "does not respond" : "has failed"}`,
+        hint: hangs
+          ? "Check the disk with dmesg. If it does not recover, restart the worker"
+          : "Wait until weir workers ls shows nothing left to move, then stop the worker and replace the disk",
+        examples: example(path, reason),
+      }),
+    ),
+    ...full.map((path) =>
+      newProblem({
+        kind: "fullDisk",
+        worker,
+        message: `${disk} is full`,
+        hint: "Free space on that file system, but delete nothing in the tier's directory. Or lower quotaBytes in worker.tiers",
+        examples: example(path, "its file system has run out of space or inodes"),
+      }),
+    ),
+  ];
+}

@@ -100,7 +100,7 @@ export function countOf(count: number, one: string, many = `${one}s`): string {
   return `${countText(count)} ${count === 1 ? one : many}`;
 }
 
-const colours = { green: 32, red: 31, dim: 2, bold: 1 } as const;
+const colours = { green: 32, red: 31, yellow: 33, dim: 2, bold: 1 } as const;
 
 export function paint(output: Output, colour: keyof typeof colours, text: string): string {
   return output.colour ? `\u001b[${colours[colour]}m${text}\u001b[0m` : text;

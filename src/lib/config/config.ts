@@ -613,6 +613,12 @@ const keyOfVariable = new Map(variablesOf(configSchema, [])).set("WEIR_TOKEN", [
   "token",
 ]);
 
+/** Returns the variables that name a section but none of its keys, and so are probably typos. */
+export function misspelledVariables(names: readonly string[]): string[] {
+  const sectionOf = (name: string) => name.split("_", 2).join("_");
+  return names.filter((name) => !keyOfVariable.has(name) && keyOfVariable.has(sectionOf(name)));
+}
+
 function* variablesOf(
   schema: z.ZodObject,
   path: readonly string[],

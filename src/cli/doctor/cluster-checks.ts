@@ -1,0 +1,155 @@
+/** The checks that contact the cluster. Every call has a deadline, and none opens a session. */
+import pMap from "p-map";
+import { type ClusterView, viewThrough } from "../../client/admin/cluster-view.ts";
+import { checkNats } from "../../client/admin/nats-check.ts";
+import { listProblems } from "../../client/admin/problems.ts";
+import { isRefusal, type ListedProcess } from "../../client/admin/process-list.ts";
+import { Processes } from "../../client/admin/processes.ts";
+import type { Config } from "../../lib/config/config.ts";
+import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { ufsTestTimeoutMs } from "../../rpc/protocol/problems.ts";
+import { dayMs } from "../../security/certificates.ts";
+import { countOf } from "../output.ts";
+import { checkProcesses, type Inspected } from "./process-checks.ts";
+import type { Results } from "./report.ts";
+
+export interface Cluster {
+  readonly config: Config;
+  readonly masters: MasterConnection;
+}
+
+const deadlineMs = 3000;
+
+/**
+ * Runs the checks, and returns whether any master responded.
+ * @throws WeirError `Unauthenticated` if the masters refuse the credential
+ */
+export async function checkCluster(results: Results, cluster: Cluster): Promise<boolean> {
+  const { masters, config } = cluster;
+  const view = await viewThrough(masters, config, deadlineMs);
+  const responding = masters.each.filter((_, i) => view.masters[i]!.role !== "unreachable");
+  if (responding.length === 0) {
+    results.done("masters", `tried ${masters.each.map(({ address }) => address).join(", ")}`);
+    await checkProblems(results, cluster, view);
+    results.skipReason = "no master responds";
+    return false;
+  }
+  // Otherwise each call would first wait for a hung master that comes earlier in the list.
+  masters.noteLeader(responding[0]!);
+  const leader = view.leader === undefined ? "" : `, ${view.leader} leads`;
+  results.done("masters", `${responding.length} of ${view.masters.length} respond${leader}`);
+  const [hasQuorum] = await Promise.all([
+    checkProblems(results, cluster, view),
+    checkIdentity(results, cluster),
+    checkNatsServers(results, cluster),
+    inspectProcesses(results, cluster),
+  ]);
+  results.skipReason = hasQuorum ? "needs an admin's credential" : "there is no leader";
+  return true;
+}
+
+/** Adds the problems that `weir status` lists. Returns whether the leader responded. */
+async function checkProblems(results: Results, { masters, config }: Cluster, view: ClusterView) {
+  const thorough = view.leader !== undefined;
+  const limitMs = deadlineMs + (thorough ? ufsTestTimeoutMs : 0);
+  const problems = await listProblems(masters, config, limitMs, { thorough });
+  // `checkFuseMounts` covers all mounts, even without a usable credential.
+  for (const each of problems) if (each.kind !== "deadMount") results.problem(each);
+  const isSecure = masters.credentials !== undefined;
+  results.done(
+    "certificates",
+    isSecure ? "the CA, this client and the running servers" : "not used",
+  );
+  if (problems.some(({ kind }) => kind === "noQuorum")) return false;
+
+  for (const { name, address, error } of view.masters) {
+    const isKnown = problems.some(({ message }) => message.startsWith(`Master ${name} `));
+    if (error === undefined || isKnown) continue;
+    const message = `This machine cannot reach master ${name} at ${address} (${error})`;
+    results.error(
+      "masters",
+      message,
+      'Check the firewall, and compare "masters" with weir cluster members',
+    );
+  }
+  const limits = { deadlineMs, idempotent: true };
+  const { workers } = await masters.call(masterApi.workers, { consistency: "stale" }, limits);
+  const { mounts } = await masters.call(masterApi.mounts, {}, limits);
+  const live = workers.filter(({ state }) => state !== "lost").length;
+  results.done("workers", `${live} of ${workers.length} live`);
+  results.done("data", "lost files, write-back and conflicts");
+  if (live > 0) results.done("ufs", `access to ${countOf(mounts.length, "mount")}`);
+  else results.skip("ufs", "no worker is live");
+  return true;
+}
+
+async function checkIdentity(results: Results, { masters }: Cluster): Promise<void> {
+  const identity = await masters.call(masterApi.whoami, {}, { deadlineMs, idempotent: true });
+  const { kind, name, role, expiresAtMs = Infinity } = identity;
+  results.done(
+    "credentials",
+    kind === "insecure" ? "not used" : `${kind} of ${name}, role ${role}`,
+  );
+  if (kind !== "token" || expiresAtMs - Date.now() > dayMs) return;
+  const message = `Your token expires on ${new Date(expiresAtMs).toUTCString()}`;
+  results.warn("credentials", message, `Ask an admin for a new one: weir token create ${name}`);
+}
+
+async function checkNatsServers(results: Results, { masters, config }: Cluster): Promise<void> {
+  const hint = "Start nats-server with the file from weir cert nats-config, or correct nats.urls";
+  await pMap(config.nats.urls, (url) =>
+    checkNats(masters, url, deadlineMs).catch((error: unknown) =>
+      results.failed("nats", error, hint),
+    ),
+  );
+  results.done("nats", config.nats.urls.join(", "));
+}
+
+async function inspectProcesses(results: Results, { masters, config }: Cluster): Promise<void> {
+  const processes = new Processes(masters, config);
+  const listed = await processes.list(deadlineMs);
+  checkMembers(
+    results,
+    config,
+    listed.filter(({ kind }) => kind === "master"),
+  );
+  // Do not make calls that would be refused, because the audit log records them as denials.
+  if ((masters.credentials?.user?.role ?? "admin") !== "admin") return;
+  const inspect = async (each: ListedProcess): Promise<Inspected[]> => {
+    try {
+      // Read the settings first, so that connecting does not blur the clock comparison.
+      const settings = await processes.config(each);
+      return [{ ...each, settings, info: await processes.info(each) }];
+    } catch (error) {
+      if (isRefusal(error)) return [];
+      const check = (
+        { master: "masters", worker: "workers", gateway: "gateways", mount: "mounts" } as const
+      )[each.kind];
+      const hint = `Check that it runs, and that this machine can reach ${each.rpcAddress}`;
+      results.warn(check, (error as Error).message, hint);
+      return [];
+    }
+  };
+  const running = listed.filter(({ isUp }) => isUp);
+  const inspected = (await pMap(running, inspect, { concurrency: 64 })).flat();
+  if (inspected.length === 0) return;
+  checkProcesses(results, inspected);
+  const gateways = listed.filter(({ kind }) => kind === "gateway");
+  for (const { address } of gateways.filter(({ isUp }) => !isUp)) {
+    results.warn("gateways", `The gateway at ${address} is down`, "Start it again: weir gateway");
+  }
+  results.done("gateways", gateways.map(({ address }) => address).join(", ") || "none");
+}
+
+function checkMembers(results: Results, config: Config, members: readonly ListedProcess[]): void {
+  for (const { id, address } of members) {
+    if (config.masters.some(({ name }) => name === id)) continue;
+    const message = `Master ${id} at ${address} is missing from the configuration`;
+    results.warn("configuration", message, 'Add it to "masters"');
+  }
+  if (members.length % 2 === 0) {
+    const message = `${members.length} masters tolerate no more failures than ${members.length - 1}`;
+    results.warn("masters", message, "Use an odd number: weir cluster add, or weir cluster remove");
+  }
+}

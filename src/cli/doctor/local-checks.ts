@@ -1,0 +1,73 @@
+/** The checks of this machine, which need no running cluster. */
+import { readFileSync, statSync } from "node:fs";
+import { statfs } from "node:fs/promises";
+import { waitAtMost } from "../../lib/clock.ts";
+import { type Config, misspelledVariables } from "../../lib/config/config.ts";
+import { type ConfigPlace, findConfig, readConfig } from "../../lib/config/find-config.ts";
+import { newProblem } from "../../rpc/protocol/problems.ts";
+import { listFuseMounts } from "../fuse-mounts/list.ts";
+import { bytesText, countOf, shellWord } from "../output.ts";
+import { secretsIn } from "./redaction.ts";
+import type { Results } from "./report.ts";
+
+const diskTimeoutMs = 3000;
+
+/** Returns the configuration and its path, as far as they could be determined. */
+export function checkConfiguration(
+  results: Results,
+  place: ConfigPlace,
+  flag: string | undefined,
+): { path: string | undefined; config: Config | undefined } {
+  for (const name of misspelledVariables(Object.keys(place.environment))) {
+    const hint = "Correct or unset it; docs/reference/configuration.md lists the keys";
+    results.warn("configuration", `$${name} is ignored, because it matches no key`, hint);
+  }
+  let path: string | undefined;
+  try {
+    path = findConfig(place, flag);
+    const config = readConfig(place, path);
+    const text = readFileSync(path, "utf8");
+    if (
+      (statSync(path).mode & 0o004) !== 0 &&
+      secretsIn(config).some((each) => text.includes(each))
+    ) {
+      const message = `"${path}" contains credentials, and every user may read it`;
+      results.warn("configuration", message, `chmod o-r ${shellWord(path)}`);
+    }
+    results.done("configuration", path);
+    return { path, config };
+  } catch (error) {
+    const hint = "Correct the file or the WEIR_* variables, or name another file with --config";
+    results.failed("configuration", error, hint);
+    return { path, config: undefined };
+  }
+}
+
+/**
+ * Checks every Weir mount on this machine. Only the configured one yields an error, because the
+ * others may belong to another cluster.
+ */
+export async function checkFuseMounts(results: Results, config: Config | undefined): Promise<void> {
+  const mounts = await listFuseMounts();
+  for (const { directory, state, hint } of mounts) {
+    if (hint === undefined) continue;
+    const message = `The FUSE mount at "${directory}" is ${state}`;
+    if (directory !== config?.fuse.mountPoint) results.warn("mounts", message, hint);
+    else results.problem(newProblem({ kind: "deadMount", message, hint }));
+  }
+  results.done("mounts", `${countOf(mounts.length, "FUSE mount")} on this machine`);
+}
+
+/** Looks for a full disk, which may be why no master runs. Ignores missing directories. */
+export async function checkLocalDisks(
+  results: Results,
+  { master }: Config,
+  localState: string,
+): Promise<void> {
+  for (const path of [master.dataDir, localState]) {
+    const disk = await waitAtMost(diskTimeoutMs, statfs(path)).catch(() => undefined);
+    if (disk === undefined || disk.bavail * disk.bsize >= master.reservedDiskBytes) continue;
+    const hint = `Free at least ${bytesText(master.reservedDiskBytes)}, but not in that directory`;
+    results.error("disks", `The disk of "${path}" is full`, hint);
+  }
+}

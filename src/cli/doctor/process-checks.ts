@@ -1,0 +1,102 @@
+/** Compares the versions, settings, clocks, disks and certificates that the processes report. */
+import type { ListedProcess } from "../../client/admin/process-list.ts";
+import type { ProcessInfo, Setting } from "../../client/admin/processes.ts";
+import type { TierConfig } from "../../lib/config/config.ts";
+import { dayMs } from "../../security/certificates.ts";
+import { bytesText, countOf, durationText } from "../output.ts";
+import type { Results } from "./report.ts";
+
+export interface Inspected extends Pick<ListedProcess, "id" | "kind"> {
+  readonly info: Pick<ProcessInfo, "version" | "clockSkewMs" | "disks" | "certificateExpiresAtMs">;
+  readonly settings: readonly Setting[];
+}
+
+/** Workers accept a write token without asking a master only while it is this young. */
+const maxSkewMs = 2000;
+/** A disk is nearly full if less than this, and less than a tenth of it, is free. */
+const lowSpaceBytes = 5e9;
+const certificateWarningMs = 7 * dayMs;
+/** Settings that would change the cluster's behaviour at a failover if masters disagreed. */
+const sharedKey =
+  /^master\.(?!dataDir|root|reserved|segment)|^security\.(super|squash|anonymous|group|static|block)/;
+
+export function checkProcesses(results: Results, processes: readonly Inspected[]): void {
+  checkAgreement(results, processes);
+  checkClocks(results, processes);
+  for (const each of processes) {
+    checkDisks(results, each);
+    checkCertificate(results, each);
+  }
+  const disks = processes.flatMap(({ info }) => info.disks);
+  results.done("disks", countOf(disks.length, "directory", "directories"));
+}
+
+function valueOf({ settings }: Inspected, wanted: string): unknown {
+  return settings.find(({ key }) => key === wanted)?.value;
+}
+
+function checkAgreement(results: Results, processes: readonly Inspected[]): void {
+  const compare = (subject: string, values: Map<string, string>, hint: string) => {
+    if (values.size < 2) return;
+    const examples = [...values].map(([value, id]) => `${id} has ${value}`).join(", ");
+    results.warn("configuration", `${subject} differs: ${examples}`, hint);
+  };
+  const versions = new Map(processes.map(({ id, info }) => [info.version, id]));
+  compare("The Weir version", versions, "Finish the upgrade, and restart the older processes");
+  const masters = processes.filter(({ kind }) => kind === "master");
+  for (const key of new Set(masters.flatMap(({ settings }) => settings.map((each) => each.key)))) {
+    if (!sharedKey.test(key)) continue;
+    const values = new Map(
+      masters.map((each) => [JSON.stringify(valueOf(each, key) ?? null), each.id]),
+    );
+    compare(key, values, "Use one value on all masters, and restart them one at a time");
+  }
+}
+
+function checkClocks(results: Results, processes: readonly Inspected[]): void {
+  const hint = "Synchronize the clocks of both hosts with NTP: timedatectl set-ntp true";
+  const skewOf = ({ info }: Inspected) => info.clockSkewMs;
+  const servers = processes.filter(isServer).sort((a, b) => skewOf(a) - skewOf(b));
+  // Compare with the median server, so that one wrong clock yields one finding, even if it is ours.
+  const reference = servers[Math.floor(servers.length / 2)];
+  if (reference === undefined) return;
+  const fatalMs = Number(valueOf(reference, "security.blockTokenLifetimeMs")) / 2;
+  const compare = (name: string, skewMs: number, checksTokens: boolean) => {
+    const offMs = Math.abs(skewMs - skewOf(reference));
+    if (offMs < maxSkewMs) return;
+    const direction = skewMs > skewOf(reference) ? "ahead of" : "behind";
+    const message = `The clock of ${name} is ${durationText(offMs)} ${direction} ${reference.id}`;
+    if (!checksTokens || offMs < fatalMs) results.warn("clocks", message, hint);
+    else results.error("clocks", `${message}, so workers may reject reads and writes`, hint);
+  };
+  compare("this machine", 0, false);
+  for (const each of processes) compare(each.id, skewOf(each), isServer(each));
+  results.done("clocks", `${countOf(processes.length, "process", "processes")} and this machine`);
+}
+
+function isServer({ kind }: Inspected): boolean {
+  return kind === "master" || kind === "worker";
+}
+
+function checkDisks(results: Results, process: Inspected): void {
+  const tiers = (valueOf(process, "worker.tiers") ?? []) as readonly TierConfig[];
+  for (const { path, purpose, freeBytes, totalBytes, error } of process.info.disks) {
+    const disk = `The disk of ${process.id}'s ${purpose} ("${path}")`;
+    // A cache may fill its disk. The worker itself reports a disk that is really full.
+    const isCache = tiers.some(({ directories }) => directories.includes(path));
+    if (error !== undefined) {
+      results.error("disks", `${disk} cannot be measured: ${error}`, "Check the disk with dmesg");
+    } else if (!isCache && freeBytes < Math.min(lowSpaceBytes, totalBytes / 10)) {
+      const message = `${disk} has only ${bytesText(freeBytes)} of ${bytesText(totalBytes)} free`;
+      results.warn("disks", message, "Free space on that file system, or enlarge it");
+    }
+  }
+}
+
+/** Checks gateways and mounts. The list of problems covers the certificates of servers. */
+function checkCertificate(results: Results, process: Inspected): void {
+  const { certificateExpiresAtMs: endMs = Infinity } = process.info;
+  if (isServer(process) || endMs - Date.now() > certificateWarningMs) return;
+  const message = `The certificate of ${process.id} expires on ${new Date(endMs).toUTCString()}`;
+  results.warn("certificates", message, `Replace it with weir cert issue ${process.kind}`);
+}

@@ -1,0 +1,82 @@
+/**
+ * Removes secrets from a support bundle. Weir logs none itself, but logs also quote storage systems
+ * and other programs. So this removes both the secrets known here and text that looks like one.
+ */
+import { readFileSync } from "node:fs";
+import type { Config } from "../../lib/config/config.ts";
+import type { ConfigPlace } from "../../lib/config/find-config.ts";
+import { withoutCredentials } from "../../rpc/protocol/credentials.ts";
+import { certsLayout } from "../../security/credentials.ts";
+
+const mask = "[redacted]";
+/** Shorter values, such as `true`, would match unrelated text. */
+const minSecretLength = 6;
+const secretWord =
+  "(?:secret|passw(?:or)?d|token|jwt|signature|authorization|(?:secret|access|api|private|customer)[_-]?key(?:_?id)?)";
+const secretName = new RegExp(`${secretWord}$`, "i");
+
+/** Each pattern's first group is kept, and the rest of the match is masked. */
+const patterns: readonly RegExp[] = [
+  /()-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*-----|$)/gs,
+  // JSON Web Tokens: users' tokens and NATS logins.
+  /()(?<![\w-])eyJ[\w-]+\.[\w.-]+/g,
+  /()\b(?:AKIA|ASIA)[A-Z0-9]{16}\b/g,
+  /(\b(?:Bearer|Basic) )[\w.~+/=-]{8,}/g,
+  // The user information and the query of a URL.
+  /(:\/\/)[^\s"/:@]{0,256}(?::[^\s"]{0,256})?(?=@)/g,
+  /(:\/\/[^\s"?]{1,2048}\?)[^\s"\\]+/g,
+  new RegExp(String.raw`(${secretWord}"?[:=] ?")(?:[^"\\\n]|\\.)+`, "gi"),
+  new RegExp(String.raw`(${secretWord}(?:\\")?[:=] ?\\")[^"\\\n]+`, "gi"),
+  new RegExp(String.raw`(${secretWord}(?:=|: ))(?:'[^'\n]*'|[^\s"\\&]+)`, "gi"),
+];
+
+/** Returns the credentials that are part of the configuration itself. */
+export function secretsIn({ master: { rootOptions }, security: { token } }: Config): string[] {
+  const shown = withoutCredentials(rootOptions);
+  const hidden = Object.entries(rootOptions).filter(([key]) => !(key in shown));
+  return [token ?? "", ...hidden.map(([, value]) => value)].filter(isLongEnough);
+}
+
+function isLongEnough(secret: string): boolean {
+  return secret.length >= minSecretLength;
+}
+
+function secretFilesOf({ security, metrics }: Config): string[] {
+  const { secretFile = certsLayout(security.certsDir).secret, tokenFile } = security;
+  return [secretFile, tokenFile, metrics.tokenFile].flatMap((path) => {
+    try {
+      return path === undefined ? [] : [readFileSync(path, "utf8").trim()];
+    } catch {
+      // Clients do not have these files.
+      return [];
+    }
+  });
+}
+
+export class Redactor {
+  /** Longest first, because one secret may contain another. */
+  readonly #secrets: readonly string[];
+
+  constructor(config: Config | undefined, environment: ConfigPlace["environment"]) {
+    const configured = config === undefined ? [] : [...secretsIn(config), ...secretFilesOf(config)];
+    const variables = Object.keys(environment).filter((name) => secretName.test(name));
+    this.#secrets = [...configured, ...variables.map((name) => environment[name] ?? "")]
+      .filter(isLongEnough)
+      .flatMap((each) => [each, JSON.stringify(each).slice(1, -1), encodeURIComponent(each)])
+      .sort((a, b) => b.length - a.length);
+  }
+
+  text(text: string): string {
+    const masked = this.#secrets.reduce((rest, secret) => rest.replaceAll(secret, mask), text);
+    return patterns.reduce((rest, pattern) => rest.replace(pattern, `$1${mask}`), masked);
+  }
+
+  /** Serializes a value. Each string is redacted separately, so that the JSON stays valid. */
+  json(value: unknown): string {
+    const redact = (key: string, field: unknown) => {
+      if (secretName.test(key)) return mask;
+      return typeof field === "string" ? this.text(field) : field;
+    };
+    return `${JSON.stringify(value, redact, 2)}\n`;
+  }
+}

@@ -1,0 +1,132 @@
+/** Collects and formats the results of `weir doctor`. */
+import { shortened } from "../../lib/truncate-text.ts";
+import type { Problem } from "../../rpc/protocol/problems.ts";
+import { countOf, joinParts, type Output, paint } from "../output.ts";
+
+const checkNames = [
+  "configuration",
+  "credentials",
+  "masters",
+  "workers",
+  "gateways",
+  "nats",
+  "clocks",
+  "disks",
+  "certificates",
+  "ufs",
+  "data",
+  "mounts",
+] as const;
+export type CheckName = (typeof checkNames)[number];
+
+export interface Finding extends Partial<Pick<Problem, "kind" | "examples">> {
+  readonly check: CheckName;
+  readonly severity: "error" | "warning";
+  readonly message: string;
+  /** How to fix it. */
+  readonly hint: string;
+}
+
+export interface Report {
+  readonly checks: readonly {
+    readonly name: CheckName;
+    readonly status: "ok" | "skipped" | Finding["severity"];
+    /** What was checked, or why the check was skipped. */
+    readonly summary: string;
+  }[];
+  readonly findings: readonly Finding[];
+}
+
+const checkOfProblem: Record<Problem["kind"], CheckName> = {
+  insecure: "configuration",
+  noQuorum: "masters",
+  deadMaster: "masters",
+  noWorkers: "workers",
+  lostWorker: "workers",
+  fullDisk: "disks",
+  failingDisk: "disks",
+  expiringCertificate: "certificates",
+  unreachableUfs: "ufs",
+  ufsAccessDenied: "ufs",
+  failingSpill: "ufs",
+  lostFiles: "data",
+  stuckWriteback: "data",
+  conflicts: "data",
+  deadMount: "mounts",
+};
+
+/** A check passes only if it was marked as done, so one that could not run never looks healthy. */
+export class Results {
+  /** The reason shown for the checks that are not done. */
+  skipReason = "not reached";
+  readonly #findings: Finding[] = [];
+  readonly #summaries = new Map<CheckName, { status: "ok" | "skipped"; summary: string }>();
+
+  done(check: CheckName, summary: string): void {
+    this.#summaries.set(check, { status: "ok", summary });
+  }
+
+  skip(check: CheckName, reason: string): void {
+    this.#summaries.set(check, { status: "skipped", summary: reason });
+  }
+
+  error(check: CheckName, message: string, hint: string): void {
+    this.#findings.push({ check, severity: "error", message, hint });
+  }
+
+  warn(check: CheckName, message: string, hint: string): void {
+    this.#findings.push({ check, severity: "warning", message, hint });
+  }
+
+  problem({ kind, message, hint, examples }: Problem): void {
+    const check = checkOfProblem[kind];
+    this.#findings.push({ check, severity: "error", kind, message, hint, examples });
+  }
+
+  /** Records a thrown error. A hint in its message takes precedence over `defaultHint`. */
+  failed(check: CheckName, thrown: unknown, defaultHint: string): void {
+    const text = thrown instanceof Error ? thrown.message : String(thrown);
+    const [message = "", hint = defaultHint] = text.split(/\.? Hint: /);
+    this.error(check, message, hint);
+  }
+
+  report(): Report {
+    const findingsOf = (name: CheckName) => this.#findings.filter(({ check }) => check === name);
+    const checks = checkNames.map((name): Report["checks"][number] => {
+      const severities = findingsOf(name).map(({ severity }) => severity);
+      const worst = severities.includes("error") ? "error" : severities[0];
+      const marked = this.#summaries.get(name);
+      if (worst !== undefined) return { name, status: worst, summary: marked?.summary ?? "" };
+      return { name, status: "skipped", summary: this.skipReason, ...marked };
+    });
+    return { checks, findings: checkNames.flatMap(findingsOf) };
+  }
+}
+
+const colours = { ok: "green", skipped: "dim", warning: "yellow", error: "red" } as const;
+
+export function reportText(output: Output, { checks, findings }: Report): string {
+  const lines = checks.flatMap(({ name, status, summary }) => [
+    `${paint(output, colours[status], status.padEnd(7))}  ${name.padEnd(13)}  ${summary}`.trimEnd(),
+    ...findings.filter(({ check }) => check === name).flatMap(findingLines),
+  ]);
+  const errors = findings.filter(({ severity }) => severity === "error").length;
+  const skipped = checks.filter(({ status }) => status === "skipped").length;
+  const total = joinParts([
+    findings.length === 0 && "No problems found",
+    errors > 0 && countOf(errors, "error"),
+    findings.length > errors && countOf(findings.length - errors, "warning"),
+    skipped > 0 && `${countOf(skipped, "check")} skipped`,
+  ]);
+  return `${lines.join("\n")}\n\n${total}\n`;
+}
+
+function findingLines({ message, hint, examples = [] }: Finding): string[] {
+  const lines = [
+    ...`- ${message}`.split("\n"),
+    ...examples.map(({ path, detail }) => `    ${shortened(path, 100)}: ${shortened(detail, 300)}`),
+    `  Fix: ${hint}`,
+  ];
+  // Users choose file names, which must not send escape sequences to an admin's terminal.
+  return lines.map((line) => `         ${line.replace(/\p{Cc}/gu, "?")}`);
+}

@@ -32,6 +32,7 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
     "rpc",
     "journal",
     "lineage",
+    "diagnostics/settings.ts",
     "master/backup",
     "master/fsck",
     "raft/configuration-codec.ts",

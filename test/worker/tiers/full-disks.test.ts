@@ -43,7 +43,12 @@ describe("disks of one tier", () => {
     ]);
     for (const [directory, size] of of) {
       directory.fileSystem = () =>
-        Promise.resolve({ device: size, totalBytes: size, freeBytes: size - directory.usedBytes });
+        Promise.resolve({
+          hasInodes: true,
+          device: size,
+          totalBytes: size,
+          freeBytes: size - directory.usedBytes,
+        });
     }
     await refreshFreeSpace(blockStore.tiers);
     for (let inode = 1; inode <= 10; inode++) await write(writers, blockFileOf(inode), bytes);
@@ -65,7 +70,12 @@ describe("disks of one tier", () => {
     const [one, other] = blockStore.tiers[0]!.directories as [TierDirectory, TierDirectory];
     const setSize = (directory: TierDirectory, size: number) => {
       directory.fileSystem = () =>
-        Promise.resolve({ device: size, totalBytes: size, freeBytes: size - directory.usedBytes });
+        Promise.resolve({
+          hasInodes: true,
+          device: size,
+          totalBytes: size,
+          freeBytes: size - directory.usedBytes,
+        });
     };
     setSize(one, 8 * MiB);
     setSize(other, 0);

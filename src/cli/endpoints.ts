@@ -9,7 +9,7 @@ export interface Addresses {
   readonly endpoints: { readonly http: string | undefined };
   /** All running gateways. */
   readonly gateways: readonly { id: string; host: string; url: string }[];
-  /** The URL of each running process's metrics, by process id. */
+  /** The base URL of each running process's /metrics, /livez and /readyz, by process id. */
   readonly metrics: Readonly<Record<string, string | undefined>>;
 }
 

@@ -3,6 +3,7 @@
  * and finally erased. Logs get a line every five seconds, as JSON with --json. Short commands print
  * nothing and make no extra requests. WEIR_PROGRESS=0 turns the reports off.
  */
+import { setImmediate } from "node:timers/promises";
 import { type Clock, systemClock } from "../../lib/clock.ts";
 import type { CliContext, CommonOptions } from "../context.ts";
 import { type Amounts, Estimator, reportText } from "./estimate.ts";
@@ -22,6 +23,7 @@ export interface Task {
 }
 
 const tickMs = 250;
+const longestTurnMs = 20;
 const quietMs = 500;
 const pollMs = 1000;
 const logIntervalMs = 5000;
@@ -60,6 +62,7 @@ export class Progress {
   readonly #amounts: { -readonly [Key in keyof Amounts]: Amounts[Key] } = {};
   #loggedMs = 0;
   #nextPollMs = 0;
+  #yieldedMs = 0;
   #cancelTick: () => void;
 
   constructor({ stderr, environment }: Place, format: Format, task: Task, clock = systemClock) {
@@ -95,6 +98,10 @@ export class Progress {
     for await (const chunk of source) {
       this.add(chunk.length);
       yield chunk;
+      // Short-circuit reads are synchronous, and would keep the timer from ever firing.
+      if (this.#elapsedMs() - this.#yieldedMs < longestTurnMs) continue;
+      await setImmediate();
+      this.#yieldedMs = this.#elapsedMs();
     }
   }
 

@@ -61,6 +61,17 @@ describe("progress reports", () => {
     );
   });
 
+  it("get a turn of the event loop while a synchronous source is read", async () => {
+    const { clock, progress } = begin({});
+    let hadTurn = false;
+    setImmediate(() => (hadTurn = true));
+    const source = (async function* () {
+      yield new Uint8Array(100);
+    })();
+    for await (const chunk of progress.count(source)) clock.advance(chunk.length);
+    assert.ok(hadTurn);
+  });
+
   it("can be turned off", () => {
     const { written, clock } = begin({ environment: { WEIR_PROGRESS: "0" } });
     clock.advance(60_000);

@@ -78,7 +78,7 @@ export function registerCert(program: Command, context: CliContext): void {
     .option("--name <name>", "Name that identifies the process in logs (default: the role)")
     .option(
       "--host <host...>",
-      "Host names and addresses of a NATS server, which the other servers verify",
+      "Host names and addresses of a NATS server or gateway, which its peers verify",
     )
     .option("--ttl <duration>", "Lifetime (default: 365d)", parseDuration)
     .option(...dirOption)

@@ -3,18 +3,19 @@
 # If it cannot, it prints the commands to run and exits with 1. It prints nothing when everything is
 # installed.
 #
-#   setup.sh [--no-fuse] [--s3] [--programs] [--netns] [--prometheus] [--slurm] [--dask]
+#   setup.sh [--no-fuse] [--s3] [--programs] [--netns] [--prometheus] [--browser] [--slurm] [--dask]
 #   setup.sh --npm-only    installs no Debian package
 #     --no-fuse         skip the FUSE packages
 #     --s3              add the S3 test server
 #     --programs        add the programs that are tested on a mount
 #     --netns           add the tools for network namespaces and partitions
 #     --prometheus      add Prometheus and promtool
+#     --browser         add Chromium, unless CHROMIUM names an executable
 #     --slurm, --dask   add that job engine
 set -u
 cd "$(dirname "$0")/.." || exit 1
 want_fuse=yes want_s3=no want_programs=no want_netns=no want_slurm=no want_dask=no
-want_prometheus=no
+want_prometheus=no want_browser=no
 for argument in "$@"; do
   case $argument in
     --no-fuse) want_fuse=no ;;
@@ -22,6 +23,7 @@ for argument in "$@"; do
     --programs) want_programs=yes ;;
     --netns) want_netns=yes ;;
     --prometheus) want_prometheus=yes ;;
+    --browser) want_browser=yes ;;
     --slurm) want_slurm=yes ;;
     --dask) want_dask=yes ;;
   esac
@@ -104,6 +106,9 @@ missing_packages() {
   if [ "$want_prometheus" = yes ]; then
     command -v prometheus >/dev/null 2>&1 || echo prometheus
   fi
+  if [ "$want_browser" = yes ]; then
+    command -v "${CHROMIUM:-chromium}" >/dev/null 2>&1 || echo chromium
+  fi
   if [ "$want_slurm" = yes ]; then
     command -v munged >/dev/null 2>&1 || echo munge
     command -v slurmctld >/dev/null 2>&1 || echo slurmctld
@@ -122,6 +127,7 @@ purpose_of() {
     zsh | fish) echo "used by the test of shell completion" ;;
     curl | jq) echo "used by the scripts in test/scenarios" ;;
     prometheus) echo "checks metrics and alert rules in the monitoring tests" ;;
+    chromium) echo "shows the dashboard in the browser tests" ;;
     strace) echo "sees which files a program opens (weir run --trace)" ;;
     iproute2 | nftables | e2fsprogs) echo "simulates hosts, disks and partitions in fault tests" ;;
     munge | slurmctld | slurmd | python3-distributed) echo "runs jobs in the Slurm and Dask tests" ;;

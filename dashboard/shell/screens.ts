@@ -1,6 +1,13 @@
 /** Every screen, in the order of the navigation. */
 import * as icons from "lucide-preact";
 import type { ComponentType } from "preact";
+import { Masters } from "../screens/cluster/masters.tsx";
+import { Overview } from "../screens/cluster/overview.tsx";
+import { Workers } from "../screens/cluster/workers.tsx";
+import { DataJobs } from "../screens/data-jobs.tsx";
+import { Audit } from "../screens/diagnostics/audit.tsx";
+import { Configuration } from "../screens/diagnostics/configuration.tsx";
+import { Logs } from "../screens/diagnostics/logs.tsx";
 
 export interface Screen {
   readonly path: string;
@@ -11,13 +18,22 @@ export interface Screen {
   readonly adminOnly?: boolean;
 }
 
-const cluster: Screen[] = [];
+const cluster: Screen[] = [
+  { path: "/", title: "Overview", icon: icons.Gauge, view: Overview },
+  { path: "/masters", title: "Masters", icon: icons.Network, view: Masters },
+  { path: "/workers", title: "Workers", icon: icons.Server, view: Workers },
+  { path: "/data-jobs", title: "Data jobs", icon: icons.ListChecks, view: DataJobs },
+];
 
 /** Screens about the stored data. */
 const data: Screen[] = [];
 
 /** Screens that inspect processes. */
-const diagnostics: Screen[] = [];
+const diagnostics: Screen[] = [
+  { path: "/configuration", title: "Configuration", icon: icons.Settings2, view: Configuration },
+  { path: "/logs", title: "Logs", icon: icons.ScrollText, view: Logs },
+  { path: "/audit", title: "Audit", icon: icons.ShieldCheck, view: Audit },
+].map((screen) => ({ ...screen, adminOnly: true }));
 
 export const sections = { Cluster: cluster, Data: data, Diagnostics: diagnostics };
 export const screens = Object.values(sections).flat();

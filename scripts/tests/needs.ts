@@ -12,6 +12,7 @@ export const needs = [
   "s3",
   "netns",
   "prometheus",
+  "browser",
   "slurm",
   "dask",
 ] as const;
@@ -106,6 +107,7 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
       ? undefined
       : { problem: "network namespaces may not be made", hint: "sudo npm test" },
   prometheus: () => withPackages(["prometheus"]),
+  browser: () => (process.env["CHROMIUM"] ? undefined : withPackages(["chromium"])),
   slurm: () => withPackages(["slurmctld", "slurmd"]),
   dask: () =>
     existsSync("/usr/lib/python3/dist-packages/distributed")

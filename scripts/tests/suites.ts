@@ -60,6 +60,7 @@ export const suites: readonly Suite[] = [
     speed: "slow",
   },
   { name: "monitoring", summary: "metrics, health checks and alerts, with a real Prometheus" },
+  { name: "browser", summary: "the dashboard in headless Chromium" },
   { name: "engines", summary: "jobs on Slurm, Dask and Kubernetes" },
   { name: "tooling", summary: "the scripts and the npm package" },
   { name: "programs", summary: "git, rsync, gcc, SQLite and fio on a mount" },
@@ -94,6 +95,7 @@ function suiteOf(file: string): string {
   if (file.startsWith("test/scenarios/")) return "scenarios";
   if (text.includes("[needs: ") && file.includes("/engine")) return "engines";
   if (text.includes("[needs: prometheus]")) return "monitoring";
+  if (text.includes("[needs: browser]")) return "browser";
   if (text.includes("[needs: programs]")) return "programs";
   if (text.includes("[needs: s3]")) return "s3";
   if (text.includes("[needs: fuse]")) return "mount";

@@ -4,6 +4,7 @@ import { join } from "node:path";
 
 const copied = [
   "src",
+  "dashboard",
   "test",
   "scripts",
   "bench",

@@ -1,0 +1,55 @@
+/** The cluster's problems, each with its fix and a link to the screen that shows more. */
+import type { ClusterProblem } from "../../../src/gateway/http/schemas/cluster.ts";
+import { Loaded, Notice } from "../../components/status.tsx";
+import { useHealth } from "../../lib/health.ts";
+import { href } from "../../lib/router.ts";
+
+/** Problems that make data unavailable now. The others are warnings. */
+const outages = new Set([
+  "noQuorum",
+  "noWorkers",
+  "lostFiles",
+  "unreachableUfs",
+  "ufsAccessDenied",
+]);
+
+const details = [
+  { path: "/masters", label: "View masters", kinds: ["noQuorum", "deadMaster"] },
+  { path: "/workers", label: "View workers", kinds: ["noWorkers", "lostWorker", "failingDisk"] },
+  { path: "/mounts", label: "View mounts", kinds: ["unreachableUfs", "ufsAccessDenied"] },
+  { path: "/writeback", label: "View the queue", kinds: ["stuckWriteback"] },
+  { path: "/conflicts", label: "View conflicts", kinds: ["conflicts"] },
+  { path: "/lineage", label: "View lineage", kinds: ["lostFiles"] },
+];
+
+export function Problems() {
+  const resource = useHealth().problems;
+  return (
+    <section class="stack tight" aria-label="Problems">
+      <Loaded resource={resource}>
+        {({ problems }) =>
+          problems.length === 0
+            ? !resource.error && <Notice tone="good" title="No problems found" />
+            : problems
+                .toSorted((a, b) => Number(outages.has(b.kind)) - Number(outages.has(a.kind)))
+                .map((problem) => <Problem {...problem} />)
+        }
+      </Loaded>
+    </section>
+  );
+}
+
+function Problem({ kind, message, hint, examples }: ClusterProblem) {
+  const link = details.find(({ kinds }) => kinds.includes(kind));
+  return (
+    <Notice tone={outages.has(kind) ? "bad" : "warn"} title={message}>
+      {examples.map(({ path, detail }) => (
+        <p>
+          <code>{path}</code> <span class="muted small">{detail}</span>
+        </p>
+      ))}
+      <p>Fix: {hint}</p>
+      {link && <a href={href(link.path)}>{link.label}</a>}
+    </Notice>
+  );
+}

@@ -1,0 +1,18 @@
+import type { Tier } from "../../../src/gateway/http/schemas/cluster.ts";
+import { Meter } from "../../components/status.tsx";
+import { formatBytes } from "../../lib/format.ts";
+
+/** Shows how full a tier is. A full cache is normal, so the bar never turns into a warning. */
+export function TierUsage({ medium, usedBytes, capacityBytes }: Tier) {
+  return (
+    <div class="stack tight">
+      <div class="row between small">
+        <strong>{medium}</strong>
+        <span class="muted">
+          {formatBytes(usedBytes)} of {formatBytes(capacityBytes)}
+        </span>
+      </div>
+      <Meter share={usedBytes / capacityBytes} label={`${medium} used`} />
+    </div>
+  );
+}

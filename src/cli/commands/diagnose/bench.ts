@@ -14,6 +14,7 @@ import {
   table,
 } from "../../output.ts";
 import { integerUpTo, parseSize } from "../../units.ts";
+import { withProgress } from "../../progress/progress.ts";
 
 /** The size of Node's I/O thread pool. More streams would only wait for each other. */
 const maxParallel = 4;
@@ -46,10 +47,13 @@ export function registerBench(program: Command, context: CliContext): void {
     .addHelpText("after", examplesText(program, ["bench mnt", "bench /tmp --large-size 1GB -p 4"]))
     .action(async (directory: string, options: BenchSettings & { readonly json?: true }) => {
       const { json: _json, ...settings } = options;
-      const result = await runBench(resolve(context.cwd, directory), settings, {
-        signal: context.interruption(),
-        onProgress: () => undefined,
-      });
+      const task = { label: "Measuring", unit: "bytes" };
+      const result = await withProgress(context, options, task, (progress) =>
+        runBench(resolve(context.cwd, directory), settings, {
+          signal: context.interruption(),
+          onProgress: (done, total) => progress.update({ done, total }),
+        }),
+      );
       printResult(outputOf(context, options), result, benchText);
     });
 }

@@ -11,8 +11,13 @@ type Value = number | boolean;
 /** A value, or values by the metric's only label. Undefined omits the metric from a scrape. */
 export type Reading = Value | Readonly<Record<string, Value>> | undefined;
 
-/** A slower reading is omitted, so that a hung disk does not hide all other metrics. */
-const readingTimeoutMs = 2000;
+/** A scrape waits this long for a reading, so that a hung disk does not hide all other metrics. */
+const readingTimeoutMs = 900;
+/**
+ * A slower reading is replaced by the previous one, up to this age. Faults make readings slow, and
+ * a gap would restart the timers of their alerts.
+ */
+const maxReadingAgeMs = 120_000;
 
 export class Metrics {
   readonly #registry = new Registry();
@@ -47,21 +52,28 @@ export class Metrics {
   /** Adds a metric whose value `read` returns at each scrape. Calls of `read` never overlap. */
   collect(name: MetricName<"counter" | "gauge">, read: () => Reading | Promise<Reading>): void {
     const { type, help, labelNames } = catalog[name];
-    let pending: Promise<Reading> | undefined;
-    const start = () =>
-      new Promise<Reading>((resolve) => {
-        const timer = setTimeout(resolve, readingTimeoutMs, undefined);
+    let pending: Promise<void> | undefined;
+    let latest: { reading: Reading; atMs: number } = { reading: undefined, atMs: 0 };
+    const refresh = () =>
+      new Promise<void>((resolve) => {
+        const timer = setTimeout(resolve, readingTimeoutMs);
         void Promise.resolve()
           .then(read)
-          .catch((err: unknown) => void this.#logger.debug({ err, name }, "cannot read a metric"))
+          .catch((err: unknown): Reading => {
+            this.#logger.debug({ err, name }, "cannot read a metric");
+            return undefined;
+          })
           .then((reading) => {
             clearTimeout(timer);
+            latest = { reading, atMs: performance.now() };
             pending = undefined;
-            resolve(reading);
+            resolve();
           });
       });
     const get = async () => {
-      const reading = await (pending ??= start());
+      await (pending ??= refresh());
+      const isRecent = performance.now() - latest.atMs < maxReadingAgeMs;
+      const reading = isRecent ? latest.reading : undefined;
       return { name, type, help, values: samplesOf(reading, labelNames[0]!) };
     };
     this.#registry.registerMetric({ name, get } as unknown as Metric);

@@ -44,4 +44,11 @@ describe("metrics registry", () => {
     }
     assert.equal(calls, 1);
   });
+
+  it("serves the previous value while a reading is slow [slow]", async () => {
+    const metrics = new Metrics(silentLogger);
+    const readings = [{ fullDisk: 1 }, new Promise<never>(() => undefined)];
+    metrics.collect("weir_cluster_problems", () => readings.shift());
+    for (let i = 0; i < 2; i++) assert.match(await metrics.render(), /\{kind="fullDisk"\} 1/);
+  });
 });

@@ -28,6 +28,7 @@ export function noQuorumError(): WeirError {
 
 /** Emits `change` when `state` changes, and `contact` with each master that answers a poll. */
 export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient] }> {
+  hasSeenLeader = false;
   readonly #masters: MasterConnection;
   readonly #logger: Logger;
   #state: QuorumState = "electing";
@@ -74,6 +75,7 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
       try {
         this.#masters.noteLeader(await Promise.any(candidates.map((each) => this.#probe(each))));
         leaderlessSinceMs = undefined;
+        this.hasSeenLeader = true;
         this.#enter("present");
       } catch (error) {
         const nowMs = systemClock.monotonicMs();

@@ -6,6 +6,7 @@ import { WeirClient } from "../client/client.ts";
 import { systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
+import { Monitor } from "../metrics/monitor.ts";
 import { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import { loadCredentials } from "../security/credentials.ts";
 import { ClientPool } from "./client-pool.ts";
@@ -28,6 +29,7 @@ export interface RunningGateway {
 /** @throws WeirError `Unauthenticated` for an unusable certificate; `ConfigInvalid` */
 export async function startGateway(config: Config, logger: Logger): Promise<RunningGateway> {
   const credentials = loadCredentials(config, "gateway");
+  const monitor = new Monitor({ role: "gateway", config, logger, credentials });
   const listener = new Listener(config.gateway, credentials, logger);
   const masters = new MasterConnection({
     masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
@@ -36,6 +38,9 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
     credentials,
   });
   const quorum = new QuorumWatch(masters, config, logger);
+  // Requests wait for an election, so one does not take the gateway out of a load balancer.
+  monitor.whyNotReady = () =>
+    quorum.state === "lost" || !quorum.hasSeenLeader ? "no leader answers" : undefined;
   const tokens = new TokenVerifier(masters, quorum, config);
   const clients = new ClientPool({
     connect: (token) => connectWith(token, config, logger),
@@ -43,7 +48,10 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
     clock: systemClock,
     logger,
   });
-  const app = await buildApp({ config, logger, masters, quorum, tokens, clients }, listener.server);
+  const app = await buildApp(
+    { config, logger, masters, monitor, quorum, tokens, clients },
+    listener.server,
+  );
   const { url, port } = await listener.listen(config.gateway.port);
   logger.info({ url }, "gateway is listening");
   const unregister = registerProcess({
@@ -51,7 +59,7 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
     address: url,
     config,
     credentials,
-    monitor: undefined,
+    monitor,
   });
   const stop = async () => {
     unregister();

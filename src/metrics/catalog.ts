@@ -23,7 +23,7 @@ const common = {
   weir_ready: gauge("1 if /readyz succeeds, otherwise 0."),
   weir_event_loop_busy_seconds_total: counter("Time that the main thread was not idle."),
   weir_certificate_expiry_timestamp_seconds: gauge(
-    "Earliest expiry of the process's own certificate chain (own) or its trusted CAs (ca).",
+    "Earliest expiry of the process's certificate (own), its CAs (ca) or gateway.certFile (https).",
     "certificate",
   ),
   weir_certificate_expiring: gauge(

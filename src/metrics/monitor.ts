@@ -7,6 +7,7 @@
  * 2. No response contains a path, a user name or an error message from another component.
  */
 import type { X509Certificate } from "node:crypto";
+import { readFileSync } from "node:fs";
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { Registry } from "prom-client";
 import type { Config } from "../lib/config/config.ts";
@@ -58,7 +59,11 @@ export class Monitor {
       "weir_event_loop_busy_seconds_total",
       () => performance.eventLoopUtilization().active / 1000,
     );
-    if (credentials !== undefined) collectCertificates(metrics, credentials);
+    collectCertificates(
+      metrics,
+      credentials,
+      role === "gateway" ? config.gateway.certFile : undefined,
+    );
   }
 
   /** Answers a request for one of `monitorPaths`, and any other with 404. Never rejects. */
@@ -105,11 +110,16 @@ export class Monitor {
   }
 }
 
-function collectCertificates(metrics: Metrics, credentials: Credentials): void {
+function collectCertificates(
+  metrics: Metrics,
+  credentials: Credentials | undefined,
+  httpsFile: string | undefined,
+): void {
   const byFile = (valueOf: (certificates: X509Certificate[]) => number | boolean) => () => {
-    const { ca, cert } = credentials.tls().options;
-    const own = cert === undefined ? {} : { own: valueOf(certificatesIn(cert)) };
-    return { ca: valueOf(certificatesIn(ca)), ...own };
+    const { ca, cert: own } = credentials?.tls().options ?? {};
+    const https = httpsFile && readFileSync(httpsFile, "utf8");
+    const files = Object.entries({ ca, own, https }).filter(([, pem]) => pem !== undefined);
+    return Object.fromEntries(files.map(([label, pem]) => [label, valueOf(certificatesIn(pem!))]));
   };
   metrics.collect(
     "weir_certificate_expiry_timestamp_seconds",

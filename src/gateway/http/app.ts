@@ -9,6 +9,7 @@ import type { Api } from "./api.ts";
 import { requireCaller } from "./auth.ts";
 import { securityHeaders } from "./browser-policy.ts";
 import { serveDashboard } from "./dashboard.ts";
+import { serveMonitoring } from "./monitoring.ts";
 import { serveOpenApi } from "./openapi.ts";
 import { decodeQueryValue } from "./paths.ts";
 import { sendProblem, sendThrown } from "./problem.ts";
@@ -64,6 +65,7 @@ export async function buildApp(gateway: Gateway, server: Server): Promise<Fastif
     reply.headers(securityHeaders);
     done();
   });
+  serveMonitoring(app, gateway.monitor);
   await serveOpenApi(app);
   serveDashboard(app);
   for (const addRoutes of areas) {

@@ -1,4 +1,4 @@
-/** The readiness check of the processes that serve through a client. */
+/** The readiness check of a FUSE mount. */
 import { hasCode } from "../lib/errors.ts";
 import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";

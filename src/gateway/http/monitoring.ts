@@ -1,0 +1,23 @@
+/** Serves the gateway's /metrics, /livez and /readyz, and measures all its HTTP requests. */
+import type { FastifyInstance } from "fastify";
+import { type Monitor, monitorPaths } from "../../metrics/monitor.ts";
+import { httpObserver } from "../../metrics/requests.ts";
+
+export function serveMonitoring(app: FastifyInstance, monitor: Monitor): void {
+  for (const url of monitorPaths) {
+    app.route({
+      method: ["GET", "HEAD"],
+      url,
+      handler: (request, reply) => void monitor.handle(request.raw, reply.hijack().raw),
+    });
+  }
+  if (monitor.metrics === undefined) return;
+  const observe = httpObserver(monitor.metrics);
+  app.addHook("onResponse", ({ method, routeOptions: { url: route } }, reply, done) => {
+    // Probes and scrapes would distort the error rate of a quiet gateway.
+    if (!monitorPaths.some((path) => path === route)) {
+      observe({ method, route, status: reply.statusCode, durationMs: reply.elapsedTime });
+    }
+    done();
+  });
+}

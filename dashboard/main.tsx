@@ -3,6 +3,7 @@ import "./styles/base.css";
 import "./styles/controls.css";
 import "./styles/components.css";
 import "./styles/table.css";
+import "./styles/inspector.css";
 import "./styles/shell.css";
 import { render } from "preact";
 import type { Whoami } from "../src/gateway/http/schemas/whoami.ts";

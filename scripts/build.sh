@@ -30,6 +30,7 @@ if is_stale "$stamp"; then
     WEIR_KEEP_COMPILED=1 node "dist/programs/$program.js" --help >/dev/null 2>&1 || :
   done
   node_modules/.bin/esbuild dashboard/main.tsx dashboard/index.html dashboard/logo.svg \
+    layout-worker=dashboard/screens/lineage/layout-worker.ts \
     --bundle --minify --format=esm --target=es2022 --loader:.html=copy --loader:.svg=copy --loader:.woff2=file \
     --outdir=dist/programs/dashboard --log-level=warning
   for package in preact uplot lucide-preact @dagrejs/dagre @fontsource-variable/inter; do

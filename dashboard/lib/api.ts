@@ -25,6 +25,7 @@ export class ApiError extends Error {
 export interface ApiRequest {
   readonly method?: "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
   readonly query?: Query | undefined;
+  readonly headers?: Readonly<Record<string, string>>;
   /** Sent as JSON. */
   readonly body?: unknown;
   readonly signal?: AbortSignal;
@@ -41,12 +42,19 @@ export function apiUrl(path: string, query?: Query): string {
  * @throws ApiError
  */
 export async function api<T = void>(path: string, request: ApiRequest = {}): Promise<T> {
+  const response = await send(path, request);
+  return (response.status === 204 ? undefined : await response.json()) as T;
+}
+
+/** Like `api`, but leaves the body of a successful response unread. */
+export async function send(path: string, request: ApiRequest): Promise<Response> {
   const { method = "GET", query, body, signal } = request;
   const { token } = session.value;
   const timeout = method === "GET" ? AbortSignal.timeout(readTimeoutMs) : undefined;
   const response = await fetch(apiUrl(path, query), {
     method,
     headers: {
+      ...request.headers,
       ...(token !== "" && { authorization: `Bearer ${token}` }),
       ...(body !== undefined && { "content-type": "application/json" }),
     },
@@ -57,7 +65,7 @@ export async function api<T = void>(path: string, request: ApiRequest = {}): Pro
       timeout?.aborted ? "The gateway did not answer in time" : "Cannot reach the gateway",
     );
   });
-  if (response.ok) return (response.status === 204 ? undefined : await response.json()) as T;
+  if (response.ok) return response;
 
   // A proxy's error page is not JSON.
   const problem = (await response.json().catch(() => ({}))) as Partial<ProblemDetails>;

@@ -8,6 +8,10 @@ import { DataJobs } from "../screens/data-jobs.tsx";
 import { Audit } from "../screens/diagnostics/audit.tsx";
 import { Configuration } from "../screens/diagnostics/configuration.tsx";
 import { Logs } from "../screens/diagnostics/logs.tsx";
+import { Files } from "../screens/files/files.tsx";
+import { Lineage } from "../screens/lineage/lineage.tsx";
+import { Mounts } from "../screens/storage/mounts.tsx";
+import { Writeback } from "../screens/storage/writeback.tsx";
 
 export interface Screen {
   readonly path: string;
@@ -26,7 +30,18 @@ const cluster: Screen[] = [
 ];
 
 /** Screens about the stored data. */
-const data: Screen[] = [];
+const data: Screen[] = [
+  { path: "/files", title: "Files", icon: icons.Folder, view: Files },
+  { path: "/mounts", title: "Mounts", icon: icons.Database, view: Mounts },
+  {
+    path: "/writeback",
+    title: "Write-back",
+    icon: icons.CloudUpload,
+    view: Writeback,
+    adminOnly: true,
+  },
+  { path: "/lineage", title: "Lineage", icon: icons.Workflow, view: Lineage },
+];
 
 /** Screens that inspect processes. */
 const diagnostics: Screen[] = [

@@ -1,0 +1,47 @@
+/** Shapes of the lineage graph, in pixels at a zoom factor of 1. */
+export const nodeWidth = 168;
+export const nodeHeight = 48;
+
+export interface Point {
+  readonly x: number;
+  readonly y: number;
+}
+
+export interface Size {
+  readonly width: number;
+  readonly height: number;
+}
+
+/** A job and its producers. Lists of these are in dependency order. */
+export interface Dependencies {
+  readonly id: number;
+  readonly parents: readonly number[];
+}
+
+export interface Layout extends Size {
+  /** The centre of each job's box. */
+  readonly centres: ReadonlyMap<number, Point>;
+  /** `line` is SVG path data, including the arrowhead. */
+  readonly edges: readonly { from: number; to: number; line: string }[];
+}
+
+/** Returns SVG path data for an arrow between the boxes with these centres. */
+export function arrow(from: Point, to: Point, bends: readonly Point[]): string {
+  const side = Math.sign(to.x - from.x);
+  if (side === 0) {
+    return `M${from.x} ${from.y + nodeHeight / 2}V${to.y - nodeHeight / 2 - 2}m-4-5l4 5l4-5`;
+  }
+  let last = { x: from.x + (side * nodeWidth) / 2, y: from.y };
+  let line = `M${last.x} ${last.y}`;
+  for (const next of [...bends, { x: to.x - side * (nodeWidth / 2 + 8), y: to.y }]) {
+    const middle = (last.x + next.x) / 2;
+    line += `C${middle} ${last.y} ${middle} ${next.y} ${next.x} ${next.y}`;
+    last = next;
+  }
+  return `${line}h${6 * side}m${-5 * side}-4l${5 * side} 4l${-5 * side} 4`;
+}
+
+/** Returns SVG path data for the box with this centre. */
+export function box({ x, y }: Point): string {
+  return `M${x - nodeWidth / 2} ${y - nodeHeight / 2}h${nodeWidth}v${nodeHeight}h${-nodeWidth}z`;
+}

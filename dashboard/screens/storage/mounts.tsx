@@ -1,0 +1,105 @@
+/** The mounted under file systems, and whether the workers can reach them. */
+import type { Mount, MountList } from "../../../src/gateway/http/schemas/mounts.ts";
+import { Card, Page } from "../../components/layout.tsx";
+import { Name, PathLink } from "../../components/names.tsx";
+import { Badge, Loaded, Notice } from "../../components/status.tsx";
+import { type Column, Table } from "../../components/table.tsx";
+import { formatDuration, plural } from "../../lib/format.ts";
+import { printable } from "../../lib/names.ts";
+import { useApi } from "../../lib/poll.ts";
+
+const columns: Column<Mount>[] = [
+  { title: "Path", kind: "text", cell: ({ path }) => <PathLink path={path} /> },
+  {
+    title: "Storage",
+    kind: "text",
+    cell: (mount) => (mount.layers ? <Layers {...mount} /> : <Ufs {...mount} />),
+  },
+  {
+    title: "Access",
+    cell: ({ readOnly, shared }) =>
+      `${readOnly ? "Read-only" : "Read-write"}${shared ? "" : ", private"}`,
+  },
+  {
+    title: "Write-back",
+    cell: ({ pendingWriteback: count }) =>
+      count > 0 ? plural(count, "operation") : <span class="muted">Idle</span>,
+  },
+  {
+    title: "Health",
+    cell: ({ unhealthy }) =>
+      unhealthy.length > 0 ? <Badge tone="bad">Failing</Badge> : <Badge tone="good">Healthy</Badge>,
+  },
+];
+
+export function Mounts() {
+  const list = useApi<MountList>("/mounts");
+  return (
+    <Page title="Mounts" description="The under file systems (UFS) that store data permanently.">
+      <Loaded resource={list}>
+        {({ mounts }) => (
+          <>
+            {mounts.map(
+              (mount) => mount.unhealthy.length > 0 && <Failures key={mount.id} {...mount} />,
+            )}
+            <Card>
+              <Table label="Mounts" columns={columns} rows={mounts} rowKey={({ id }) => id} />
+            </Card>
+            <p class="muted small">
+              Attach more storage with <code>weir fs mount /data s3://bucket/prefix</code>
+            </p>
+          </>
+        )}
+      </Loaded>
+    </Page>
+  );
+}
+
+function Failures({ path, unhealthy }: Mount) {
+  const workers = new Set(unhealthy.map(({ worker }) => worker)).size;
+  return (
+    <Notice
+      tone="bad"
+      title={`${plural(workers, "worker")} cannot use the storage of ${printable(path)}`}
+    >
+      {unhealthy.slice(0, 5).map(({ worker, layer, forMs, reason }) => (
+        <p>
+          Worker {worker}
+          {layer && `, layer ${layer}`}, for {formatDuration(forMs)}: {printable(reason)}
+        </p>
+      ))}
+    </Notice>
+  );
+}
+
+function Ufs({ uri, options }: Pick<Mount, "uri" | "options">) {
+  return (
+    <>
+      <code>
+        <Name text={uri} />
+      </code>
+      <p class="muted small">
+        {Object.entries(options)
+          .map((pair) => pair.join("="))
+          .join(" · ")}
+      </p>
+    </>
+  );
+}
+
+function Layers({ layers = [], writeLayer }: Mount) {
+  return (
+    <div class="stack tight">
+      {layers.map((layer) => (
+        <div key={layer.name}>
+          <div class="row">
+            <strong>{layer.name}</strong>
+            {layer.name === writeLayer && <Badge tone="info">Receives writes</Badge>}
+            {layer.readOnly && <Badge>Read-only</Badge>}
+          </div>
+          <Ufs {...layer} />
+        </div>
+      ))}
+    </div>
+  );
+}

@@ -3,11 +3,12 @@
 # If it cannot, it prints the commands to run and exits with 1. It prints nothing when everything is
 # installed.
 #
-#   setup.sh [--no-fuse] [--s3] [--programs] [--netns] [--prometheus] [--browser] [--slurm] [--dask]
+#   setup.sh [OPTION...]
 #   setup.sh --npm-only    installs no Debian package
 #     --no-fuse         skip the FUSE packages
 #     --s3              add the S3 test server
 #     --programs        add the programs that are tested on a mount
+#     --venv            add Python with virtual environments
 #     --netns           add the tools for network namespaces and partitions
 #     --prometheus      add Prometheus and promtool
 #     --browser         add Chromium, unless CHROMIUM names an executable
@@ -15,10 +16,11 @@
 set -u
 cd "$(dirname "$0")/.." || exit 1
 want_fuse=yes want_s3=no want_programs=no want_netns=no want_slurm=no want_dask=no
-want_prometheus=no want_browser=no
+want_prometheus=no want_browser=no want_venv=no
 for argument in "$@"; do
   case $argument in
     --no-fuse) want_fuse=no ;;
+    --venv) want_venv=yes ;;
     --s3) want_s3=yes ;;
     --programs) want_programs=yes ;;
     --netns) want_netns=yes ;;
@@ -98,6 +100,9 @@ missing_packages() {
     command -v gcc >/dev/null 2>&1 || echo gcc
     [ -e /usr/include/stdio.h ] || echo libc6-dev
   fi
+  if [ "$want_venv" = yes ]; then
+    python3 -c 'import ensurepip' >/dev/null 2>&1 || echo python3-venv
+  fi
   if [ "$want_netns" = yes ]; then
     command -v ip >/dev/null 2>&1 || echo iproute2
     command -v nft >/dev/null 2>&1 || echo nftables
@@ -121,6 +126,7 @@ missing_packages() {
 purpose_of() {
   case $1 in
     nats-server) echo "carries block bytes between workers and clients" ;;
+    python3-venv) echo "installs schemathesis for the REST API tests" ;;
     fuse3) echo "mounts file systems (fusermount)" ;;
     libfuse2) echo "libfuse.so.2, used by the fuse-native package" ;;
     git | rsync | gcc | make | python3 | fio | libc6-dev) echo "run on a mount by the tests" ;;

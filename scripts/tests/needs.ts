@@ -11,6 +11,7 @@ export const needs = [
   "programs",
   "s3",
   "netns",
+  "venv",
   "prometheus",
   "browser",
   "slurm",
@@ -101,6 +102,10 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
       "zsh",
       "fish",
     ]),
+  venv: () =>
+    spawnSync("python3", ["-c", "import ensurepip"], { stdio: "ignore" }).status === 0
+      ? undefined
+      : { problem: "python3 has no venv module", hint: "sudo apt-get install python3-venv" },
   s3: () => withPackages(["radosgw", "ceph-mon", "ceph-osd"]),
   netns: () =>
     spawnSync("unshare", ["--net", "true"], { stdio: "ignore" }).status === 0

@@ -63,7 +63,7 @@ export function clusterRoutes(api: Api, { config, quorum }: Gateway): void {
       body: schemas.drainRequest,
     }),
     async ({ client, params, body }) => {
-      await client.replicas.drain((await findWorker(client, params)).id, body);
+      await client.replicas.drain((await findWorker(client, params)).id, body ?? {});
       return detailOf(client, params);
     },
   );

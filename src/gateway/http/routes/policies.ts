@@ -135,7 +135,8 @@ function dataPolicyRoutes(api: Api): void {
       body: schemas.dataPolicyRun,
       response: { 201: dataJob },
     }),
-    async ({ client, params, body: { dryRun: isDryRun, bytesPerSecond } }, reply) => {
+    async ({ client, params, body }, reply) => {
+      const { dryRun: isDryRun = false, bytesPerSecond } = body ?? {};
       const started = await client.dataPolicies.run(params.name, { isDryRun, bytesPerSecond });
       return reply.code(201).send(dataJobOf(started));
     },

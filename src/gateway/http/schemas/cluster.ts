@@ -72,7 +72,7 @@ export const workerDetail = worker.extend({
 export type WorkerDetail = z.infer<typeof workerDetail>;
 
 /** Body of `PUT /workers/{id}/drain` */
-export const drainRequest = z.strictObject({ bytesPerSecond });
+export const drainRequest = z.strictObject({ bytesPerSecond }).nullish();
 
 /** Query of `DELETE /workers/{id}`, which forgets a lost worker */
 export const forgetQuery = z.strictObject({

@@ -82,7 +82,7 @@ export type JobLogs = z.infer<typeof jobLogs>;
 export const waitQuery = z.strictObject({
   waitMs: z.coerce.number().int().min(1000).max(3_600_000).default(30_000),
 });
-const finished = z.boolean().describe("False if `waitMs` ran out. Repeat the request until true.");
+const finished = z.boolean().describe("False if `waitMs` ran out; the jobs then continue");
 
 /** `POST /lineage/jobs/{id}/run?waitMs=` */
 export const runResult = z.object({ finished, job: lineageJob });

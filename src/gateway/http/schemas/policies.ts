@@ -112,7 +112,9 @@ export type DataPolicy = z.infer<typeof dataPolicy>;
 export const dataPolicyList = z.object({ policies: z.array(dataPolicy) });
 
 /** Body of `POST /data-policies/{name}/run`, which returns a `DataJob` */
-export const dataPolicyRun = z.strictObject({
-  dryRun: z.boolean().default(false).describe("Only count the matching files"),
-  bytesPerSecond: bytesPerSecond.describe("Overrides the policy's rate limit"),
-});
+export const dataPolicyRun = z
+  .strictObject({
+    dryRun: z.boolean().default(false).describe("Only count the matching files"),
+    bytesPerSecond: bytesPerSecond.describe("Overrides the policy's rate limit"),
+  })
+  .nullish();

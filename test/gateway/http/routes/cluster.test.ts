@@ -1,0 +1,80 @@
+import assert from "node:assert/strict";
+import type {
+  Cluster,
+  ProblemList,
+  WorkerDetail,
+} from "../../../../src/gateway/http/schemas/cluster.ts";
+import { masterApi } from "../../../../src/rpc/protocol/master-api.ts";
+import { eventually } from "../../../support/eventually.ts";
+import { AdminApi } from "./admin-api.ts";
+
+describe("The cluster routes", function () {
+  this.timeout(120_000);
+  const api = new AdminApi({ masters: 3, workers: 1 });
+  const until = (what: string, holds: (cluster: Cluster) => boolean) =>
+    eventually(what, async () => {
+      const cluster = await api.ok<Cluster>("GET /cluster");
+      return holds(cluster) && cluster;
+    });
+  const leaderOf = ({ leader }: Cluster) =>
+    api.cluster.masters.find(({ name }) => name === leader)!;
+
+  it("show masters, capacity and unpersisted bytes", async () => {
+    await api.client.writeFile("/kept", Buffer.alloc(5000), { writeType: "MUST_CACHE" });
+    const cluster = await until(
+      "all masters to catch up",
+      ({ masters, unpersistedBytes }) =>
+        unpersistedBytes === 5000 && masters.every(({ lagEntries }) => lagEntries === 0),
+    );
+    assert.deepEqual(cluster.masters.map(({ role }) => role).sort(), [
+      "follower",
+      "follower",
+      "leader",
+    ]);
+    assert.deepEqual(
+      cluster.capacity.map((tier) => tier.capacityBytes),
+      [2 ** 29, 2 ** 32],
+    );
+    assert.equal(typeof cluster.workers[0]!.heartbeatAgeMs, "number");
+    assert.ok(!("stateHash" in cluster.masters[0]!));
+  });
+
+  it("let only admins drain a worker, and refuse to forget a live one", async () => {
+    await api.fails("403 NotPermitted", "PUT /workers/1/drain", {}, api.user);
+    const draining = await api.ok<WorkerDetail>("PUT /workers/1/drain");
+    assert.deepEqual([draining.state, draining.unpersisted.soleReplicas], ["draining", 1]);
+    assert.equal((await api.ok<WorkerDetail>("DELETE /workers/1/drain")).state, "live");
+    await api.fails("409 Busy", "DELETE /workers/1?force=true");
+    await api.fails("404 NotFound", "GET /workers/9007199254740991");
+  });
+
+  it("record an election, and keep answering when the next leader freezes", async () => {
+    const first = await until("a leader", ({ hasQuorum }) => hasQuorum);
+    await leaderOf(first).kill();
+    const second = await until("an election", ({ hasQuorum }) => hasQuorum);
+    assert.equal(second.elections[0]!.leader, second.leader);
+    assert.ok(second.elections.some(({ leader }) => leader === first.leader));
+    assert.equal(new Set(second.elections.map(({ term }) => term)).size, second.elections.length);
+
+    leaderOf(second).pause();
+    try {
+      await api.fails("503 Unavailable", "GET /mounts");
+      const outage = await api.ok<Cluster>("GET /cluster", undefined, api.user);
+      assert.equal(outage.hasQuorum, false);
+      assert.equal(outage.masters.filter(({ role }) => role === "unreachable").length, 2);
+      assert.deepEqual([outage.workers.length, outage.unpersistedBytes], [1, 5000]);
+      const { problems } = await api.ok<ProblemList>("GET /problems");
+      assert.ok(problems.some(({ kind }) => kind === "noQuorum"));
+    } finally {
+      leaderOf(second).resume();
+    }
+  });
+
+  it("follow changes of the membership", async () => {
+    const { masters } = await until("a quorum", ({ hasQuorum }) => hasQuorum);
+    const { name } = masters.find(({ role }) => role === "unreachable")!;
+    const options = { deadlineMs: 20_000, idempotent: true };
+    await api.client.masters.call(masterApi.removeMember, { name }, options);
+    await until("two masters", (cluster) => cluster.masters.length === 2);
+  });
+});

@@ -73,10 +73,7 @@ export function drainWorker(context: Context, command: CommandOf<"drainWorker">)
   if (!command.end && workerRow.draining !== true) {
     const others = workersOf(context.state).filter(({ id }) => id !== workerRow.id);
     if (!others.some(({ id }) => acceptsNewReplicas(context.state, id))) {
-      refuse(
-        "Unavailable",
-        `no other live worker can take over the data of worker ${workerRow.id}`,
-      );
+      refuse("Busy", `no other live worker can take over the data of worker ${workerRow.id}`);
     }
   }
   const { bytesPerSecond = workerRow.drainBytesPerSecond } = command;

@@ -1,5 +1,7 @@
 """Points generated requests at things that exist, so that they get beyond "not found"."""
 
+import atexit
+import collections
 import itertools
 import os
 import random
@@ -8,11 +10,12 @@ import requests
 import schemathesis
 
 UFS = "file://" + os.environ["WEIR_UFS"]
-PATHS = ["/dir", "/dir/file", "/dir/file", "/dir/output", "/dir/new", "/union"]
+PATHS = ["/dir", "/dir/file", "/dir/file", "/dir/output", "/dir/new", "/union/file"]
 URIS = [f"{UFS}/spare", f"{UFS}/missing", "file:///etc", "s3://", "http://["]
 JOB = {"argv": ["/usr/bin/echo", "hello"], "captureStdout": True}
 chance = random.Random(0)
 serial = itertools.count()
+statuses = collections.defaultdict(collections.Counter)
 session = requests.Session()
 session.headers["Authorization"] = "Bearer " + os.environ["WEIR_TOKEN"]
 
@@ -38,19 +41,42 @@ for created in create_fixtures():
 PROCESSES = [each["id"] for each in call("GET", "/processes").json()["processes"]]
 
 
+@atexit.register
+def report_unreached():
+    for operation, counts in sorted(statuses.items()):
+        if min(counts) >= 300:
+            print(f"Never succeeded: {operation} {dict(counts)}")
+
+
+def known_ids(route):
+    if "/processes/" in route:
+        return PROCESSES
+    if "/lineage/jobs/" in route:
+        job = {**JOB, "outputs": [f"/output-{next(serial)}"]}
+        return [call("POST", "/lineage/jobs", json=job).json()["id"]]
+    if "/data-jobs/" in route:
+        return [job["id"] for job in call("GET", "/data-jobs").json()["jobs"]]
+    return [1, 2]
+
+
 @schemathesis.hook
 def before_call(context, case, kwargs):
     """Leaves half of the requests as generated."""
     if chance.random() < 0.5:
         return
     is_rename = case.path.endswith("/rename")
+    paths = PATHS
+    if case.path.endswith(("/mounts", "/mkdir")) and case.method == "POST":
+        paths = [f"/new-{next(serial)}"]
+    elif case.path.endswith(("/mounts", "/data-policies/{name}")):
+        paths = ["/union"]
     known = {
-        "path": PATHS,
+        "path": paths,
         "from": PATHS if is_rename else ["hot"],
-        "to": PATHS if is_rename else ["cold"],
+        "to": ["/dir/file", f"/new-{next(serial)}"] if is_rename else ["cold"],
         "uri": URIS,
         "name": ["cool"],
-        "id": PROCESSES if "/processes/" in case.path else [1, 2],
+        "id": known_ids(case.path),
         "argv": [JOB["argv"]],
         "inputs": [["/dir/file"]],
         "outputs": [[f"/output-{next(serial)}"]],
@@ -65,6 +91,7 @@ def before_call(context, case, kwargs):
 @schemathesis.hook
 def after_call(context, case, response):
     """Undoes changes, such as draining all workers, after which a cluster must refuse writes."""
+    statuses[case.operation.label][response.status_code] += 1
     if response.status_code >= 300:
         return
     route = response.request.path_url.removeprefix("/api/v1")

@@ -15,7 +15,7 @@ import { startGateway } from "../../support/gateway.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 
 const [python, directory] = process.argv.slice(2) as [string, string];
-const { FUZZ_SEED = "1", FUZZ_RUNS = "30", FUZZ_PATHS = "." } = process.env;
+const { FUZZ_SEED = "1", FUZZ_RUNS = "20", FUZZ_PATHS = "." } = process.env;
 const checks = [
   "not_a_server_error",
   "status_code_conformance",

@@ -80,7 +80,7 @@ function requireWorkersFor({ state }: Context, replicas: number): void {
   const available = workersOf(state).filter(({ id }) => acceptsNewReplicas(state, id)).length;
   if (replicas <= available) return;
   refuse(
-    "Unavailable",
+    "InvalidArgument",
     `${replicas} replicas requested, but only ${available} workers are available`,
   );
 }

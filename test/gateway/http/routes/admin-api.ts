@@ -40,7 +40,7 @@ export class AdminApi {
 
   /** Sends a request such as "GET /mounts", asserts that it succeeds, and returns the JSON. */
   async ok<T>(request: string, json?: unknown, token?: string): Promise<T> {
-    const response = await this.#send(request, json, token);
+    const response = await this.send(request, json, token);
     const text = await response.text();
     assert.ok(response.ok, `${request}: ${text}`);
     return JSON.parse(text || "null") as T;
@@ -48,13 +48,13 @@ export class AdminApi {
 
   /** Asserts that a request fails with a status and code such as "404 NotFound". */
   async fails(expected: string, request: string, json?: unknown, token?: string): Promise<void> {
-    const response = await this.#send(request, json, token);
+    const response = await this.send(request, json, token);
     const { code, detail } = (await response.json()) as ProblemDetails;
     const actual = `${response.status} ${code}`;
     assert.equal(actual, expected, `${request}: ${actual}: ${detail}`);
   }
 
-  #send(request: string, json: unknown, token: string | undefined): Promise<Response> {
+  send(request: string, json?: unknown, token?: string): Promise<Response> {
     const [method, url] = request.split(" ") as [string, string];
     return this.#gateway.fetch(`/api/v1${url}`, { method, json, token });
   }

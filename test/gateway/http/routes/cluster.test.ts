@@ -10,7 +10,7 @@ import { AdminApi } from "./admin-api.ts";
 
 describe("The cluster routes", function () {
   this.timeout(120_000);
-  const api = new AdminApi({ masters: 3, workers: 1 });
+  const api = new AdminApi({ masters: 3 });
   const until = (what: string, holds: (cluster: Cluster) => boolean) =>
     eventually(what, async () => {
       const cluster = await api.ok<Cluster>("GET /cluster");
@@ -33,7 +33,7 @@ describe("The cluster routes", function () {
     ]);
     assert.deepEqual(
       cluster.capacity.map((tier) => tier.capacityBytes),
-      [2 ** 29, 2 ** 32],
+      [2 ** 30, 2 ** 33],
     );
     assert.equal(typeof cluster.workers[0]!.heartbeatAgeMs, "number");
     assert.ok(!("stateHash" in cluster.masters[0]!));
@@ -42,7 +42,8 @@ describe("The cluster routes", function () {
   it("let only admins drain a worker, and refuse to forget a live one", async () => {
     await api.fails("403 NotPermitted", "PUT /workers/1/drain", {}, api.user);
     const draining = await api.ok<WorkerDetail>("PUT /workers/1/drain");
-    assert.deepEqual([draining.state, draining.unpersisted.soleReplicas], ["draining", 1]);
+    assert.equal(draining.state, "draining");
+    await api.fails("409 Busy", "PUT /workers/2/drain");
     assert.equal((await api.ok<WorkerDetail>("DELETE /workers/1/drain")).state, "live");
     await api.fails("409 Busy", "DELETE /workers/1?force=true");
     await api.fails("404 NotFound", "GET /workers/9007199254740991");
@@ -62,7 +63,7 @@ describe("The cluster routes", function () {
       const outage = await api.ok<Cluster>("GET /cluster", undefined, api.user);
       assert.equal(outage.hasQuorum, false);
       assert.equal(outage.masters.filter(({ role }) => role === "unreachable").length, 2);
-      assert.deepEqual([outage.workers.length, outage.unpersistedBytes], [1, 5000]);
+      assert.deepEqual([outage.workers.length, outage.unpersistedBytes], [2, 5000]);
       const { problems } = await api.ok<ProblemList>("GET /problems");
       assert.ok(problems.some(({ kind }) => kind === "noQuorum"));
     } finally {

@@ -44,7 +44,7 @@ describe("The routes for mounts, policies, data jobs and write-back", function (
 
   it("never return a mount's credentials", async () => {
     const server = createServer((_request, response) =>
-      response.setHeader("content-type", "text/html").end("<html></html>"),
+      response.setHeader("content-type", "text/html").end("<title>Index of /</title>"),
     );
     await once(server.listen(0, "127.0.0.1"), "listening");
     try {

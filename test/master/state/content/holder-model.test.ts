@@ -91,7 +91,7 @@ describe("holders", () => {
           case "stay": {
             const [id, end] = [idOf(step.worker), step.kind === "stay"];
             const isLast = ![...live].some((each) => each !== id && acceptsNewReplicas(each));
-            const code = !end && !drained.has(id) && isLast ? "Unavailable" : "done";
+            const code = !end && !drained.has(id) && isLast ? "Busy" : "done";
             const answer = driver.answer({ kind: "drainWorker", worker: id, end });
             assert.equal(answer, ids.has(step.worker) ? code : "NotFound");
             if (end) drained.delete(id);

@@ -108,7 +108,7 @@ describe("new holders", () => {
     const { machine, a, b, c } = prepared();
     machine.done({ kind: "drainWorker", worker: a, end: false });
     machine.done({ kind: "workerLost", worker: b });
-    machine.refused("Unavailable", { kind: "drainWorker", worker: c, end: false });
+    machine.refused("Busy", { kind: "drainWorker", worker: c, end: false });
     machine.done({ kind: "drainWorker", worker: a, end: false });
     machine.done({ kind: "drainWorker", worker: a, end: true });
     machine.done({ kind: "drainWorker", worker: c, end: false });

@@ -324,7 +324,7 @@ describe("a data job", () => {
       return { kind: "startDataJob", inode, job } as const;
     };
     machine.refused("InvalidArgument", start(0));
-    machine.refused("Unavailable", start(2));
+    machine.refused("InvalidArgument", start(2));
     machine.done(start(1));
   });
 

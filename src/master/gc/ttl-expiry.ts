@@ -77,7 +77,7 @@ export class TtlExpiry {
   #walk: Walk | undefined;
   /** Scans suspended because of a write-back backlog. */
   readonly #suspended = new Map<InodeId, TreeWalk>();
-  /** Unprocessed TTLs from the current page of policies. */
+  /** Paths that have a TTL policy and still have to be checked for expired files. */
   readonly #found: Found[] = [];
   /** Where to resume paging through the path policies: the inode of the last policy read. */
   #after: InodeId | undefined;

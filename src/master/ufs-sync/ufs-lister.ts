@@ -156,7 +156,7 @@ function notMoved({ mount, path }: UfsLocation, { id, failed }: WritebackOp): We
     failed === undefined ? "has not reached the UFS yet" : `failed permanently: ${failed.error}`;
   return new WeirError(
     "Unavailable",
-    `Cannot list "${mount.uri}/${path}": it is waiting for operation ${id} (writeback ls), which ${reason}`,
+    `Cannot list "${mount.uri}/${path}": it is waiting for write-back operation ${id}, which ${reason}. Hint: weir writeback ls`,
   );
 }
 

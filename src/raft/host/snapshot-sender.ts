@@ -243,8 +243,8 @@ export class SnapshotSender {
     if (!wantsRows.equals(await this.#finalResponse(to, socket, bytes))) return;
     this.#wantRows.add(to);
     await this.#drop(to);
-    const reason = "the follower cannot install them and will be sent rows instead";
-    throw new WeirError("Corrupt", `Cannot send the files of a snapshot to ${to}: ${reason}`);
+    const reason = "it cannot use the database files, so their contents will be sent key by key";
+    throw new WeirError("Corrupt", `Cannot install a snapshot on ${to}: ${reason}`);
   }
 
   /** Waits for the follower's final response to a snapshot of the given size. */

@@ -31,7 +31,7 @@ export function registerNatsConfig(group: Command, context: CliContext): void {
     .option("--listen <host:port>", "Address for clients and workers", address, "0.0.0.0:4222")
     .option(
       "--routes <host:port,...>",
-      "All servers of a NATS cluster; issue their certificates with --host and without --name",
+      "The --route-listen address of every NATS server. Each needs a certificate from: weir cert issue nats --host HOST (without --name)",
       (text) => text.split(",").map(address),
     )
     .option("--route-listen <host:port>", "Address for the other servers", address, "0.0.0.0:6222")

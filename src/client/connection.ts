@@ -27,6 +27,8 @@ export interface ClientOptions {
   readonly role?: "admin" | "mount" | undefined;
   /** Identity for permission checks. Default: see `defaultCaller`. */
   readonly caller?: Caller | undefined;
+  /** Maximum uncommitted data of one file. Less memory costs more commits. Default: 64 MiB. */
+  readonly writeBufferBytes?: number | undefined;
   /** Called for each new session before it is used. */
   readonly onSession?: ((ticket: SessionTicket) => void) | undefined;
   /**
@@ -90,6 +92,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     logger,
     config,
     caller,
+    writeBufferBytes: options.writeBufferBytes,
     onRecoveryWait: (wait) => {
       logger.info(wait, "read is waiting for lineage recovery");
       options.onRecoveryWait?.(wait);

@@ -36,6 +36,7 @@ export interface InodeClientOptions {
   readonly config: Config;
   /** Identity for requests; undefined for the superuser. */
   readonly caller?: Caller | undefined;
+  readonly writeBufferBytes?: number | undefined;
   readonly onRecoveryWait?: ((wait: RecoveryWait) => void) | undefined;
 }
 
@@ -102,7 +103,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     spent: new Set(),
     ownVersions: new OwnVersions(),
     budget: new ReadBudget(config.client.readAheadBytes),
-    writeBudget: new WriteBudget(workers),
+    writeBudget: new WriteBudget(workers, options.writeBufferBytes),
     synced: lru<InodeId, number>(maxSyncedFiles),
     readBytes: { local: 0, remote: 0 },
     writtenBytes: 0,

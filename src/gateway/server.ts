@@ -16,6 +16,9 @@ import { Listener } from "./listener.ts";
 import { QuorumWatch } from "./quorum-watch.ts";
 import { TokenVerifier } from "./token-verifier.ts";
 
+/** Less than a client's default, because one gateway runs the uploads of many users. */
+const writeBufferBytes = 24 * 1024 * 1024;
+
 export interface RunningGateway {
   /** The base URL, such as `http://127.0.0.1:19999`. */
   readonly url: string;
@@ -73,6 +76,6 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
 
 async function connectWith(token: string, base: Config, logger: Logger): Promise<WeirClient> {
   const config = { ...base, security: { ...base.security, token } };
-  const client = await WeirClient.connect({ config, logger, name: "gateway" });
+  const client = await WeirClient.connect({ config, logger, name: "gateway", writeBufferBytes });
   return config.security.insecure ? client.as(undefined) : client;
 }

@@ -7,13 +7,15 @@ import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
 import { spaceOf } from "./placement.ts";
 import type { Workers } from "../workers.ts";
 
-const totalBytes = 512 * 1024 * 1024;
+/** If there are more writers than this, they share the memory of this many. */
+const fullShares = 8;
 /** Maximum uncommitted bytes per writer. It is large because each commit costs a Raft log entry. */
-const maxBytes = 64 * 1024 * 1024;
+const defaultMaxBytes = 64 * 1024 * 1024;
 const minBytes = 1024 * 1024;
 const maxStreamedBlockFileBytes = 1024 ** 3;
 
 export class WriteBudget {
+  readonly #maxBytes: number;
   readonly #holders = new Set<object>();
   readonly #workers: Pick<Workers, "live"> | undefined;
   /**
@@ -25,15 +27,16 @@ export class WriteBudget {
   #uncommittedBytes: number;
 
   /** Without `workers`, tiers are assumed to be unlimited. */
-  constructor(workers?: Pick<Workers, "live">) {
+  constructor(workers?: Pick<Workers, "live">, maxBytes = defaultMaxBytes) {
+    this.#maxBytes = maxBytes;
     this.#workers = workers;
     this.#uncommittedBytes = workers === undefined ? Number.POSITIVE_INFINITY : minBytes;
   }
 
   /** Uncommitted bytes that each writer may buffer before it waits for a commit. */
   get shareBytes(): number {
-    const even = totalBytes / Math.max(1, this.#holders.size);
-    return Math.min(maxBytes, this.commitBytes, Math.max(minBytes, even));
+    const even = (fullShares * this.#maxBytes) / Math.max(1, this.#holders.size);
+    return Math.min(this.#maxBytes, this.commitBytes, Math.max(minBytes, even));
   }
 
   /** The most that one writer should commit at once: its share of the available tier space. */

@@ -56,7 +56,6 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   syncInterval: readers,
   statFs: readers,
   treeOps: readers,
-  cacheStates: readers,
   usageOf: readers,
   policyOf: readers,
   recover: readers,
@@ -66,6 +65,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   spaceOutlook: writers,
 
   problems: viewers,
+  cacheStates: viewers,
   underReplicatedPaths: viewers,
   unpersistedOn: viewers,
   ttlClock: viewers,

@@ -453,7 +453,7 @@ export const masterApi = {
   /** Returns the cache state of up to 500 inodes, omitting those that do not exist. */
   cacheStates: method(
     "cacheStates",
-    struct({ inodes: list(inode), caller: optionalCaller }),
+    struct({ inodes: list(inode) }),
     struct({ states: list(cacheState) }),
   ),
   /** Returns an inode's own policy and its effective policy after inheritance. */

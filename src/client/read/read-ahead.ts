@@ -68,10 +68,10 @@ class Window {
    */
   readers = 0;
 
-  constructor(start: number, end: number, fetch: Fetch) {
+  constructor(start: number, end: number, fetch: Fetch, spare: Buffer | undefined) {
     this.start = start;
     this.end = end;
-    this.#bytes = Buffer.allocUnsafeSlow(end - start);
+    this.#bytes = spare?.length === end - start ? spare : Buffer.allocUnsafeSlow(end - start);
     void this.#fill(fetch);
   }
 
@@ -93,6 +93,11 @@ class Window {
       this.readers--;
     }
     target.set(this.#bytes.subarray(from, to));
+  }
+
+  /** The buffer, unless a fetch or a read still uses it. */
+  get idleBuffer(): Buffer | undefined {
+    return this.#settled && this.readers === 0 ? this.#bytes : undefined;
   }
 
   drop(): void {
@@ -188,18 +193,23 @@ export class ReadAhead {
       }
       this.#release(found);
     }
-    const window = this.#start(position, requested, limit);
-    this.#windows.push(window);
-    while (this.#windows.length > windowsPerReader) {
-      const idle = this.#windows.findIndex((each) => each.readers === 0 && each !== window);
+    const { start, end } = this.#rangeAt(position, requested, limit);
+    // Reuse an evicted buffer. It has lived too long to be freed before a full garbage collection.
+    let spare: Buffer | undefined;
+    while (this.#windows.length >= windowsPerReader) {
+      const idle = this.#windows.findIndex((each) => each.readers === 0);
       if (idle < 0) break;
+      spare = this.#windows[idle]!.idleBuffer;
       this.#release(this.#windows[idle]!);
       this.#windows.splice(idle, 1);
     }
+    this.#budget.take(end - start);
+    const window = new Window(start, end, this.#fetch, spare);
+    this.#windows.push(window);
     return window;
   }
 
-  #start(position: number, requested: number, limit: number): Window {
+  #rangeAt(position: number, requested: number, limit: number) {
     let start = position;
     let size: number;
     if (this.#run.streak === 0) {
@@ -214,8 +224,7 @@ export class ReadAhead {
       if (other.start > position) end = Math.min(end, other.start);
       else if (other.end <= position) start = Math.max(start, other.end);
     }
-    this.#budget.take(end - start);
-    return new Window(start, end, this.#fetch);
+    return { start, end };
   }
 
   #release(window: Window): void {

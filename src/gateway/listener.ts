@@ -6,6 +6,7 @@ import * as https from "node:https";
 import { type AddressInfo, isIPv4, isIPv6 } from "node:net";
 import { hostname } from "node:os";
 import { createSecureContext, type SecureContextOptions } from "node:tls";
+import { timeoutSignal } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
@@ -56,7 +57,7 @@ export class Listener {
 
   /** Waits for running requests, and aborts those that outlast `shutdownTimeoutMs`. */
   async close(): Promise<void> {
-    const signal = AbortSignal.timeout(this.#settings.shutdownTimeoutMs);
+    const signal = timeoutSignal(this.#settings.shutdownTimeoutMs);
     // Node closes only the connections that are idle now, not those that become idle later.
     const sweep = setInterval(() => this.server.closeIdleConnections(), 50);
     await once(this.server.close(), "close", { signal }).catch(() => undefined);

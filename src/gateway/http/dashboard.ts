@@ -18,7 +18,10 @@ export function serveDashboard(app: FastifyInstance): void {
       const content = plainName.test(name)
         ? await readFile(join(directory, name)).catch(() => undefined)
         : undefined;
-      if (content === undefined) return reply.callNotFound();
+      if (content === undefined) {
+        reply.callNotFound();
+        return reply;
+      }
       const etag = `"${createHash("sha256").update(content).digest("base64url")}"`;
       reply.headers({
         etag,

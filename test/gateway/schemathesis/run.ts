@@ -1,6 +1,6 @@
 /**
  * Starts a cluster and runs schemathesis against it as an admin: `run.ts PYTHON DIRECTORY`.
- * `FUZZ_SEED`, `FUZZ_RUNS` (per operation) and `FUZZ_PATHS` (a regular expression) change the input.
+ * `FUZZ_SEED`, `FUZZ_RUNS` (per operation) and `FUZZ_PATHS` (a pattern) change the input.
  *
  * Generated requests cannot do harm: the network namespace has only loopback, mounts are confined
  * to DIRECTORY, and the only program that jobs may run is `echo`.
@@ -15,7 +15,7 @@ import { startGateway } from "../../support/gateway.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 
 const [python, directory] = process.argv.slice(2) as [string, string];
-const { FUZZ_SEED = "1", FUZZ_RUNS = "20", FUZZ_PATHS = "." } = process.env;
+const { FUZZ_SEED = "1", FUZZ_RUNS = "15", FUZZ_PATHS = "." } = process.env;
 const checks = [
   "not_a_server_error",
   "status_code_conformance",

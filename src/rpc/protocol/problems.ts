@@ -34,7 +34,6 @@ export const problemKinds = [
   "failingDisk",
   "ufsAccessDenied",
 ] as const;
-const problemKind = word(...problemKinds);
 
 /** A problem lists at most this many of the paths that it affects. */
 export const maxExamples = 5;

@@ -115,7 +115,12 @@ export class MasterCluster {
     const masters = this.configs.filter(({ name }) => names?.includes(name) ?? true);
     await writeFile(
       this.configPath,
-      stringify({ masters, master: this.#master, security: this.security }),
+      stringify({
+        masters,
+        master: this.#master,
+        metrics: { masterPort: 0 },
+        security: this.security,
+      }),
     );
   }
 

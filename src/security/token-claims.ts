@@ -14,6 +14,12 @@ export async function verifyClaims(
 ): Promise<TokenPrincipal> {
   const { jwtVerify } = await import("jose/jwt/verify");
   try {
+    // Base64 decoders ignore padding and spare bits. A second spelling of a revoked token would
+    // evade every check that remembers the token's text.
+    const signature = token.slice(token.lastIndexOf(".") + 1);
+    if (Buffer.from(signature, "base64url").toString("base64url") !== signature) {
+      throw new Error("The signature is not canonical base64url");
+    }
     const options = { algorithms: ["EdDSA"], issuer: tokenIssuer(clusterName) };
     const { payload } = await jwtVerify<TokenPrincipal>(token, publicKey, options);
     const { sub, jti, exp, role, uid, gid, groups } = payload;

@@ -98,6 +98,9 @@ describe("a gateway", () => {
       );
       await cluster.masters.find(({ name }) => name === leader)!.kill();
     };
+    const revoked = await parts.admin.users.createToken("admin-0");
+    await parts.admin.users.revokeToken(revoked.id);
+    await eventually("a refusal", async () => (await gateway.fetch(me, revoked)).status === 401);
     const upload = await beginUpload(parts, "/failover");
     await killLeader();
     upload.body.end("end");
@@ -109,6 +112,11 @@ describe("a gateway", () => {
       await assertProblem(fetch(me, { token: "junk" }), 401, "Unauthenticated");
     };
     await Promise.all([checkOutage(gateway), withAnother({}, checkOutage)]);
+    // All of these decode to the same signature.
+    const spareBit = revoked.token.replace(/.$/, (c) => String.fromCharCode(c.charCodeAt(0) + 1));
+    for (const token of [revoked.token, `${revoked.token}==`, spareBit]) {
+      await assertProblem(gateway.fetch(me, { token }), 401, "Unauthenticated");
+    }
     for (const master of cluster.masters) await master.kill();
     await checkOutage(gateway);
     for (const master of cluster.masters) master.start();

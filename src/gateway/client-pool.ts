@@ -2,7 +2,8 @@
  * Keeps one client per token, so that the masters authorize every request as its caller.
  *
  * Invariants
- * 1. The pool holds at most `maxClients` clients.
+ * 1. The pool holds at most `maxClients` clients, each with at most `maxRequestsPerToken`
+ *    borrowers.
  * 2. A borrowed client is closed only by `close`.
  */
 import type { WeirClient } from "../client/client.ts";
@@ -15,6 +16,7 @@ export const clientIdleMs = 60_000;
 export interface ClientPoolOptions<Client> {
   readonly connect: (token: string) => Promise<Client>;
   readonly maxClients: number;
+  readonly maxRequestsPerToken: number;
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly logger: Logger;
 }
@@ -40,10 +42,17 @@ export class ClientPool<Client extends { close(): Promise<void> } = WeirClient> 
 
   /**
    * Lends the client of a verified token to `work`.
-   * @throws WeirError `Unavailable` if the pool is full of borrowed clients; errors of `work`
+   * @throws WeirError `Unavailable` if the pool or the token is at its limit; errors of `work`
    */
   async use<T>(token: string, work: (client: Client) => Promise<T>): Promise<T> {
     const entry = this.#entries.get(token) ?? this.#add(token);
+    if (entry.borrowers >= this.#options.maxRequestsPerToken) {
+      throw new WeirError(
+        "Unavailable",
+        `Cannot serve the request: this token has ${entry.borrowers} requests running. ` +
+          "Hint: retry, or raise gateway.maxRequestsPerToken",
+      );
+    }
     entry.borrowers++;
     try {
       return await work(await entry.client);

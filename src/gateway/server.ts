@@ -48,6 +48,7 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
   const clients = new ClientPool({
     connect: (token) => connectWith(token, config, logger),
     maxClients: config.gateway.maxClients,
+    maxRequestsPerToken: config.gateway.maxRequestsPerToken,
     clock: systemClock,
     logger,
   });

@@ -282,6 +282,8 @@ export const configSchema = z
         allowedHosts: z.array(host).default([]),
         /** Maximum number of tokens in use at once. Each has its own connections and caches. */
         maxClients: z.int().min(1).max(4096).default(256),
+        /** Maximum number of running requests of one token. Each transfer holds buffers. */
+        maxRequestsPerToken: z.int().min(1).default(128),
         /** Time without progress after which an upload or download is aborted. */
         idleTimeoutMs: milliseconds.default(300_000),
         /** How long a stopping gateway waits for running requests. */

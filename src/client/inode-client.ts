@@ -1,6 +1,7 @@
 /**
  * Implements `FileSystem` on a cluster for one caller, by delegating to the client's components.
  */
+import { undefinedOn } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/posix/locks.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
@@ -57,7 +58,7 @@ export class InodeClient implements FileSystem {
       ...{ shared, metadata, commands, layouts: this.layouts },
       waitPersisted: (inode, version) => this.waitPersisted(inode, version),
       free: async (inode) => {
-        await this.free(inode);
+        await this.freeIfPersisted(inode);
       },
       onRead: (status) => this.wasRead(status),
     });
@@ -206,6 +207,11 @@ export class InodeClient implements FileSystem {
   statFs(inode?: InodeId): Promise<Capacity> {
     const { writeType } = this.#options.config.client;
     return this.#metadata.read(masterApi.statFs, { inode, writeType });
+  }
+
+  /** Like `free`, but skips a file that has been written or deleted since it was persisted. */
+  async freeIfPersisted(inode: InodeId): Promise<number> {
+    return (await this.free(inode).catch(undefinedOn("InvalidArgument", "NotFound"))) ?? 0;
   }
 
   /** Evicts a persisted file. Returns the number of block files to be freed. */

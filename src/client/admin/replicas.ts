@@ -81,7 +81,7 @@ export class Replicas {
     let blockFiles = 0;
     for await (const { status } of this.#paths.walk(path, { namesOnly: true })) {
       if (status.kind === "file" && status.persistence === "persisted") {
-        blockFiles += await this.#paths.inodes.free(status.inode);
+        blockFiles += await this.#paths.inodes.freeIfPersisted(status.inode);
       }
     }
     return blockFiles;

@@ -9,6 +9,8 @@ import type { Paths } from "../paths.ts";
 
 /** How often to try again when other clients keep replacing the file. */
 const maxAttempts = 20;
+/** An upload is compared with the quotas once it exceeds this size. */
+const uncheckedBytes = 8 * 1024 * 1024;
 
 export interface ReplaceOptions {
   /** Default: the path's policy. A file that is in the UFS never becomes `MUST_CACHE`. */
@@ -51,7 +53,17 @@ export async function replaceFile(
   };
   const handle = await paths.inodes.create(place.parent, place.name, options);
   try {
-    for await (const chunk of source) await handle.write(handle.size, chunk);
+    // A file without a name counts against no quota, so an endless source could fill the cluster.
+    let allowedBytes = uncheckedBytes;
+    for await (const chunk of source) {
+      const size = handle.size + chunk.length;
+      if (size > allowedBytes) allowedBytes = await maxSizeAt(paths, place);
+      if (size > allowedBytes) {
+        const reason = `a quota leaves room for only ${allowedBytes} bytes`;
+        throw new WeirError("QuotaExceeded", `Cannot write "${path}": ${reason}`);
+      }
+      await handle.write(handle.size, chunk);
+    }
     await handle.flush();
     for (let attempt = 1; ; attempt++) {
       try {
@@ -73,13 +85,22 @@ async function currentAt(paths: Paths, place: PathPlace): Promise<FileStatus | u
   return (await paths.read(masterApi.lookup, request).catch(undefinedOn("NotFound")))?.status;
 }
 
+/** Returns the largest size in bytes that the quotas allow for the file at `place`. */
+async function maxSizeAt(paths: Paths, place: PathPlace): Promise<number> {
+  // With MUST_CACHE, the masters do not ask the UFS for its free space.
+  const request = { inode: place.parent, writeType: "MUST_CACHE" } as const;
+  const { freeQuotaBytes } = await paths.read(masterApi.statFs, request);
+  if (freeQuotaBytes === undefined) return Infinity;
+  return freeQuotaBytes + ((await currentAt(paths, place))?.size ?? 0);
+}
+
 /** Waits for the UFS if the file's write type requires it. */
 async function writeThrough({ inodes }: Paths, status: FileStatus): Promise<FileStatus> {
   const { inode, version, writeType } = status;
   if (writeType !== "CACHE_THROUGH" && writeType !== "THROUGH") return status;
   try {
     await inodes.waitPersisted(inode, version);
-    if (writeType === "THROUGH") await inodes.free(inode);
+    if (writeType === "THROUGH") await inodes.freeIfPersisted(inode);
     return { ...status, persistence: "persisted" };
   } catch (error) {
     throw error instanceof WeirError ? withOutcomeUnknown(error) : error;

@@ -370,6 +370,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       ...space,
       inodes: inodes?.used ?? inodeCount(metastore),
       freeInodes: inodes && Math.max(0, inodes.limit - inodes.used),
+      freeQuotaBytes: bytes && Math.max(0, bytes.limit - bytes.used),
     };
   });
 }

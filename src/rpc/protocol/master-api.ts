@@ -424,6 +424,8 @@ export const masterApi = {
       usedBytes: unsigned(),
       /** Remaining inodes, if a quota limits them. */
       freeInodes: appended(unsigned()),
+      /** Remaining bytes, if a quota limits them. */
+      freeQuotaBytes: appended(unsigned()),
     }),
   ),
 

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { readdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { PassThrough } from "node:stream";
 import { WeirClient } from "../../../src/client/client.ts";
 import { fileInfo, fileList, fileLocations } from "../../../src/gateway/http/schemas/files.ts";
 import { undefinedOn } from "../../../src/lib/errors.ts";
@@ -185,6 +186,38 @@ describe("the files API", () => {
     assert.equal((await put("/open/own", "b".repeat(90), { token })).status, 200);
     await assertProblem(put("/open/own", "c".repeat(200), { token }), 507, "QuotaExceeded");
     assert.equal(await textOf("/open/own"), "b".repeat(90));
+  });
+
+  it("refuses an upload that exceeds a quota before its body ends", async () => {
+    await put("/limited/a&parents=true", Buffer.alloc(10 * mib));
+    await parts.admin.policies.set("/limited", { quota: { bytes: mib, inodes: undefined } });
+    assert.equal((await put("/limited/a", Buffer.alloc(9 * mib))).status, 200);
+    const { body, response } = await beginUpload(parts, "/limited/b");
+    body.write(Buffer.alloc(9 * mib));
+    await assertProblem(response, 507, "QuotaExceeded");
+    body.end();
+  });
+
+  it("never acknowledges an append to a file that was replaced meanwhile", async () => {
+    const appendDuringPut = async (start: string, hasBegun: () => Promise<unknown>) => {
+      const body = new PassThrough();
+      body.write(start);
+      const response = send("/append?path=/raced", { method: "POST", body });
+      await eventually("the append to begin", hasBegun);
+      assert.ok((await put("/raced", "new")).ok);
+      body.end("end");
+      return response;
+    };
+    const large = appendDuringPut("x".repeat(mib), () => parts.admin.exists("/raced"));
+    await assertProblem(large, 412, "VersionConflict");
+    const small = await appendDuringPut("+", () => put("/unrelated", "x"));
+    assert.deepEqual([small.status, await textOf("/raced")], [200, "new+end"]);
+  });
+
+  it("accepts a THROUGH upload that is replaced before its body is persisted", async () => {
+    const puts = Array.from({ length: 20 }, (_, index) => put("/t&writeType=THROUGH", `${index}`));
+    for (const response of await Promise.all(puts)) assert.ok(response.ok, await response.text());
+    assert.equal(await readFile(inUfs("t"), "utf8"), await textOf("/t"));
   });
 
   it("does not interleave concurrent appends", async () => {

@@ -63,7 +63,16 @@ export function uploadRoutes(api: Api): void {
       const { client, query, raw } = request;
       const path = await prepare(request, query);
       const options = { ...query, mode: parseMode(query.mode), append: true };
-      return fileInfoOf(query.path, await client.writeFile(path, coalesced(bodyOf(raw)), options));
+      const chunks = coalesced(bodyOf(raw));
+      // Open the file only once there is data, because it may be replaced while the caller sends.
+      const status = await client
+        .writeFile(path, await prefetched(chunks), options)
+        .finally(() => chunks.return(undefined));
+      if (status.nlink === 0) {
+        const message = `Cannot append to "${path}": it was replaced or deleted meanwhile`;
+        throw new WeirError("VersionConflict", message, { outcome: "unknown" });
+      }
+      return fileInfoOf(query.path, status);
     },
   });
 }
@@ -94,6 +103,15 @@ async function* bodyOf(request: IncomingMessage): AsyncGenerator<Uint8Array> {
     // Discard the rest after a failed write. Many clients read the error only after sending it all.
     request.resume();
   }
+}
+
+/** Waits for the first item of `source`, and returns all of its items. */
+async function prefetched<T>(source: AsyncGenerator<T>): Promise<AsyncGenerator<T>> {
+  const first = await source.next();
+  return (async function* () {
+    if (first.done !== true) yield first.value;
+    yield* source;
+  })();
 }
 
 /** Joins chunks, so that a small append is one write and never interleaves with another. */

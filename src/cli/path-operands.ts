@@ -13,7 +13,7 @@ import { type Follow, MountPaths } from "./fuse-mounts/mount-paths.ts";
 export const namespacePrefix = "weir:";
 
 /** A link into a mount must not make these commands remove or move the link's target. */
-const neverFollow = ["rm", "mv"];
+const removing = ["rm", "mv", "unmount"];
 /** These commands can act on a link inside a mount, and decide themselves whether to follow it. */
 const actOnLinks = ["stat", "test", "cp", "ln", "chown", "chgrp", "mkdir", "mkfifo", "mknod"];
 
@@ -32,7 +32,7 @@ export async function translateOperands(context: CliContext, command: Command): 
   const operands = operandsOf(command);
   if (operands.length === 0) return;
   const name = command.name();
-  const follow: Follow = neverFollow.includes(name)
+  const follow: Follow = removing.includes(name)
     ? "none"
     : actOnLinks.includes(name)
       ? "local"
@@ -43,12 +43,19 @@ export async function translateOperands(context: CliContext, command: Command): 
   const paths = new MountPaths(mounts, connect);
   // The target of a symbolic link is stored as it is written.
   const isSymbolic = name === "ln" && command.opts()["symbolic"] === true;
+  const { targetDirectory, exchange } = command.opts();
+  const movesInto = name === "mv" && targetDirectory === true && exchange !== true;
+  const translate = (operand: Operand) =>
+    removing.includes(name) && !(movesInto && operand === operands.at(-1))
+      ? paths.translateForRemoval(context.cwd, operand.text)
+      : paths.translate(context.cwd, operand.text, follow);
   try {
-    for (const { text, set } of isSymbolic ? operands.slice(-1) : operands) {
+    for (const operand of isSymbolic ? operands.slice(-1) : operands) {
+      const { text, set } = operand;
       if (text.startsWith(`${namespacePrefix}/`)) set(text.slice(namespacePrefix.length));
       // An empty string is usually an unset variable, and must not mean the working directory.
       else if (text !== "" && mounts.some(isWeirMount)) {
-        set(await attempt(["use", text], () => paths.translate(context.cwd, text, follow)));
+        set(await attempt(["use", text], () => translate(operand)));
       }
     }
   } finally {

@@ -38,6 +38,29 @@ export class MountPaths {
    *   cluster; `Unavailable` if the mount does not respond
    */
   async translate(cwd: string, text: string, follow: Follow): Promise<string> {
+    return (await this.#resolve(cwd, text, follow))?.path ?? text;
+  }
+
+  /**
+   * Translates a path that is about to be removed or moved. A link in the last component is not
+   * followed, even with the trailing slash that shell completion adds.
+   * @throws WeirError as `translate` does; `InvalidArgument` for `.`, `..` and a mount point, which
+   *   rmdir(2) and rename(2) refuse too
+   */
+  async translateForRemoval(cwd: string, text: string): Promise<string> {
+    const found = await this.#resolve(cwd, text.replace(/(?<=[^/])\/+$/, ""), "none");
+    if (found === undefined) return text;
+    const { local, path } = found;
+    const hint = `Hint: if you mean the directory in Weir, write weir:${path}`;
+    if (/(^|\/)\.\.?\/*$/.test(text)) throw invalid(`it ends in "." or "..". ${hint}`);
+    if (this.#mountOf(local)?.mountPoint === local) {
+      throw invalid(`it is a local mount point, which weir fuse umount detaches. ${hint}`);
+    }
+    return path;
+  }
+
+  /** Returns the resolved local path and its namespace path, if `text` enters a Weir mount. */
+  async #resolve(cwd: string, text: string, follow: Follow) {
     const isAbsolute = text.startsWith("/");
     const names = text.split("/");
     const budget = { links: maxLinks };
@@ -48,7 +71,7 @@ export class MountPaths {
       local = await this.#step(local, name, index === names.length - 1 ? follow : "all", budget);
       if (this.#mountOf(local) !== undefined) entrance ??= names.slice(0, index + 1).join("/");
     }
-    if (entrance === undefined) return text;
+    if (entrance === undefined) return undefined;
     const path = await this.#namespacePath(local);
     if (path === undefined) throw invalid(`it leads out of the mount, to "${local}"`);
     // Mounting Weir must never redirect a command that names an existing Weir directory.
@@ -58,7 +81,7 @@ export class MountPaths {
         `"${entrance}" is both a local mount and a path in Weir. Hint: write weir:${path} or weir:${text}`,
       );
     }
-    return path;
+    return { local, path };
   }
 
   /** Resolves one name in a local directory whose own path has no symbolic links. */

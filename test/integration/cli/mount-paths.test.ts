@@ -74,6 +74,32 @@ describe("paths in a local mount [needs: fuse]", function () {
     await fs("stat", "/a/b");
   });
 
+  it("never remove or move the target of a link that is written with a slash", async () => {
+    await fs("mkdir", "-p", "/kept/child");
+    await fs("ln", "-s", "kept", "/latest");
+    await fs("mv", "mnt/latest/", "mnt/previous");
+    await fs("rm", "-r", "mnt/previous/");
+    symlinkSync("mnt/kept", join(home, "outer"));
+    assert.equal((await run(["fs", "rm", "-r", "outer/"])).status, 64);
+    await fs("stat", "/kept/child");
+  });
+
+  it("never remove or move . and .., but move files into them", async () => {
+    await fs("mkdir", "-p", "/dots/here", "/dots/other");
+    const cwd = `${home}/mnt/dots/here`;
+    for (const line of ["rm -r ..", "rm -r ./", "rm -r typo/..", "mv . /moved"]) {
+      assert.match((await run(["fs", ...line.split(" ")], cwd)).stderr, /ends in "\."/, line);
+    }
+    await run(["fs", "mv", "../other", "."], cwd);
+    await fs("stat", "/dots/here/other");
+  });
+
+  it("never remove, move or unmount the directory behind a mount point", async () => {
+    for (const line of ["fs unmount sub --force", "fs rm -r sub/", "fs mv sub /moved"]) {
+      assert.match((await run(line.split(" "))).stderr, /weir fuse umount/, line);
+    }
+  });
+
   it("work in options", async () => {
     await fs("touch", "mnt/in");
     await run(["lineage", "record", "--in", "mnt/in", "--out", "link/out", "--", "cat", "mnt/in"]);

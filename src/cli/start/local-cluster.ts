@@ -107,7 +107,7 @@ export class LocalCluster {
   }
 
   /**
-   * Runs the preflight checks, starts all processes concurrently and waits until they are ready.
+   * Runs the preflight checks, starts all processes and waits until they are ready.
    * @throws WeirError with a hint if start-up fails; no process is left running
    */
   static async start(options: LocalClusterOptions, signal: AbortSignal): Promise<LocalCluster> {
@@ -127,7 +127,11 @@ export class LocalCluster {
       parts = await prepare({ layout, lock, nats, ports, options });
       const toAdd = mastersToAdd(layout, parts.config);
       const startedMs = performance.now();
-      const all = [parts.nats, ...parts.masters, ...parts.workers];
+      // Workers get their ids in the order of their first registration. Starting them in turn
+      // makes those ids match the names of their logs and directories.
+      const later = parts.isNew ? parts.workers.slice(1) : [];
+      const first = parts.workers.filter((worker) => !later.includes(worker));
+      const all = [parts.nats, ...parts.masters, ...first];
       if (parts.mount !== undefined) all.push(parts.mount);
       if (parts.gateway !== undefined) all.push(parts.gateway);
       await Promise.all(all.map((child) => child.start()));
@@ -135,6 +139,10 @@ export class LocalCluster {
         addMasters(parts.config, toAdd, signal),
         ...all.map((child) => child.ready(readyTimeoutMs, signal)),
       ]);
+      for (const worker of later) {
+        await worker.start();
+        await worker.ready(readyTimeoutMs, signal);
+      }
       await untilServing(parts, signal);
       return new LocalCluster(parts, performance.now() - startedMs, options.onEvent);
     } catch (error) {

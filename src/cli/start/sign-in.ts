@@ -53,11 +53,10 @@ export function savedOwnerToken(layout: Layout): string | undefined {
   return existsSync(tokenFile(layout)) ? readFileSync(tokenFile(layout), "utf8") : undefined;
 }
 
-/** Whether a stream is a terminal or a private file. A pipe may end in any log, so it is neither. */
-export function isPrivate({ isTTY, fd }: CliContext["stdout"]): boolean {
-  if (isTTY === true) return true;
+/** Whether a stream goes to a regular file that every user may read. */
+export function isWorldReadableFile({ fd }: CliContext["stdout"]): boolean {
   const stat = fd === undefined ? undefined : fstatSync(fd);
-  return stat !== undefined && stat.isFile() && (stat.mode & 0o077) === 0;
+  return stat !== undefined && stat.isFile() && (stat.mode & 0o004) !== 0;
 }
 
 function saveToken(layout: Layout, token: string): void {

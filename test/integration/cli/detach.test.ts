@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { layoutOf } from "../../../src/lib/config/local-layout.ts";
@@ -76,6 +76,33 @@ describe("weir start --detach", function () {
     assert.equal(sh(`umask 022; ${start} >log`).status, 0);
     assert.match(readFileSync(join(home, "log"), "utf8"), /^Dashboard: [^#]+weir dashboard\)$/m);
     assert.equal((JSON.parse(weir("token ls --json").stdout) as unknown[]).length, 1);
+  });
+
+  describe("for a new cluster whose first worker is slow, with its output in a pipe", () => {
+    let printed: string;
+
+    before(() => {
+      assert.equal(weir("stop").status, 0);
+      for (const path of [layoutOf(home).state, layoutOf(home).memory])
+        rmSync(path, { recursive: true, force: true });
+      writeFileSync(
+        join(home, "slow.mjs"),
+        `if (process.env.WEIR_WORKER_SCRATCH_DIR?.includes("/worker-1/"))
+          await new Promise((resolve) => setTimeout(resolve, 5000));`,
+      );
+      printed = sh(`NODE_OPTIONS=--import=./slow.mjs ${start} | cat`).stdout;
+    });
+
+    it("prints a sign-in link", async () => {
+      assert.equal(await roleOf(/http:\S+/.exec(printed)![0]), "admin");
+    });
+
+    it("gives each worker the id in the name of its log", () => {
+      for (const id of [1, 2]) {
+        const log = readFileSync(join(layoutOf(home).logs, `worker-${id}.log`), "utf8");
+        assert.match(log, new RegExp(`^READY .*"worker":${id},`, "m"));
+      }
+    });
   });
 });
 

@@ -14,7 +14,12 @@ import { LocalCluster } from "../../start/local-cluster.ts";
 import { type TourOutcome, runTour } from "../../tour/tour.ts";
 import { withShutdownProgress } from "../../progress/shutdown.ts";
 import { outliveParent, reportStarted, type Started, startDetached } from "../../start/detach.ts";
-import { createOwnerToken, isPrivate, linkTtlMs, signInLink } from "../../start/sign-in.ts";
+import {
+  createOwnerToken,
+  isWorldReadableFile,
+  linkTtlMs,
+  signInLink,
+} from "../../start/sign-in.ts";
 
 interface StartOptions extends CommonOptions {
   readonly tour?: true;
@@ -182,7 +187,7 @@ async function ownerToken(
 
 function printLink(context: CliContext, output: Output, { url, token }: Started): void {
   if (url === undefined) return;
-  const isSafe = token === undefined || isPrivate(context.stdout);
+  const isSafe = token === undefined || !isWorldReadableFile(context.stdout);
   const link = isSafe ? signInLink(url, token) : `${url} (for a sign-in link, run: weir dashboard)`;
   printEvent(output, `Dashboard: ${link}`);
 }

@@ -20,6 +20,7 @@ export interface Cluster {
 }
 
 const deadlineMs = 3000;
+const outageDeadlineMs = 1000;
 
 /**
  * Runs the checks, and returns whether any master responded.
@@ -51,8 +52,12 @@ export async function checkCluster(results: Results, cluster: Cluster): Promise<
 
 /** Adds the problems that `weir status` lists. Returns whether the leader responded. */
 async function checkProblems(results: Results, { masters, config }: Cluster, view: ClusterView) {
-  const thorough = view.leader !== undefined;
-  const limitMs = deadlineMs + (thorough ? ufsTestTimeoutMs : 0);
+  const limits = { deadlineMs, idempotent: true };
+  // Allow time for the UFS tests only if a majority confirms the leader.
+  const confirm = () => masters.call(masterApi.workers, { consistency: "linearizable" }, limits);
+  const isUp = view.masters.some(({ error }) => error === undefined);
+  const thorough = isUp && (await confirm().catch(() => undefined)) !== undefined;
+  const limitMs = thorough ? deadlineMs + ufsTestTimeoutMs : outageDeadlineMs;
   const problems = await listProblems(masters, config, limitMs, { thorough });
   // `checkFuseMounts` covers all mounts, even without a usable credential.
   for (const each of problems) if (each.kind !== "deadMount") results.problem(each);
@@ -73,7 +78,6 @@ async function checkProblems(results: Results, { masters, config }: Cluster, vie
       'Check the firewall, and compare "masters" with weir cluster members',
     );
   }
-  const limits = { deadlineMs, idempotent: true };
   const { workers } = await masters.call(masterApi.workers, { consistency: "stale" }, limits);
   const { mounts } = await masters.call(masterApi.mounts, {}, limits);
   const live = workers.filter(({ state }) => state !== "lost").length;

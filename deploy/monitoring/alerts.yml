@@ -92,11 +92,11 @@ groups:
           runbook: docs/operations/monitoring.md#weirmasterdiskfillingup
 
       - alert: WeirDiskFailing
-        expr: weir_worker_failing_directories > 0
+        expr: max by (cluster) (weir_cluster_problems{kind="failingDisk"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "A disk of {{ $labels.instance }} has failed or hangs"
+          summary: "A disk of a master or worker has failed or hangs"
           runbook: docs/operations/monitoring.md#weirdiskfailing
 
       - alert: WeirDamagedBlocks

@@ -46,7 +46,8 @@ export function registerBench(program: Command, context: CliContext): void {
     .option("--json", "Print JSON instead of text")
     .addHelpText("after", examplesText(program, ["bench mnt", "bench /tmp --large-size 1GB -p 4"]))
     .action(async (directory: string, options: BenchSettings & { readonly json?: true }) => {
-      const { json: _json, ...settings } = options;
+      const { largeSize, smallSize, smallCount, parallel } = options;
+      const settings = { largeSize, smallSize, smallCount, parallel };
       const task = { label: "Measuring", unit: "bytes" };
       const result = await withProgress(context, options, task, (progress) =>
         runBench(resolve(context.cwd, directory), settings, {

@@ -34,7 +34,9 @@ export function registerDoctor(program: Command, context: CliContext): void {
 
 async function runDoctor(context: CliContext, options: DoctorOptions): Promise<void> {
   const { diagnose } = await import("../../doctor/doctor.ts");
-  const diagnosis = await withProgress(context, options, { label: "Checking" }, () => diagnose(context, options));
+  const diagnosis = await withProgress(context, options, { label: "Checking" }, () =>
+    diagnose(context, options),
+  );
   const { report } = diagnosis;
   const name = options.bundle === true ? defaultBundleName() : options.bundle;
   const bundle = name === undefined ? undefined : resolve(context.cwd, name);
@@ -45,7 +47,9 @@ async function runDoctor(context: CliContext, options: DoctorOptions): Promise<v
   if (bundle === undefined) return;
   const { writeBundle } = await import("../../doctor/bundle.ts");
   const { environment } = context;
-  await withProgress(context, options, { label: "Collecting" }, () => writeBundle(bundle, diagnosis, { environment, timeoutMs: options.timeout }));
+  await withProgress(context, options, { label: "Collecting" }, () =>
+    writeBundle(bundle, diagnosis, { environment, timeoutMs: options.timeout }),
+  );
   context.stderr.write(
     `Wrote ${bundle}\nCredentials are redacted, but names of hosts, users and files are not.\n`,
   );

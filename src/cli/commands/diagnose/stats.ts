@@ -82,7 +82,7 @@ function lineOf(cells: readonly string[]): string {
 async function* follow(masters: MasterConnection, { stderr }: CliContext, signal: AbortSignal) {
   let lastMs: number | undefined;
   let state: "starting" | "following" | "waiting" = "starting";
-  for (; ; await sleep(pollIntervalMs, signal)) {
+  for (;;) {
     try {
       const { samples } = await clusterStats(masters, { signal });
       state = "following";
@@ -96,5 +96,6 @@ async function* follow(masters: MasterConnection, { stderr }: CliContext, signal
       if (state === "following") stderr.write("Waiting for a leader; see weir doctor\n");
       state = "waiting";
     }
+    await sleep(pollIntervalMs, signal);
   }
 }

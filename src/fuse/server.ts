@@ -157,7 +157,8 @@ export async function startFuse(
         );
       }
       await removeDeadMounts(mountPoint);
-      if (failures.length > 0) throw toWeirError(failures[0], "Cannot publish an open file");
+      if (failures.length > 0)
+        throw toWeirError(failures[0], "Cannot commit the writes to an open file");
     },
   };
 }

@@ -60,7 +60,7 @@ export function certificateError(
   if (own === undefined) return `it holds no PEM certificate. ${hint}`;
   if (identityIn(own.toLegacyObject(), clusterName)?.role !== role) {
     const names = `"${own.subjectAltName ?? ""}", expected "URI:weir://${clusterName}/${role}/NAME"`;
-    return `its alternative name is ${names}. ${hint}, or correct clusterName`;
+    return `its subject alternative name is ${names}. ${hint}, or correct clusterName`;
   }
   const expired = chain.find((each) => remainingMs(each) < 0);
   if (expired !== undefined) return `it has expired (${expired.validTo}). ${hint}`;

@@ -67,7 +67,7 @@ export async function checkLocalDisks(
   for (const path of [master.dataDir, localState]) {
     const disk = await waitAtMost(diskTimeoutMs, statfs(path)).catch(() => undefined);
     if (disk === undefined || disk.bavail * disk.bsize >= master.reservedDiskBytes) continue;
-    const hint = `Free at least ${bytesText(master.reservedDiskBytes)}, but not in that directory`;
+    const hint = `Free at least ${bytesText(master.reservedDiskBytes)} on that disk, without deleting anything in that directory`;
     results.error("disks", `The disk of "${path}" is full`, hint);
   }
 }

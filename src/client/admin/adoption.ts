@@ -26,7 +26,7 @@ export async function adopt(
   for (const [index, { nlink, hasAcl, hasXattrs }] of before.entries()) {
     if (nlink === 1 && hasAcl !== true && hasXattrs !== true) continue;
     const reason =
-      "it has hard links, extended attributes or an access control list, which it would lose";
+      "it has hard links, extended attributes or an access control list, which would be lost when the recorded job's output replaces the file";
     throw new WeirError("NotSupported", `${recording(lineage.outputs[index]!)}: ${reason}`);
   }
   const id = await client.lineages.record({ ...lineage, madeAt });

@@ -121,7 +121,7 @@ export class PathPolicies {
   /** Tells the masters to trust the current wall clock time, so that TTL expiry resumes. */
   async acceptClock(): Promise<void> {
     const command = { kind: "setTtlClock", accept: true } as const;
-    await this.#paths.execute(command, "Cannot accept the clock");
+    await this.#paths.execute(command, "Cannot confirm the leader's clock for TTL expiry");
   }
 
   /** Sets the metadata sync interval of a tree. Undefined restores the inherited interval. */

@@ -49,7 +49,9 @@ export async function placeholdersOf(
       unseen.delete(path);
       if (own.has(path)) continue;
       if (placeholders.push(status.kind === "directory" ? `${path}/` : path) > maxPlaceholders) {
-        throw refusal(`it lists more than ${maxPlaceholders} files that are not its inputs`);
+        throw refusal(
+          `the directories that the job lists have more than ${maxPlaceholders} files that are not its inputs`,
+        );
       }
     }
   }

@@ -151,7 +151,10 @@ export class InodeCommands {
     const endIndex = await untilRemoved(id as TreeOpId, operation, this.#metadata);
     if (endIndex !== undefined) this.#invalidateName(parent, name, endIndex);
     else if (await this.#metadata.lookup(parent, name).catch(undefinedOn("NotFound"))) {
-      throw new WeirError("Unavailable", `${operation}: the result is no longer available`);
+      throw new WeirError(
+        "Unavailable",
+        `${operation}: it still exists, and the masters no longer have the result of the removal; try again`,
+      );
     }
   }
 
@@ -209,7 +212,7 @@ export class InodeCommands {
         if (below.push(status.inode) > maxLoweredDirectories) return isLowered;
         if (await this.#lowerHeights(status)) isLowered = true;
       }
-      const operation = `Cannot measure directory ${directory}`;
+      const operation = `Cannot measure the depth of directory ${directory}`;
       const { id } = await this.#session.execute(
         { kind: "lowerHeight", directory, below },
         operation,

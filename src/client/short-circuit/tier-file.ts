@@ -46,7 +46,7 @@ export class WritableTierFile {
   static async open(shared: ColocatedWorker, { path, fileId }: Place): Promise<WritableTierFile> {
     const directory = shared.directoryOf(path);
     if (directory === undefined || normalize(path) !== path) {
-      throw unavailable(path, "it is not in a shared directory");
+      throw unavailable(path, "it is outside the tier directories that the local worker shares");
     }
     const { calls, inMemory } = directory;
     const flags = constants.O_WRONLY | constants.O_NOFOLLOW;

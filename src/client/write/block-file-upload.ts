@@ -520,6 +520,6 @@ function isSilence(error: unknown): boolean {
 function deadlineExceeded(inode: InodeId): WeirError {
   return new WeirError(
     "DeadlineExceeded",
-    `Cannot write inode ${inode}: no chain of workers accepted the data in time`,
+    `Cannot write inode ${inode}: timed out waiting for workers to accept the data`,
   );
 }

@@ -83,7 +83,10 @@ export class WriteLease {
       }
       const { writeId, token, status } = taken;
       if (writeId === undefined) {
-        throw new WeirError("ProtocolError", "Cannot write: the lease has no id");
+        throw new WeirError(
+          "ProtocolError",
+          "Cannot write: the masters granted a write lease without an id",
+        );
       }
       const fresh = status ?? (await this.#targets.getStatus(this.#inode));
       // Do not await between the next two statements. Otherwise a concurrent append could find the
@@ -121,7 +124,8 @@ export class WriteLease {
     const { session } = this.#held!;
     const operation = `Cannot continue writing inode ${this.#inode}`;
     const { writeId, token } = await this.#exchange(this.#held!, operation);
-    if (writeId === undefined) throw new WeirError("ProtocolError", `${operation}: no write id`);
+    if (writeId === undefined)
+      throw new WeirError("ProtocolError", `${operation}: the masters' response has no write id`);
     this.#held = { session, writeId, token };
   }
 

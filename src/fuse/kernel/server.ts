@@ -130,7 +130,7 @@ export class KernelServer implements DeviceListener {
         const slow = [...this.#inFlight.values()].find(matches);
         if (slow === undefined) return;
         if (clock.monotonicMs() > endMs) {
-          const text = `Cannot hand over: a ${slow.kind} call is still running; try again later`;
+          const text = `Cannot hand over the mount to a new process: a ${slow.kind} call is still running; try again later`;
           throw new WeirError("Busy", text);
         }
         await sleep(5);

@@ -138,7 +138,8 @@ export class Supervisor {
 
   #onPrepared(server: Server, version: number): void {
     if (version !== handoverVersion) {
-      server.failure = "the installed release has another handover format; unmount and mount again";
+      server.failure =
+        "the installed release cannot take over this mount, because it has another handover format; unmount and mount again";
       server.process.kill("SIGKILL");
       return;
     }

@@ -51,7 +51,10 @@ function refuseIgnoredCondition({ method, headers, routeOptions }: FastifyReques
   if (method === "GET" || routeOptions.schema?.headers !== undefined) return;
   const name = ["if-match", "if-none-match", "if-unmodified-since"].find((each) => each in headers);
   if (name === undefined) return;
-  throw new WeirError("NotSupported", `Cannot apply the header "${name}" to this route`);
+  throw new WeirError(
+    "NotSupported",
+    `Cannot apply the header "${name}" to this route: it does not support conditional requests`,
+  );
 }
 
 async function admit(

@@ -135,7 +135,10 @@ export const configSchema = z
         rootUri: z
           .string()
           .regex(/^(file|s3):\/\//)
-          .refine((uri) => redactUri(uri) === uri, "expected credentials in master.rootOptions")
+          .refine(
+            (uri) => redactUri(uri) === uri,
+            "expected a URI without credentials; put them in master.rootOptions",
+          )
           .default("file:///var/lib/weir/root"),
         /** Root UFS options. For S3: endpoint, region, accessKey, secretKey, pathStyle. */
         rootOptions: z

@@ -36,6 +36,9 @@ export async function requestRestart(device: string): Promise<RestartOutcome> {
     return JSON.parse(await text(connect(`${directory}/${device}`))) as RestartOutcome;
   } catch (error) {
     if ((error as NodeJS.ErrnoException).code === "EACCES") return { error: "run it as root" };
-    return { error: "its supervisor does not answer; for a mount in a container, run it there" };
+    return {
+      error:
+        "the mount's supervisor process does not answer; for a mount in a container, run weir fuse restart in that container",
+    };
   }
 }

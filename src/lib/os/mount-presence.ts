@@ -39,7 +39,7 @@ export function announceMount(device: string, presence: MountPresence): Promise<
   server.unref();
   return new Promise((resolve, reject) => {
     server.on("error", (cause) => {
-      const text = `Cannot announce the mount: ${cause.message}`;
+      const text = `Cannot register the mount for weir fuse list: ${cause.message}`;
       reject(new WeirError("Unavailable", text, { cause }));
     });
     server.listen(socketName(device, process.pid), resolve);

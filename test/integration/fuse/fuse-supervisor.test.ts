@@ -149,7 +149,7 @@ describe("a supervised mount [needs: fuse] [needs: root]", function () {
   it("stays dead after a crash of the native transport, until it is unmounted", async () => {
     const mount = mounts.get("native")!;
     const { stderr } = await weirIn({}, ["fuse", "restart", at("native")]);
-    assert.match(stderr, /the native transport cannot hand it over/);
+    assert.match(stderr, /the native transport\), which does not support restarts/);
     process.kill(mount.servers[0]!.pid, "SIGKILL");
     await eventually("the report", async () => (await mount.log()).includes("the mount is dead"));
     await assert.rejects(writeFile(at("native/stray"), "x"), { code: "ENOTCONN" });

@@ -109,7 +109,7 @@ describe("Recorded jobs", function () {
     const other = "  up: { in: /in, out: /up, run: [cp, '{in}', '{out}'] }\n";
     assert.match(
       await refused(other),
-      /^Cannot record "up": lineage \d+ already produces "\/up" differently/,
+      /^Cannot record "up": lineage \d+ already produces "\/up" with a different job definition/,
     );
     const fine = "  fine: { out: /fine, run: date > $WEIR_OUT_0 }\n";
     const wrong = "  wrong: { in: [/fine, /nowhere], out: /wrong, run: [cat, '{in}'] }\n";

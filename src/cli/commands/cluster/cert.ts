@@ -91,7 +91,8 @@ export function registerCert(program: Command, context: CliContext): void {
         return;
       }
       if (role === "nats" && (options.name ?? role) !== role) {
-        const reason = 'NATS servers admit each other by the name "nats". Hint: omit --name';
+        const reason =
+          'NATS servers accept each other only with certificates named "nats". Hint: omit --name';
         throw new WeirError("InvalidArgument", `Cannot issue the certificate: ${reason}`);
       }
       const { name, host: hosts, ttl: lifetimeMs } = options;

@@ -34,8 +34,8 @@ export function registerDashboard(program: Command, context: CliContext): void {
     .addHelpText(
       "after",
       `
-Keep the link secret. With an admin certificate it has a new token of the admin weir-owner,
-and only the latest ${maxLinks} links stay valid. Otherwise it has your own token.`,
+Keep the link secret: it contains your token. If you use an admin certificate, it contains a new
+token for the admin user "weir-owner", and only the latest ${maxLinks} such links stay valid.`,
     )
     .action(async (options: DashboardOptions) => {
       const config = configOf(context, options);
@@ -50,7 +50,10 @@ and only the latest ${maxLinks} links stay valid. Otherwise it has your own toke
       }
       const own = masters.credentials?.token();
       if (own !== undefined && options.ttl !== undefined) {
-        throw new WeirError("InvalidArgument", "Cannot use --ttl: the link has your own token");
+        throw new WeirError(
+          "InvalidArgument",
+          "Cannot use --ttl: the link has your own token, whose lifetime cannot be changed",
+        );
       }
       const token = config.security.insecure
         ? undefined

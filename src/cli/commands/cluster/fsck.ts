@@ -49,7 +49,12 @@ Examples:
     );
   withCommonOptions(command)
     .option("--from <master>", "Master that runs the check (default: an up-to-date follower)")
-    .option("--rate <rows>", "Rows to read per second; 0 for no limit", parseCount, defaultRate)
+    .option(
+      "--rate <rows>",
+      "Metadata records to check per second; 0 for no limit",
+      parseCount,
+      defaultRate,
+    )
     .option("--limit <findings>", "Maximum number of findings to show", parseCount, defaultLimit)
     .action(async (source: string | undefined, options: FsckOptions) => {
       if (source !== undefined && options.from !== undefined) {

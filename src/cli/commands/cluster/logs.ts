@@ -17,7 +17,8 @@ import { type Output, paint, printResult, table } from "../../output.ts";
 
 const followEveryMs = 500;
 const pageLines = 2000;
-const processHelp = "An id from weir processes, or a kind of which there is only one";
+const processHelp =
+  "Process id from weir processes, or a kind such as gateway if only one is running";
 
 export function registerLogs(program: Command, context: CliContext): void {
   const add = commandsBelow(program);

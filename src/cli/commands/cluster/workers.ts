@@ -91,7 +91,7 @@ export function registerWorkers(program: Command, context: CliContext): void {
       }),
     );
 
-  command("forget <name>", "Remove a lost worker from the cluster", [
+  command("forget <name>", "Remove a stopped or unreachable worker from the cluster", [
     "forget 3",
     "forget 3 --force",
   ])

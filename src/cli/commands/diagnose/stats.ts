@@ -33,7 +33,7 @@ const columns: Readonly<Record<string, (sample: StatsSample) => string>> = {
 const legend = `
 Columns:
   READ, WRITE      Bytes that clients read and wrote, without the kernel's page cache
-  LOCAL            The part of READ that used short-circuit I/O
+  LOCAL            The part of READ taken directly from a local worker's files
   HIT              The share of READ that workers had cached
   UFS-RD, UFS-WR   Bytes that workers read from and wrote to the UFS
   META             Metadata operations

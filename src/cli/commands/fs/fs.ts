@@ -173,7 +173,7 @@ function registerWriting(command: AddCommand, context: CliContext): void {
       .addOption(
         new Option(
           "-w, --write-type <type>",
-          "How the file is persisted (default: the path's policy, then client.writeType)",
+          "How the file is persisted (default: as set with weir path, otherwise client.writeType)",
         ).choices(writeTypes),
       )
       .option(

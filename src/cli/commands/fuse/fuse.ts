@@ -189,7 +189,9 @@ async function restartMount(directory: string): Promise<number> {
   }
   if (mount.state === "dead" || mount.transport === "native") {
     const reason =
-      mount.state === "dead" ? "it is dead" : "the native transport cannot hand it over";
+      mount.state === "dead"
+        ? "it is dead"
+        : "it uses libfuse (the native transport), which does not support restarts";
     const hint = `run \`weir fuse umount ${shellWord(directory)}\` and mount again`;
     throw new WeirError("NotSupported", `${operation}: ${reason}; ${hint}`);
   }

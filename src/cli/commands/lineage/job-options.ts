@@ -41,12 +41,12 @@ export function withJobOptions(command: Command): Command {
     )
     .option(
       "--mount-point <dir>",
-      "Directory in which the job sees its files; must equal the workers' fuse.mountPoint",
+      "Show the job its inputs and outputs at their Weir paths under this directory; must equal the workers' fuse.mountPoint",
     )
     .option("--label <key=value>", "Label for filtering jobs (repeatable)", collectPairs)
     .option(
       "--nondeterministic",
-      "Persist the outputs immediately and never recompute them, because each run differs",
+      "Declare that each run gives different output; outputs are persisted immediately and never recomputed",
     )
     .option("--attempts <count>", "Maximum number of consecutive failed attempts", integerUpTo(100))
     .option("--cpus <count>", "CPU limit, such as 0.5", parseCpus)

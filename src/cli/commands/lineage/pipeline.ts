@@ -136,7 +136,7 @@ async function findRecorded(
   if (isDeepStrictEqual(recorded, [inputs, outputs, normalized(job)])) return found.id;
   throw new WeirError(
     "AlreadyExists",
-    `Cannot record "${name}": lineage ${found.id} already produces "${showPath(path)}" differently; remove it (weir lineage rm) or rename the output`,
+    `Cannot record "${name}": lineage ${found.id} already produces "${showPath(path)}" with a different job definition; remove it (weir lineage rm) or rename the output`,
   );
 }
 

@@ -14,7 +14,7 @@ export function registerRun(program: Command, context: CliContext): void {
     .addOption(
       new Option(
         "--trace",
-        "Detect inputs and outputs by first running the program on the local mount",
+        "Detect inputs and outputs by first running the program on this machine's FUSE mount",
       ).conflicts(["out", "stdout", "nondeterministic"]),
     )
     .addHelpText(

@@ -67,7 +67,7 @@ export function registerWriteback(program: Command, context: CliContext): void {
   });
   registerRetryOrDiscard(command, context, {
     description:
-      "Discard failed operations. If the UFS rejected a file's new name, the file is renamed to weir-renamed-N",
+      "Discard failed operations without applying them to the UFS. A file whose new name the UFS rejected is renamed to weir-renamed-N",
     examples: ["discard 17", "discard --all"],
     verb: "discard",
     done: "discarded",
@@ -91,7 +91,7 @@ export function registerConflicts(command: AddCommand, context: CliContext): voi
   );
   command(
     "conflicts",
-    "List conflict copies, partial files and changes that were not applied to the UFS",
+    "List write-back conflicts: copies of files changed both in Weir and in the UFS, partial files kept by a revert, and changes that were not applied",
     ["conflicts", "conflicts --dismiss"],
   )
     .option("--dismiss", "Stop reporting the listed conflicts; conflict copies are kept")

@@ -20,7 +20,10 @@ interface JobOptions extends CommonOptions {
   readonly limit?: number;
 }
 
-const background = ["--background", "Do not wait; see `weir tree ls`"] as const;
+const background = [
+  "--background",
+  "Run in the background; `weir tree ls` shows the progress",
+] as const;
 export const limitOption = [
   "--limit <size>",
   "Maximum bytes per second across all workers, such as 50MB",
@@ -53,7 +56,7 @@ export function registerDataJobs(command: AddCommand, context: CliContext): void
     );
   command(
     "free <path>",
-    "Evict persisted files from the cache, except replicas that a policy requires",
+    "Evict persisted files from the cache, except replicas that a policy requires (see weir path)",
     ["free /data", "free '/data/2024-*/**'"],
   )
     .option(...background)

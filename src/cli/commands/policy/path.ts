@@ -197,11 +197,11 @@ function registerSetting(command: AddCommand, context: CliContext): void {
 }
 
 function registerClock(command: AddCommand, context: CliContext): void {
-  command("clock", "Show whether the clock used for TTL expiry is trusted", [
+  command("clock", "Show whether TTL deletion is suspended after a clock jump or a long downtime", [
     "clock",
     "clock --accept",
   ])
-    .option("--accept", "Accept the current time as correct")
+    .option("--accept", "Confirm that the leader's clock is correct, and resume TTL deletion")
     .action((options: CommonOptions & { accept?: true }) =>
       withClient(context, options, async (client, output) => {
         if (options.accept === true) await client.policies.acceptClock();

@@ -40,7 +40,7 @@ export function registerPolicy(program: Command, context: CliContext): void {
   const policy = addGroup(
     program,
     "policy",
-    "Move or copy files between the layers of a union mount, by age, name or size",
+    "Move or copy files between the layers of a union mount (weir fs mount --layer), by age, name or size",
     ["set cool /data --from hot --to cold --older-than 30d --every 1d", "run cool --dry-run"],
   );
   const command = commandsBelow(policy);
@@ -93,7 +93,7 @@ export function registerPolicy(program: Command, context: CliContext): void {
   ])
     .option("--dry-run", "Show the matching files without migrating them")
     .option(...limitOption)
-    .option("--background", "Do not wait; see `weir tree ls`")
+    .option("--background", "Run in the background; `weir tree ls` shows the progress")
     .action((name: string, options: RunOptions) =>
       withPaths(context, options, ["run policy", name], async (client, output) => {
         const started = await client.dataPolicies.run(name, {

@@ -28,10 +28,12 @@ const labels = {
 };
 
 export function registerTree(program: Command, context: CliContext): void {
-  const tree = addGroup(program, "tree", "Manage background operations on directory trees", [
-    "ls",
-    "wait 3",
-  ]);
+  const tree = addGroup(
+    program,
+    "tree",
+    "Manage background operations, such as those of weir fs load and weir policy run",
+    ["ls", "wait 3"],
+  );
   const command = commandsBelow(tree);
   command("ls", "List running and recently finished operations", ["ls", "ls --json"]).action(
     (options: CommonOptions) =>

@@ -79,7 +79,7 @@ export function clusterRoutes(api: Api, { config, quorum }: Gateway): void {
 
   api.delete(
     "/workers/:id",
-    describe("forgetWorker", "Remove a lost worker from the cluster", {
+    describe("forgetWorker", "Remove a stopped or unreachable worker from the cluster", {
       params: idParams,
       querystring: schemas.forgetQuery,
       response: { 200: schemas.forgottenWorker },

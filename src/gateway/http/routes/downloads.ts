@@ -89,7 +89,10 @@ async function respond(reply: FastifyReply, file: FileHandle, name: string): Pro
   const { method, headers } = reply.request;
   const { status, size } = file;
   if (!isExpected(headers, status)) {
-    throw new WeirError("VersionConflict", "Cannot read the file: the precondition failed");
+    throw new WeirError(
+      "VersionConflict",
+      "Cannot read the file: the If-Match or If-Unmodified-Since precondition failed",
+    );
   }
   const validators = { etag: etagOf(status), "last-modified": lastModifiedOf(status) };
   if (isUnmodified(headers, status)) return reply.code(304).headers(validators).send();

@@ -130,11 +130,15 @@ function dataPolicyRoutes(api: Api): void {
 
   api.post(
     "/data-policies/:name/run",
-    describe("runDataPolicy", "Start a run as a data job", {
-      params: schemas.nameParams,
-      body: schemas.dataPolicyRun,
-      response: { 201: dataJob },
-    }),
+    describe(
+      "runDataPolicy",
+      "Run a data policy now, and return the data job that tracks the run",
+      {
+        params: schemas.nameParams,
+        body: schemas.dataPolicyRun,
+        response: { 201: dataJob },
+      },
+    ),
     async ({ client, params, body }, reply) => {
       const { dryRun: isDryRun = false, bytesPerSecond } = body ?? {};
       const started = await client.dataPolicies.run(params.name, { isDryRun, bytesPerSecond });

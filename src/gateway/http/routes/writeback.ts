@@ -69,10 +69,14 @@ export function writebackRoutes(api: Api): void {
 
   api.post(
     "/writeback/revert",
-    describe("revertFile", "Return a file to its UFS version, keeping NAME.partial-N", {
-      body: pathQuery,
-      response: { 200: schemas.reverted },
-    }),
+    describe(
+      "revertFile",
+      "Revert a file to its UFS version; newer content is kept as NAME.partial-N",
+      {
+        body: pathQuery,
+        response: { 200: schemas.reverted },
+      },
+    ),
     async ({ client, body }) => ({
       finished: await client.writeback.revert(fromApiPath(body.path)),
     }),

@@ -47,7 +47,7 @@ export const cluster = z.object({
   leader: z.string().optional(),
   inodes: count.optional(),
   masters: z.array(master),
-  elections: z.array(election).describe("Those that the running masters saw, newest first"),
+  elections: z.array(election).describe("Elections that the running masters saw, newest first"),
   workers: z.array(worker),
   capacity: z.array(tier).describe("Totals of the live workers, fastest medium first"),
   unpersistedBytes: totalBytes.optional().describe("Size of all files that are not in a UFS yet"),
@@ -85,7 +85,9 @@ const clusterProblem = z.object({
   message: z.string(),
   hint: z.string().describe("How to fix it"),
   count: count.describe("Affected files or operations; otherwise 1"),
-  examples: z.array(z.object({ path: shownPath, detail: z.string() })).describe("For admins"),
+  examples: z
+    .array(z.object({ path: shownPath, detail: z.string() }))
+    .describe("Some of the affected paths; shown only to admins"),
   mountId: count.optional(),
   worker: count.optional(),
 });

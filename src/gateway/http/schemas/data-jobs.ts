@@ -16,7 +16,9 @@ export type NewDataJob = z.input<typeof newDataJob>;
 
 export const jobProgress = z.object({
   id: count,
-  state: z.enum(["running", "done", "cancelled"]).describe("Check `failed` when it is done"),
+  state: z
+    .enum(["running", "done", "cancelled"])
+    .describe("`done` does not imply success: `failed` counts the files that failed"),
   startedAtMs: epochMs,
   scanned: count.describe("Directory entries examined"),
   matched: count.describe("Files selected"),
@@ -40,7 +42,7 @@ export const dataJob = jobProgress.extend({
   dryRun: z.boolean(),
   uid: count.optional().describe("The user who started it; absent for an admin"),
   totalBytes: totalBytes.optional().describe("The final value of `processedBytes`, if known"),
-  remainingMs: count.optional().describe("An estimate"),
+  remainingMs: count.optional().describe("Estimated time until the job finishes"),
 });
 export type DataJob = z.infer<typeof dataJob>;
 

@@ -18,7 +18,10 @@ const settings = {
   captureStdout: z.boolean().default(false).describe("Standard output becomes the first output"),
   shell: z.boolean().default(false).describe('Run with /bin/sh; files are "$WEIR_IN_0" and so on'),
   directory: z.string().optional().describe("Relative working directory"),
-  mountPoint: z.string().optional().describe("Show the job its files below this directory"),
+  mountPoint: z
+    .string()
+    .optional()
+    .describe("Directory under which the job sees its inputs and outputs at their Weir paths"),
   labels: textMap.default({}),
   deterministic: z.boolean().default(true).describe("If false, outputs are never recomputed"),
   maxAttempts: z.int().min(1).max(100).optional(),
@@ -129,7 +132,9 @@ const node = step.extend({
       "persisted",
       "deleted",
     ])
-    .describe("The last four describe a finished job's outputs. `cached`: only on workers."),
+    .describe(
+      "`lost`, `cached` (not yet persisted), `persisted` and `deleted` describe a finished job's outputs",
+    ),
   command: z.string().describe("The start of the command line"),
   worker: count.optional().describe("Where it runs, or last ran"),
 });
@@ -164,7 +169,9 @@ export type RecoveryList = z.infer<typeof recoveryList>;
 const files = z.object({
   files: count,
   bytes: totalBytes,
-  examples: z.array(z.object({ path: shownPath, size: count })).describe("The first 100"),
+  examples: z
+    .array(z.object({ path: shownPath, size: count }))
+    .describe("The first 100 of these files"),
 });
 
 /** `GET /workers/{id}/impact`: the consequences of losing this worker now. Admins only. */

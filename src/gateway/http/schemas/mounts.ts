@@ -75,4 +75,6 @@ export const mountChanges = z.strictObject({
 export const unmountQuery = pathQuery.extend({
   force: queryFlag.describe("Discard unpersisted changes"),
 });
-export const unmounted = z.object({ discarded: count.describe("Write-back operations") });
+export const unmounted = z.object({
+  discarded: count.describe("Number of write-back operations discarded"),
+});

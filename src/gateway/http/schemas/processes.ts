@@ -29,7 +29,9 @@ export const processInfo = z.object({
   residentBytes: z.number(),
   logLevel,
   wallClockMs: z.number(),
-  clockSkewMs: z.number().describe("Minimum lead of the process's clock over the gateway's"),
+  clockSkewMs: z
+    .number()
+    .describe("Minimum difference from the gateway's clock; positive if the process is ahead"),
   certificateExpiresAtMs: z.number().optional(),
   disks: z.array(
     z.object({
@@ -102,7 +104,10 @@ export const auditRecord = z.looseObject({
   operation: z.string().optional(),
   result: z.string().optional(),
   target: z.unknown().optional(),
-  dropped: z.number().optional().describe("Set on a record that only counts omitted records"),
+  dropped: z
+    .number()
+    .optional()
+    .describe("Number of audit records that were dropped; this record stands in for them"),
 });
 export type AuditRecord = z.infer<typeof auditRecord>;
 

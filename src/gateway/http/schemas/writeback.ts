@@ -69,5 +69,7 @@ export const conflictChoice = z.union([
 
 /** `POST /writeback/revert` with the body `{"path": ...}` */
 export const reverted = z.object({
-  finished: z.boolean().describe("If false, it completes after earlier write-back"),
+  finished: z
+    .boolean()
+    .describe("If false, the revert completes once earlier write-back operations finish"),
 });

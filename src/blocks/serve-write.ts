@@ -62,7 +62,7 @@ export async function serveWrite(
     }
     count(message, 1);
     if (queued.cost > share.held || queued.calls > maxQueuedCalls) {
-      refuse("the writer sent more than its credit allows");
+      refuse("the writer exceeded its flow control window");
       return;
     }
     // Copy small payloads. Each is a view into a large receive buffer, which could not be freed

@@ -135,7 +135,10 @@ async function enableControllers(group: string): Promise<void> {
   }
   const missing = controllers.filter((each) => !known.split(/\s+/).includes(each));
   if (missing.length > 0) {
-    throw new WeirError("NotSupported", `"${group}" does not control ${missing.join(" and ")}`);
+    throw new WeirError(
+      "NotSupported",
+      `"${group}" lacks required cgroup controllers: ${missing.join(" and ")}`,
+    );
   }
   await writeFile(
     join(group, "cgroup.subtree_control"),

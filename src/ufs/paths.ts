@@ -69,7 +69,10 @@ export function internalComponentsOf(path: string, operation: string): readonly 
  */
 export function rejectExchangePath(path: string, operation: string): void {
   if (!isExchangePath(path)) return;
-  throw new WeirError("InvalidArgument", `${operation}: the name is reserved for exchanging files`);
+  throw new WeirError(
+    "InvalidArgument",
+    `${operation}: the name is reserved for temporary use while Weir swaps two files`,
+  );
 }
 
 /** Splits a path, which must not be the root, into its parent and last component. */

@@ -136,7 +136,10 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
       const authentic = tokens.filter((token) => options.tokens?.isAuthentic(token) === true);
       const granted = new Set(authentic.flatMap(({ grants }) => grants.map(blockFileName)));
       if (!blockFiles.every((blockFile) => granted.has(blockFileName(blockFile)))) {
-        throw new WeirError("PermissionDenied", "Cannot sync a block file without its token");
+        throw new WeirError(
+          "PermissionDenied",
+          "Cannot sync a block file: the request has no valid access token for it",
+        );
       }
     }
     const failed: number[] = [];

@@ -56,6 +56,6 @@ describe("the control groups of jobs", () => {
         /is not a cgroup v2 directory; expected .*jobCgroup/,
       );
       const half = await JobGroups.open(await madeUp(directory, "memory pids\n"), "worker-1");
-      await assert.rejects(half.make(wanted), /does not control cpu/);
+      await assert.rejects(half.make(wanted), /lacks required cgroup controllers: cpu/);
     }));
 });

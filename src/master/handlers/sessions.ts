@@ -84,7 +84,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
     if (request.sequence >= sequencesEnd) {
       throw new WeirError(
         "InvalidArgument",
-        `Cannot accept sequence ${request.sequence}: expected one below ${sequencesEnd}`,
+        `Cannot accept request sequence number ${request.sequence}: expected one below ${sequencesEnd}`,
       );
     }
     const isReady =

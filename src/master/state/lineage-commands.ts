@@ -178,7 +178,7 @@ function requireReproducible(context: Context, input: LineageInput): void {
 export function startAttempt(context: Context, command: CommandOf<"startAttempt">): CommandResult {
   const lineage = requireLineage(context, command.lineage);
   if (lineage.running !== undefined) {
-    refuse("Busy", `attempt ${lineage.running.epoch} is in flight`);
+    refuse("Busy", `the job is already running (attempt ${lineage.running.epoch})`);
   }
   if (lineage.state === "failed") refuse("JobFailed", `it failed ${lineage.failures} times`);
   if (workerOf(context.state, command.worker) === undefined) {
@@ -309,7 +309,7 @@ function requireAllOutputs(
     byInode.size !== lineage.outputs.length ||
     command.outputs.length !== lineage.outputs.length
   ) {
-    refuse("InvalidArgument", "there are outputs that the lineage does not have");
+    refuse("InvalidArgument", "the run reported more outputs than were recorded for the job");
   }
   requireHolders(context, [command.worker]);
   const { blockSizeBytes } = context;
@@ -346,7 +346,7 @@ export function invalidateLineage(
     !lineage.outputs.every(({ inode }) => outputIds.has(inode)) ||
     outputIds.size !== lineage.outputs.length
   ) {
-    refuse("InvalidArgument", "these are not the outputs of the lineage");
+    refuse("InvalidArgument", "the outputs differ from those recorded for the job");
   }
   if (inputs.length !== lineage.inputs.length) {
     refuse(

@@ -195,7 +195,10 @@ export class Bootstrapper {
     if (this.#identity.clusterId === clusterId) return;
     const nodeId = members.find((member) => member.name === name)?.nodeId;
     if (this.#identity.stage !== "empty" || this.#isWriting || nodeId === undefined) {
-      throw new WeirError("Stale", "Cannot form the cluster: this master is not empty");
+      throw new WeirError(
+        "Stale",
+        "Cannot form the cluster: this master already belongs to a cluster, is joining one, or is not a proposed member",
+      );
     }
     this.#checkListed(members);
     this.#isWriting = true;
@@ -217,7 +220,10 @@ export class Bootstrapper {
       return this.#identity.nodeId!;
     }
     if (this.#identity.stage !== "empty" || this.#isWriting) {
-      throw new WeirError("Stale", "Cannot join a cluster: this master is not empty");
+      throw new WeirError(
+        "Stale",
+        "Cannot join a cluster: this master already belongs to one, or is forming or joining one",
+      );
     }
     const nodeId = randomUUID();
     // Save `members` without adding this node. It must not count itself as a member until a

@@ -209,7 +209,7 @@ export function answerHello(
     case "snapshot":
       if (self.stage !== "member") return refuse("the cluster is not formed yet", false);
       if (caller.clusterId === undefined || caller.nodeId === undefined) {
-        return refuse("it has no data");
+        return refuse("it has not joined a cluster: it sent no cluster id or no node id");
       }
       if (roster.wasRemoved(caller.nodeId, caller.knownAt)) {
         return refuse(`node ${caller.nodeId} was removed from the cluster`, true, true);

@@ -530,7 +530,10 @@ class Link {
     }
     if (this.#silentProbes++ >= (this.#isAccepted ? silenceProbes : firstFrameProbes)) {
       this.close(
-        new WeirError("Unavailable", `Cannot talk to ${this.#connection.peer}: it is silent`),
+        new WeirError(
+          "Unavailable",
+          `Cannot talk to ${this.#connection.peer}: it does not respond to keepalive probes`,
+        ),
       );
       return;
     }

@@ -244,7 +244,12 @@ export class RpcServer {
   }
 
   #drop(connection: ServedConnection, reason: string): void {
-    connection.drop(new WeirError("Busy", `Stopped waiting for a first frame: ${reason}`));
+    connection.drop(
+      new WeirError(
+        "Busy",
+        `Closed a new connection before its first message was received: ${reason}`,
+      ),
+    );
     if (!this.#isCrowded) this.#logger.warn({ error: reason }, "closed a connection");
     this.#isCrowded = true;
   }

@@ -204,7 +204,10 @@ class HttpFiles {
     if (this.#index !== undefined) {
       const names = (await this.#directories(operation, signal)).get(path);
       if (names !== undefined) return names;
-      throw new WeirError("NotFound", `${operation}: the index has no such directory`);
+      throw new WeirError(
+        "NotFound",
+        `${operation}: the mount's index file lists no such directory`,
+      );
     }
     const known = this.#listed;
     if (isLaterPage && known?.path === path && performance.now() - known.atMs < listingMs) {

@@ -55,5 +55,8 @@ async function longPart(
     if (found !== undefined) return found.slice(prefix.length);
     token = page.token;
   } while (token !== undefined);
-  throw new WeirError("NotFound", `${operation}: no key matches this abbreviated name`);
+  throw new WeirError(
+    "NotFound",
+    `${operation}: the name has the form that Weir uses to shorten long S3 keys, but no key matches it`,
+  );
 }

@@ -394,7 +394,10 @@ class S3FileSystem implements UnderFileSystem {
     rejectExchangePath(path, operation);
     const { key, isObject } = await this.#target(path, operation);
     if (isObject)
-      throw new WeirError("InvalidArgument", `${operation}: it is the name of an object`);
+      throw new WeirError(
+        "InvalidArgument",
+        `${operation}: this escaped name refers to an S3 object, so it cannot name a directory`,
+      );
     if ((await this.#bucket.head(key, operation)) !== undefined) {
       throw new WeirError("AlreadyExists", `${operation}: the path exists and is not a directory`);
     }

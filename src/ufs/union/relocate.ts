@@ -125,7 +125,7 @@ async function dropAncestorWhiteouts(
     if (!(await layers.hasWhiteout(prefix))) continue;
     throw new WeirError(
       "InvalidArgument",
-      `${operation}: a whiteout restricts a parent directory to layer "${layers.write.name}"`,
+      `${operation}: a parent directory was deleted or replaced earlier, and its deletion marker (whiteout) would hide the file outside layer "${layers.write.name}"`,
     );
   }
 }

@@ -34,7 +34,7 @@ export async function openEngine(
   if (owner.user.uid === 0) {
     throw new WeirError(
       "ConfigInvalid",
-      'Cannot use "worker.engine": its nodes would run jobs as root, expected "worker.jobUser"',
+      'Cannot use "worker.engine": its nodes would run jobs as root; set "worker.jobUser" to an unprivileged user',
     );
   }
   const engine = engineOf(settings, owner, dirname(scratchDir));

@@ -79,7 +79,12 @@ export class RunningJobs {
     run.cancelExpiry();
     run.cancelExpiry = this.#clock.after(retentionMs, () => {
       this.#byEpoch.delete(epoch);
-      run.abort.abort(new WeirError("Cancelled", "No leader has claimed the job"));
+      run.abort.abort(
+        new WeirError(
+          "Cancelled",
+          "The leader changed, and no new leader took over the job in time",
+        ),
+      );
     });
   }
 

@@ -81,9 +81,13 @@ async function inTree(tree: string, recorded: RecordedFiles): Promise<JobFiles> 
       ? mkdir(within(path), { recursive: true, mode: 0o700 })
       : writeFile(within(path), "", { mode: 0o600 });
     await staging.catch((cause: unknown) => {
-      throw new WeirError("JobFailed", `Cannot stage "${path}": record the job again`, {
-        cause,
-      });
+      throw new WeirError(
+        "JobFailed",
+        `Cannot recreate "${path}", which the traced job expects to exist; record the job again`,
+        {
+          cause,
+        },
+      );
     });
   }
   return { inputs, outputs };

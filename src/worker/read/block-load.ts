@@ -163,7 +163,11 @@ export class Load {
       const available = Math.min(end, this.written);
       const piece = Buffer.allocUnsafeSlow(Math.min(available - at, max));
       const { bytesRead } = await this.#file!.read(piece, 0, piece.length, this.#position + at);
-      if (bytesRead === 0) throw new WeirError("Internal", "A file that is being loaded shrank");
+      if (bytesRead === 0)
+        throw new WeirError(
+          "Internal",
+          "Cannot read a block that is being cached: its local file was truncated",
+        );
       at += bytesRead;
       yield piece.subarray(0, bytesRead);
     }

@@ -124,7 +124,10 @@ export class BlockLoader {
     if (isHere()) return;
     const operation = `Cannot cache block ${blockIndex} of "${blockFileName(blockFile)}"`;
     if (!this.#canStartLoad) {
-      throw new WeirError("Busy", `${operation}: ${this.#loads.size} blocks are being loaded`);
+      throw new WeirError(
+        "Busy",
+        `${operation}: too many blocks are being loaded at once (${this.#loads.size})`,
+      );
     }
     const load = await this.#loadOf(request, { ...source, isPreload: true }, others);
     if (load === undefined) {

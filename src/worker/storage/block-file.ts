@@ -230,14 +230,17 @@ export function decodeSidecar(
 ): DecodedSidecar {
   const body = encoded.subarray(0, Math.max(0, encoded.length - 4));
   if (encoded.length < 4 || crc32(body) !== encoded.readUInt32BE(body.length)) {
-    throw new WeirError("Corrupt", "Cannot read a block file's sidecar: checksum mismatch");
+    throw new WeirError("Corrupt", "Cannot read a block file's metadata file: checksum mismatch");
   }
   const { inode, writeId, blocks, revision, run, ...rest } = decode(sidecar, body, "sidecar");
   const blockFile = new BlockFile({ id: { inode, writeId }, ...rest, ...place });
   blockFile.revision = revision;
   for (const { index, length, crcs } of blocks) {
     if (crcs.length !== 4 * Math.ceil(length / crcUnitBytes)) {
-      throw new WeirError("Corrupt", "Cannot read a block file's sidecar: checksums are missing");
+      throw new WeirError(
+        "Corrupt",
+        "Cannot read a block file's metadata file: checksums are missing",
+      );
     }
     blockFile.blocks.set(index, { length, crcs: checksumsOf(crcs) });
     blockFile.bytes += length;

@@ -36,7 +36,11 @@ export class SidecarThread {
   }
 
   #fail(reason: string, cause?: unknown): void {
-    this.#failure ??= new WeirError("Internal", `Cannot read sidecars: ${reason}`, { cause });
+    this.#failure ??= new WeirError(
+      "Internal",
+      `Cannot read the metadata files of stored blocks: ${reason}`,
+      { cause },
+    );
     this.#pending?.reject(this.#failure);
   }
 }

@@ -172,7 +172,13 @@ export class WorkerTasks {
     this.#answered.clear();
     for (const [taskId, running] of this.#running) {
       if (isJob(running)) this.#jobs.leave(running);
-      else running.abort.abort(new WeirError("Cancelled", `Leader term ${running.term} is over`));
+      else
+        running.abort.abort(
+          new WeirError(
+            "Cancelled",
+            `The task was cancelled: a leader was elected after it was assigned in term ${running.term}`,
+          ),
+        );
       this.#running.delete(taskId);
     }
   }
@@ -251,7 +257,11 @@ export class WorkerTasks {
 
   #permit({ term, abort }: Running): void {
     abort.signal.throwIfAborted();
-    if (term !== this.#term) throw new WeirError("Cancelled", `Leader term ${term} is over`);
+    if (term !== this.#term)
+      throw new WeirError(
+        "Cancelled",
+        `The task was cancelled: a leader was elected after it was assigned in term ${term}`,
+      );
     this.#lease.check();
   }
 }

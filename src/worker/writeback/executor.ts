@@ -133,7 +133,7 @@ export class WritebackExecutor {
         if (!(ufs instanceof UnionFileSystem)) {
           throw new WeirError(
             "NotSupported",
-            `Cannot move "${path}" in ${ufs.uri}: it has no layers`,
+            `Cannot move "${path}" in ${ufs.uri}: only a union mount has layers to move files between`,
           );
         }
         return {

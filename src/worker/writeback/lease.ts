@@ -48,5 +48,8 @@ export class WritebackLease {
 }
 
 function ended(): WeirError {
-  return new WeirError("Cancelled", "The write-back lease expired because no leader responded");
+  return new WeirError(
+    "Cancelled",
+    "This worker's permission to write to the UFS expired because no leader responded",
+  );
 }

@@ -117,7 +117,7 @@ describe("jobs on Kubernetes [needs: root]", function () {
       api.trouble = "mute";
       const settings = engineSchema.parse(usual());
       const asRoot = { scratchDir: attempt.path, logger: silentLogger };
-      await assert.rejects(openEngine(settings, asRoot), { message: /expected "worker.jobUser"/ });
+      await assert.rejects(openEngine(settings, asRoot), { message: /set "worker.jobUser"/ });
       const { runner } = await openEngine(settings, {
         ...asRoot,
         user: { uid: 65534, gid: 65534 },

@@ -519,10 +519,7 @@ describe("a union UFS", () => {
         await put(archive, "d/x", "x");
         await remove(ufs, "d");
         await put(ufs, "d/y", "y");
-        await assert.rejects(
-          ufs.relocate("d/y", down),
-          /restricts a parent directory to layer "hot"/,
-        );
+        await assert.rejects(ufs.relocate("d/y", down), /would hide the file outside layer "hot"/);
         await assert.rejects(ufs.relocate("g", down), /it does not exist/);
         const toArchive = { from: "hot", to: "archive" };
         await assert.rejects(ufs.relocate("f", toArchive), (e) => hasCode(e, "ReadOnly"));

@@ -47,7 +47,8 @@ export function putXattr(
   if (value !== undefined) {
     count++;
     bytes += xattrBytesOf(name, value);
-    if (count > maxXattrs) refuse("NoSpace", `it has ${maxXattrs} extended attributes`);
+    if (count > maxXattrs)
+      refuse("NoSpace", `it has ${maxXattrs} extended attributes, which is the limit`);
     if (bytes > maxXattrBytes) {
       const detail = `its extended attributes would have ${bytes} bytes, expected at most ${maxXattrBytes}`;
       refuse("NoSpace", detail);

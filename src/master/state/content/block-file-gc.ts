@@ -91,8 +91,11 @@ export function moveExtents(context: Context, command: CommandOf<"moveExtents">)
     refuse("Stale", `garbage collection ${writeId} is no longer running`);
   const size = bytesOf(extents);
   if (extents.length > moveLimit || size > context.blockSizeBytes) {
-    const wanted = `${moveLimit} in one block at most`;
-    refuse("InvalidArgument", `${extents.length} extents have ${size} bytes, expected ${wanted}`);
+    const wanted = `at most ${moveLimit} extents that fit in one block`;
+    refuse(
+      "InvalidArgument",
+      `one garbage collection step would move ${extents.length} extents (${size} bytes), expected ${wanted}`,
+    );
   }
   const holders = [...new Set(command.holders)];
   requireHolders(context, holders);

@@ -251,7 +251,11 @@ export function retain(context: Context, command: CommandOf<"retain">): CommandR
   const known = readingsOf(context.state, inode.id);
   const isKnown = known.some((each) => each.session === session && each.version === version);
   if (!isKnown) {
-    if (known.length >= maxReadings) refuse("Busy", `${known.length} versions of it are held`);
+    if (known.length >= maxReadings)
+      refuse(
+        "Busy",
+        `readers already retain ${known.length} versions of the file, which is the limit`,
+      );
     context.state.write(readings, readingKey(inode.id), [...known, { session, version }]);
     holdInode(context, inode.id);
   }

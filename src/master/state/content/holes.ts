@@ -102,7 +102,7 @@ export function requirePunchable(context: Context, inode: Inode, { from }: ByteR
   if (isClearedAtOnce(inode) && blocks <= maxBlocks) return;
   refuse(
     "NotSupported",
-    `the file has ${inode.extentCount} extents and ${blocks} blocks in the UFS`,
+    `the file is too large or too fragmented to punch a hole in its persisted data (${inode.extentCount} extents, ${blocks} blocks in the UFS)`,
   );
 }
 

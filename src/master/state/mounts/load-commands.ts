@@ -56,7 +56,10 @@ export function loadPage(context: Context, command: CommandOf<"loadPage">): Comm
   const movedIndex = movedIndexOf(context.state, directory);
   const changedIndex = command.omitsChanged === true ? 0 : directory.removedIndex;
   if (command.listedAtIndex < Math.max(changedIndex, movedIndex)) {
-    refuse("Stale", `the UFS was listed at index ${command.listedAtIndex}, before a change`);
+    refuse(
+      "Stale",
+      `the UFS listing is outdated: the directory was changed or moved after it was listed at log index ${command.listedAtIndex}`,
+    );
   }
   if (command.entries.length > 0) markInUfs(context, directory);
   for (const entry of command.entries) {

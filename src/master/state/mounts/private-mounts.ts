@@ -17,5 +17,8 @@ export function privateMode(mode: number): number {
 export function requirePrivate(context: Context, inode: Inode, mode: number): void {
   if (!inode.mountPoint || (mode & groupAndOtherBits) === 0) return;
   if (mountOf(context.state, inode.mountId)?.sharedMode === undefined) return;
-  refuse("NotPermitted", "it is the root of a mount that is not shared; share the mount first");
+  refuse(
+    "NotPermitted",
+    "it is the root of a private mount, which cannot grant access to group or others; share the mount first",
+  );
 }

@@ -399,7 +399,7 @@ const greatestId = 2 ** 32 - 2;
 function requireIds({ uid, gid }: CommandOf<"create" | "setAttributes">): void {
   for (const id of [uid, gid]) {
     if (id === undefined || id <= greatestId) continue;
-    refuse("InvalidArgument", `user or group ${id}, expected at most ${greatestId}`);
+    refuse("InvalidArgument", `the uid or gid is ${id}, expected at most ${greatestId}`);
   }
 }
 

@@ -24,7 +24,10 @@ export function publish(context: Context, command: CommandOf<"publish">): Comman
   const parent = requireWritableDirectory(context, command.parent);
   const file = requireInode(context, command.inode);
   if (file.unpublished?.session !== context.session || file.unpublished.parent !== parent.id) {
-    refuse("LeaseLost", "the session holds no such unnamed file for this directory");
+    refuse(
+      "LeaseLost",
+      "it is not an unnamed temporary file that this session created in this directory",
+    );
   }
   if (file.lease !== undefined || file.draft !== undefined) {
     refuse("InvalidArgument", "it is being written; flush it first");

@@ -65,7 +65,11 @@ export function lock(context: Context, command: CommandOf<"lock">): CommandResul
   const status = statusOf(node);
   if (obstacle === undefined) {
     const after = withLock(own, held);
-    if (!fitsLimit(after, held)) refuse("TooManyLocks", `the file has ${held.length} locks`);
+    if (!fitsLimit(after, held))
+      refuse(
+        "TooManyLocks",
+        `the file has ${held.length} locks, and this request would exceed the limit`,
+      );
     settle(context, inode, { held: after, waiting }, partsWithin(own, before));
     return { ok: true, status };
   }
@@ -79,7 +83,10 @@ export function lock(context: Context, command: CommandOf<"lock">): CommandResul
     refuse("TooManyLocks", `${waiting.length} lock requests are already waiting`);
   }
   if (family === "fcntl" && wouldDeadlock(context.state, own, held)) {
-    refuse("Deadlock", `session ${obstacle.session} has a lock on it, and waits for this one`);
+    refuse(
+      "Deadlock",
+      `session ${obstacle.session} has a lock on it, and waiting would cause a deadlock`,
+    );
   }
   const { position } = context;
   const after = { held, waiting: [...waiting, { position, lock: own }] };
@@ -194,7 +201,11 @@ export function unlock(context: Context, command: CommandOf<"unlock">): CommandR
   const { held, waiting } = locksOf(context.state, inode);
   const isOver = isWhole(command) ? waiting.filter((each) => isSameOwner(each.lock, own)) : [];
   const left = withoutRange(own, held);
-  if (!fitsLimit(left, held)) refuse("TooManyLocks", `the file has ${held.length} locks`);
+  if (!fitsLimit(left, held))
+    refuse(
+      "TooManyLocks",
+      `the file has ${held.length} locks, and this request would exceed the limit`,
+    );
   for (const { position } of isOver) context.notes.changes.endedWaits.push(position);
   const after = { held: left, waiting: waiting.filter((each) => !isOver.includes(each)) };
   settle(context, inode, after, partsWithin(own, held));

@@ -119,7 +119,7 @@ export function stepTreeOp(context: Context, command: CommandOf<"stepTreeOp">): 
   if (cursor === undefined || cursor.after !== after || isOver || isAhead) {
     refuse(
       "Stale",
-      `the step does not match the cursor of operation ${id} in directory ${directory}`,
+      `this step does not continue from the saved position of recursive operation ${id} in directory ${directory}`,
     );
   }
   const progress = new TreeProgress(context, id, treeOp);

@@ -78,7 +78,7 @@ function reserveSlot(context: Context): void {
   const over = ids.filter((id) => isOver(treeOpOf(context.state, id)!));
   const inFlight = ids.length - over.length;
   if (inFlight >= maxRunningTreeOps) {
-    refuse("Busy", `${inFlight} tree operations are already running; retry later`);
+    refuse("Busy", `${inFlight} recursive operations are already running; retry later`);
   }
   const pruned = over.slice(0, Math.max(0, over.length + 1 - rememberedTreeOps));
   if (pruned.length === 0) return;

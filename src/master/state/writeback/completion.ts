@@ -212,7 +212,7 @@ export function discardWriteback(
   } else {
     refuse(
       "InvalidArgument",
-      "the rename did not fail because of its name: fix the cause, then run weir writeback retry",
+      "a rename can be discarded only if the UFS rejected the new name; fix the cause, then run weir writeback retry",
     );
   }
   return { ok: true };

@@ -115,7 +115,10 @@ export function ufsConflict(context: Context, command: CommandOf<"ufsConflict">)
   const op = writebackOpOf(context.state, command.op);
   const { reason, path } = command.obstacle;
   if (op === undefined || path === "" || !isWithin(targetPathOf(op), path)) {
-    refuse("Stale", `operation ${command.op} no longer writes "${path}"`);
+    refuse(
+      "Stale",
+      `the conflict is outdated: write-back operation ${command.op} no longer writes "${path}"`,
+    );
   }
   if (reason !== "baseLost") divertName(context, op, { ...command, path });
   else salvage(context, op, command);
@@ -130,7 +133,10 @@ function salvage(context: Context, op: WritebackOp, command: CommandOf<"ufsConfl
   const { action, mountId } = op;
   const file = action.kind === "persist" ? inodeOf(context.state, action.inode) : undefined;
   if (action.kind !== "persist" || file?.source === undefined) {
-    refuse("Stale", `operation ${op.id} no longer reads the UFS`);
+    refuse(
+      "Stale",
+      `the conflict is outdated: write-back operation ${op.id} no longer needs data from the file's previous UFS object`,
+    );
   }
   if (file.form === "source") {
     // The file was not modified through Weir, so nothing is lost by dropping the upload. The next

@@ -43,13 +43,17 @@ export function isStagingInUse(reader: PointReader, id: BlockFileName): boolean 
 export function startStaging(context: Context, command: CommandOf<"startStaging">): CommandResult {
   const { state } = context;
   const { inode, writeId, path } = command;
-  if (!isStagingPath(path)) refuse("InvalidArgument", "the path is not a staging path");
+  if (!isStagingPath(path))
+    refuse(
+      "InvalidArgument",
+      "the path is not one reserved for temporary UFS copies of block files",
+    );
   const file = requireInode(context, inode);
   requireWritableMount(context, file);
   if (blockFileUse(state, command) === "unknown") refuse("NotFound", "no such block file");
   if (file.lease?.writeId === writeId) refuse("Busy", "the block file is still being written");
   if ((stagingOf(state, command)?.path ?? path) !== path)
-    refuse("Busy", "it already has a staging object");
+    refuse("Busy", "a temporary UFS copy of the block file is already recorded");
   const mount = mountTargetOf(mountOf(state, file.mountId)!);
   state.write(staging, stagingKey(inode, writeId), { path, mount });
   return { ok: true };
@@ -65,7 +69,7 @@ export function finishStaging(
   const { inode, writeId, path, fingerprint } = command;
   const started = stagingOf(context.state, command);
   if (started?.path !== path || blockFileOf(context.state, inode, writeId) === undefined) {
-    refuse("Stale", "the staging object is no longer needed");
+    refuse("Stale", "the temporary UFS copy of the block file is no longer needed");
   }
   markStaged(context, { inode, writeId }, { mountId: started.mount.id, path, fingerprint });
   return { ok: true };
@@ -77,9 +81,10 @@ export function forgetStaging(
   command: CommandOf<"forgetStaging">,
 ): CommandResult {
   const { inode, writeId, path } = command;
-  if (stagingOf(context.state, command)?.path !== path) refuse("NotFound", "no such object");
+  if (stagingOf(context.state, command)?.path !== path)
+    refuse("NotFound", "no temporary UFS copy of the block file is recorded at this path");
   if (isStagingInUse(context.state, command)) {
-    refuse("Busy", "the staging object is in use");
+    refuse("Busy", "the temporary UFS copy of the block file is still in use");
   }
   context.state.delete(stagingKey(inode, writeId));
   return { ok: true };

@@ -204,12 +204,12 @@ describe("the mount table", () => {
         ...{ kind: "setAttributes" as const, inode: machine.at("/m").id, mode },
         ...{ uid: undefined, gid: undefined, atime: undefined, mtime: undefined },
       });
-      assert.match(machine.refused("NotPermitted", chmod(0o710)), /not shared/);
+      assert.match(machine.refused("NotPermitted", chmod(0o710)), /root of a private mount/);
       const list = {
         ...{ kind: "setXattr" as const, inode: machine.at("/m").id, name: accessAclName },
         ...{ value: encodeAcl(aclOfMode(0o750)), how: "set" as const },
       };
-      assert.match(machine.refused("NotPermitted", list), /not shared/);
+      assert.match(machine.refused("NotPermitted", list), /root of a private mount/);
       machine.done(chmod(0o500));
       machine.done(update(id, { shared: true }));
       machine.done(chmod(0o777));

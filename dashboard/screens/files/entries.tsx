@@ -76,7 +76,9 @@ export function cachedShare({ kind, size, cachedBytes }: FileInfo) {
   );
 }
 
-export function persistenceBadge({ persistence }: FileInfo) {
+export function persistenceBadge({ persistence, mountPoint }: FileInfo) {
+  // A mount point has no entry in its parent's UFS, but its contents are not cache-only.
+  if (mountPoint) return <Badge tone="info">Mount point</Badge>;
   if (persistence === "persisted") return <Badge tone="good">Persisted</Badge>;
   return persistence === "pending" ? (
     <Badge tone="warn">Pending</Badge>

@@ -72,7 +72,9 @@ export function dataJobOf(treeOp: TreeOpInfo): DataJob {
 }
 
 export function progressOf(progress: TreeOpInfo | DataPolicyRun) {
-  const { state, scanned, matched, done, failed, movedBytes = 0 } = progress;
+  const { state, scanned, done, failed, movedBytes = 0 } = progress;
+  // Removals and attribute changes apply to every entry, so the master counts no matches.
+  const matched = Math.max(progress.matched, done + failed);
   return {
     ...{ state, scanned, matched, done, failed, movedBytes },
     startedAtMs: epochMsOf(progress.startedAt),

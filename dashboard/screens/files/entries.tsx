@@ -4,7 +4,7 @@ import type { FileInfo } from "../../../src/gateway/http/schemas/files.ts";
 import { Name } from "../../components/names.tsx";
 import { Badge, Meter } from "../../components/status.tsx";
 import { Table } from "../../components/table.tsx";
-import { formatBytes, formatPercent, formatTime } from "../../lib/format.ts";
+import { formatBytes, formatPercent, formatTime, plural } from "../../lib/format.ts";
 import { href } from "../../lib/router.ts";
 
 interface EntriesProps {
@@ -42,7 +42,7 @@ export function Entries({ entries, path, after, name }: EntriesProps) {
         {
           title: "Size",
           kind: "number",
-          cell: (file) => file.kind === "file" && formatBytes(file.size),
+          cell: sizeOf,
         },
         { title: "Cached", cell: cachedShare },
         { title: "Persistence", cell: persistenceBadge },
@@ -61,6 +61,12 @@ function iconOf({ kind, mountPoint, lineageId }: FileInfo) {
   return lineageId === undefined ? File : FileCog;
 }
 
+function sizeOf({ kind, size }: FileInfo) {
+  if (kind === "file") return formatBytes(size);
+  // A directory that was never listed also has size 0.
+  return kind === "directory" && size > 0 && <span class="muted">{plural(size, "item")}</span>;
+}
+
 function dayOrTime(timeMs: number): string | undefined {
   const [day, time] = formatTime(timeMs).split(" ");
   return formatTime(Date.now()).startsWith(day!) ? time : day;
@@ -76,9 +82,10 @@ export function cachedShare({ kind, size, cachedBytes }: FileInfo) {
   );
 }
 
-export function persistenceBadge({ persistence, mountPoint }: FileInfo) {
-  // A mount point has no entry in its parent's UFS, but its contents are not cache-only.
+export function persistenceBadge({ kind, persistence, mountPoint }: FileInfo) {
   if (mountPoint) return <Badge tone="info">Mount point</Badge>;
+  // A directory's own state would be mistaken for that of the files in it.
+  if (kind === "directory") return undefined;
   if (persistence === "persisted") return <Badge tone="good">Persisted</Badge>;
   return persistence === "pending" ? (
     <Badge tone="warn">Pending</Badge>

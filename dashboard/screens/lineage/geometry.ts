@@ -27,8 +27,8 @@ export interface Layout extends Size {
 
 /** Returns SVG path data for an arrow between the boxes with these centres. */
 export function arrow(from: Point, to: Point, bends: readonly Point[]): string {
-  const side = Math.sign(to.x - from.x);
-  if (side === 0) {
+  const side = Math.sign(to.x - from.x) || 1;
+  if (to.x === from.x && bends.length === 0) {
     return `M${from.x} ${from.y + nodeHeight / 2}V${to.y - nodeHeight / 2 - 2}m-4-5l4 5l4-5`;
   }
   let last = { x: from.x + (side * nodeWidth) / 2, y: from.y };

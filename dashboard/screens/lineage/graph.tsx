@@ -141,6 +141,7 @@ function Drawing({
 
 function JobBox({ node, at, look }: { node: GraphNode; at: Point; look: string }) {
   const name = printable(baseName(node.path));
+  const hasFinished = node.state === "cached" || node.state === "persisted";
   return (
     <g class={`job-box ${look}`} transform={`translate(${at.x - half.x} ${at.y - half.y})`}>
       <title>{printable(`${node.path}: ${node.command}`)}</title>
@@ -153,7 +154,7 @@ function JobBox({ node, at, look }: { node: GraphNode; at: Point; look: string }
       </svg>
       <text class="state" x={12} y={37}>
         {states[node.state].label}
-        {node.durationMs !== undefined && ` · ${formatDuration(node.durationMs)}`}
+        {hasFinished && node.durationMs !== undefined && ` · ${formatDuration(node.durationMs)}`}
       </text>
     </g>
   );

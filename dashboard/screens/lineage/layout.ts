@@ -27,6 +27,10 @@ interface Placement extends Size {
   readonly bendsOf: (from: number, to: number) => readonly Point[];
 }
 
+interface GridPoint extends Point {
+  readonly rowTop: number;
+}
+
 /** Lays out jobs that are given in dependency order. No two boxes overlap. */
 export function layOut(jobs: readonly Dependencies[]): Layout {
   const parts = pipelinesOf(jobs).map((members) => ({ members, ...place(members) }));
@@ -117,14 +121,14 @@ function onGrid(stages: readonly number[][]): Placement {
   const perColumn = Math.ceil(Math.sqrt(area / aspect) / cell.height);
   const columns = stages.flatMap((stage) => chunks(stage, perColumn));
   const perRow = Math.min(columns.length, Math.floor(Math.sqrt(area * aspect) / cell.width) + 3);
-  const centres = new Map<number, Point>();
+  const centres = new Map<number, GridPoint>();
   let top = 0;
   chunks(columns, perRow).forEach((row, rowIndex) => {
     const tallest = Math.max(...row.map((column) => column.length));
     row.forEach((column, i) => {
       const x = (rowIndex % 2 === 0 ? i : perRow - 1 - i) * cell.width + nodeWidth / 2;
       const y = top + ((tallest - column.length) * cell.height + nodeHeight) / 2;
-      column.forEach((id, j) => centres.set(id, { x, y: y + j * cell.height }));
+      column.forEach((id, j) => centres.set(id, { x, y: y + j * cell.height, rowTop: top }));
     });
     top += tallest * cell.height;
   });
@@ -132,8 +136,21 @@ function onGrid(stages: readonly number[][]): Placement {
     width: perRow * cell.width - gap.x,
     height: top - gap.y,
     centreOf: (id) => centres.get(id)!,
-    bendsOf: () => [],
+    bendsOf: (from, to) => betweenBoxes(centres.get(from)!, centres.get(to)!),
   };
+}
+
+/** Routes an edge along the grid's gaps. Behind other boxes, it would seem to connect them. */
+function betweenBoxes(from: GridPoint, to: GridPoint): Point[] {
+  const dx = to.x - from.x;
+  if (Math.abs(dx) + Math.abs(to.y - from.y) <= (dx === 0 ? cell.height : cell.width)) return [];
+  const reach = ((Math.sign(dx) || 1) * cell.width) / 2;
+  const [start, end] = [
+    { x: from.x + reach, y: from.y },
+    { x: to.x - reach, y: to.y },
+  ];
+  const y = to.rowTop - gap.y / 2;
+  return start.x === end.x ? [start, end] : [start, { x: start.x, y }, { x: end.x, y }, end];
 }
 
 function chunks<T>(items: readonly T[], size: number): T[][] {

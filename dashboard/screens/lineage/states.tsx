@@ -27,7 +27,7 @@ export const states: Record<JobState, { label: string; look: string; meaning: st
     look: "info violet dashed",
     meaning: "The job waits for its inputs or a worker.",
   },
-  cached: { label: "Cached", look: "info", meaning: "The outputs are only on workers." },
+  cached: { label: "Cached", look: "info blue", meaning: "The outputs are only on workers." },
   persisted: { label: "Persisted", look: "good", meaning: "The outputs are in the UFS." },
   recorded: { label: "Recorded", look: "neutral", meaning: "The job has not run yet." },
   deleted: { label: "Deleted", look: "neutral dashed", meaning: "The outputs were deleted." },

@@ -1,5 +1,5 @@
 /** Lays out the graph in a web worker when its shape changes. Changes of state cost no layout. */
-import { useEffect, useMemo, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useMemo, useState } from "preact/hooks";
 import type { Dependencies, Layout } from "./geometry.ts";
 
 /** Returns the latest layout, which can lag behind `jobs`. At most one is computed at a time. */
@@ -9,7 +9,7 @@ export function useLayout(jobs: readonly Dependencies[]): { layout?: Layout; fai
   const [sent, setSent] = useState<string>();
   const [result, setResult] = useState<{ shape?: string; layout?: Layout; failed?: boolean }>({});
   useEffect(() => () => worker.terminate(), [worker]);
-  useEffect(() => {
+  useLayoutEffect(() => {
     if (sent === shape || sent !== result.shape) return;
     setSent(shape);
     worker.onmessage = ({ data }: MessageEvent<Layout>) => setResult({ shape, layout: data });

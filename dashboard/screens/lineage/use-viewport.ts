@@ -19,7 +19,10 @@ export function useViewport(content: Size, onPick: (point: Point) => void) {
   const [chosen, setChosen] = useState<View>();
   const gesture = useRef({ pointers: new Map<number, Point>(), travelPx: 0 }).current;
   useLayoutEffect(() => {
-    const measure = () => setSize(ref.current!.getBoundingClientRect());
+    const measure = () => {
+      const bounds = ref.current!.getBoundingClientRect();
+      if (bounds.width > 0) setSize(bounds);
+    };
     const observer = new ResizeObserver(measure);
     observer.observe(ref.current!.parentElement!);
     measure();

@@ -1,0 +1,73 @@
+import assert from "node:assert/strict";
+import { mkdirSync, statSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { WebHdfsServer } from "../support/servers/webhdfs-server.ts";
+import { DashboardFixture, hostileMarkup } from "./fixture.ts";
+import { inspect } from "./inspect.ts";
+
+describe("The dashboard's mounts and write-back screens [needs: browser]", function () {
+  this.timeout(300_000);
+  const ui = new DashboardFixture({ writebackDelayMs: 0 });
+  const local = (name: string) => join(ui.cluster.directory, name);
+  let hdfs: WebHdfsServer;
+
+  before(async () => {
+    for (const name of ["hdfs", "hot", "cold"]) mkdirSync(local(name));
+    hdfs = await WebHdfsServer.start(local("hdfs"));
+    const options = { user: "weir", maxHoleBytes: "1", syncIntervalMs: "600000" };
+    await ui.client.mounts.add("/warehouse", `webhdfs://${hdfs.host}/`, { options });
+    const layers = ["hot", "cold"].map((name) => ({ name, uri: `file://${local(name)}` }));
+    await ui.client.mounts.addUnion("/archive", { layers, writeLayer: "hot" });
+    // The mount refuses these sparse files.
+    for (const path of ["/warehouse/kept.img", "/warehouse/dropped.img"]) {
+      const { inode } = await ui.client.writeFile(path, Buffer.from("boot"), {
+        writeType: "MUST_CACHE",
+      });
+      await ui.client.inodes.truncate(inode, 2 ** 20);
+      await persist(path);
+    }
+    await ui.client.writeFile(`/${hostileMarkup}`, Buffer.from("ours"), {
+      writeType: "MUST_CACHE",
+    });
+    writeFileSync(ui.inUfs(hostileMarkup), "theirs");
+    await persist(`/${hostileMarkup}`);
+  });
+  after(() => hdfs?.close());
+
+  async function persist(path: string): Promise<void> {
+    const json = { kind: "persist", path };
+    assert.ok((await ui.gateway.fetch("/api/v1/data-jobs", { method: "POST", json })).ok);
+  }
+
+  it("lists mounts with their options and layers", async () => {
+    await ui.tab.visit("/mounts");
+    await ui.see("tr", /\/warehouse.*syncIntervalMs=600000.*2 operations/);
+    await ui.see("tr", /\/archivehotReceives writes.*cold.*Healthy/);
+    assert.deepEqual(await inspect(ui.page, "mounts-union"), []);
+  });
+
+  it("discards and retries failed operations", async () => {
+    await ui.tab.visit("/writeback");
+    await ui.press("Failed");
+    await ui.see("tr", /kept\.img.*are holes.*Failed/);
+    await ui.see("tr", /dropped\.img.*Failed/);
+    assert.deepEqual(await inspect(ui.page, "writeback-failed"), []);
+    await ui.press("Discard", "tr:has-text('dropped.img')");
+    await ui.press("Discard", "dialog");
+    await ui.see(".toast", "Discarded");
+    await ui.client.mounts.update("/warehouse", { unset: ["maxHoleBytes"] });
+    await ui.press("Retry", "tr:has-text('kept.img')");
+    await ui.press("All");
+    await ui.see("main", "The queue is empty");
+    assert.equal(statSync(local("hdfs/kept.img")).size, 2 ** 20);
+    assert.equal((await ui.client.stat("/warehouse/dropped.img")).persistence, "none");
+  });
+
+  it("shows a conflict, and dismisses it", async () => {
+    await ui.tab.visit("/writeback");
+    await ui.see("tr:has-text('Both versions kept')", hostileMarkup);
+    await ui.press("Dismiss", "table");
+    await ui.see("main", "No conflicts");
+    assert.deepEqual(await ui.client.writeback.conflicts(), []);
+  });
+});

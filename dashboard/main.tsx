@@ -21,7 +21,7 @@ function App() {
   const { data: user, error } = usePoll(
     token,
     (signal) => api<Whoami>("/whoami", { signal }),
-    token === "" ? 0 : 5000,
+    token === "" ? 0 : 2000,
   );
   if (error?.status === 401) return <SignIn error={refusal} />;
   if (user === undefined) return error ? <SignIn error={error.message} /> : <Loading />;

@@ -7,7 +7,7 @@ import { formatClock } from "../lib/format.ts";
 import { useStore } from "../lib/store.ts";
 import { theme } from "../lib/theme.ts";
 
-const heightPx = 150;
+const heightPx = 180;
 const seriesColors = ["--accent", "--violet"];
 
 export interface Unit {
@@ -88,7 +88,7 @@ function plotOptions(element: HTMLElement, unit: Unit, seriesCount: number): uPl
     width: element.clientWidth,
     height: heightPx,
     ms: 1,
-    padding: [14, 22, 0, 0],
+    padding: [14, 28, 0, 0],
     legend: { show: false },
     cursor: { y: false, drag: { x: false } },
     scales: {
@@ -99,13 +99,13 @@ function plotOptions(element: HTMLElement, unit: Unit, seriesCount: number): uPl
       {
         ...axis,
         size: 26,
-        space: 80,
+        space: 66,
         grid: { show: false },
         values: (_plot, ticks) => ticks.map(formatClock),
       },
       {
         ...axis,
-        size: 68,
+        size: 74,
         space: 24,
         incrs: unit.steps,
         grid: { stroke: color("--border"), width: 1 },

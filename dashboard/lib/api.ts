@@ -38,7 +38,7 @@ export function apiUrl(path: string, query?: Query): string {
 
 /**
  * Sends a request to a path such as `/cluster`, and returns the JSON body, if any.
- * A refused token ends the session.
+ * The session ends when `/whoami` refuses the token.
  * @throws ApiError
  */
 export async function api<T = void>(path: string, request: ApiRequest = {}): Promise<T> {
@@ -70,6 +70,8 @@ export async function send(path: string, request: ApiRequest): Promise<Response>
   // A proxy's error page is not JSON.
   const problem = (await response.json().catch(() => ({}))) as Partial<ProblemDetails>;
   const message = problem.detail ?? `The request failed with HTTP status ${response.status}`;
-  if (response.status === 401 && token !== "" && token === session.value.token) signOut(message);
+  // Other routes may pass on the refusal of a single process that does not know the token yet.
+  const isRefused = response.status === 401 && path === "/whoami";
+  if (isRefused && token !== "" && token === session.value.token) signOut(message);
   throw new ApiError(message, response.status, problem.code);
 }

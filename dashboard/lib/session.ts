@@ -14,7 +14,10 @@ export const session = new Store({ token: sessionStorage.getItem(storageKey) ?? 
 
 export function signIn(token: string): void {
   // fetch() throws on other characters in a header, which would look like a network failure.
-  if (!/^[!-~]+$/.test(token)) return signOut("This is not a token. Check what you copied.");
+  if (!/^[!-~]+$/.test(token)) {
+    signOut("This is not a token. Check what you copied.");
+    return;
+  }
   sessionStorage.setItem(storageKey, token);
   session.value = { token, refusal: "" };
 }

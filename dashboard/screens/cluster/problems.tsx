@@ -18,7 +18,7 @@ const details = [
   { path: "/workers", label: "View workers", kinds: ["noWorkers", "lostWorker", "failingDisk"] },
   { path: "/mounts", label: "View mounts", kinds: ["unreachableUfs", "ufsAccessDenied"] },
   { path: "/writeback", label: "View the queue", kinds: ["stuckWriteback"] },
-  { path: "/conflicts", label: "View conflicts", kinds: ["conflicts"] },
+  { path: "/writeback", label: "View conflicts", kinds: ["conflicts"] },
   { path: "/lineage", label: "View lineage", kinds: ["lostFiles"] },
 ];
 

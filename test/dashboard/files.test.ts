@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { openDashboard } from "../support/browser.ts";
 import { configOfUser } from "../support/users.ts";
 import { DashboardFixture, hostileMarkup } from "./fixture.ts";
@@ -21,8 +22,7 @@ describe("The dashboard's file browser [needs: browser]", function () {
   const ui = new DashboardFixture();
 
   before(async () => {
-    for (const name of ["data/images", "hostile", "many"])
-      mkdirSync(ui.inUfs(name), { recursive: true });
+    for (const name of ["data/images", "hostile"]) mkdirSync(ui.inUfs(name), { recursive: true });
     for (const i of [1, 2, 3])
       writeFileSync(ui.inUfs(`data/train-${i}.parquet`), Buffer.alloc(i * 2 ** 20, "x"));
     writeFileSync(ui.inUfs("data/page.html"), html);
@@ -106,8 +106,12 @@ describe("The dashboard's file browser [needs: browser]", function () {
   });
 
   it("fetches and renders only the visited pages of 100,000 files", async () => {
-    for (let i = 0; i < 100_000; i++)
-      writeFileSync(ui.inUfs(`many/part-${String(i).padStart(5, "0")}`), "");
+    const many = join(ui.cluster.directory, "many");
+    mkdirSync(many);
+    for (let i = 0; i < 100_000; i++) {
+      writeFileSync(join(many, `part-${String(i).padStart(5, "0")}`), "");
+    }
+    await ui.client.mounts.add("/many", `file://${many}`);
     const startsAt = async (name: string) => {
       await ui.see("tbody tr:first-child", name);
       await ui.assertElementsAtMost(2500);

@@ -10,8 +10,9 @@ import { Search } from "../../components/inputs.tsx";
 import { Card, Page } from "../../components/layout.tsx";
 import { Name } from "../../components/names.tsx";
 import { Pager } from "../../components/pager.tsx";
-import { Empty, Loaded } from "../../components/status.tsx";
+import { Empty, Loaded, Notice } from "../../components/status.tsx";
 import { api } from "../../lib/api.ts";
+import { useHealth } from "../../lib/health.ts";
 import { baseName, cursorBefore, namesOf, parentOf, pathOf } from "../../lib/names.ts";
 import { useApi, usePoll } from "../../lib/poll.ts";
 import { href, navigate, useRoute } from "../../lib/router.ts";
@@ -42,6 +43,8 @@ function Directory(place: { path: string; after: string | undefined; name: strin
     intervalMs: 3000,
   });
   const isFile = listing.error?.code === "NotDirectory";
+  // The listing timed out, although the gateway answers other requests.
+  const isSlow = !useHealth().cluster.error && listing.error?.status === 0 && !listing.data;
   const redirect = usePoll(isFile ? path : undefined, (signal) => linkInParent(path, signal), 0);
   useLayoutEffect(() => {
     if (redirect.data !== undefined) location.replace(redirect.data);
@@ -61,7 +64,12 @@ function Directory(place: { path: string; after: string | undefined; name: strin
             <Pager after={after} next={listing.data?.next} onChange={turnTo} />
           </div>
         </div>
-        <Loaded<FileList> resource={isFile ? { error: redirect.error } : listing}>
+        {isSlow && (
+          <Notice tone="info" title="Still waiting for this page">
+            The first visit to a large directory loads its names from the UFS.
+          </Notice>
+        )}
+        <Loaded<FileList> resource={isFile || isSlow ? { error: redirect.error } : listing}>
           {({ entries }) =>
             entries.length > 0 ? (
               <Entries entries={entries} {...place} />

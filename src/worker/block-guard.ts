@@ -155,8 +155,8 @@ export class BlockGuard implements BlockService {
     try {
       return await this.#options.writeState(blockFile);
     } catch (cause) {
-      // `Unauthenticated` makes the client fetch a new token, which the worker can accept for a new
-      // write without asking the masters.
+      // A new write with a recently issued token needs no check with the masters. Throw
+      // `Unauthenticated`, so that the client fetches such a token.
       const message = "Cannot confirm the block token: the worker cannot reach the masters";
       throw new WeirError("Unauthenticated", message, { cause });
     }

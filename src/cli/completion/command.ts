@@ -21,7 +21,7 @@ Examples:
   $ weir completion zsh >> ~/.zshrc
   $ weir completion fish > ~/.config/fish/completions/weir.fish
 
-weir must be on the PATH. In zsh, compinit must run first.`,
+The program must be on the PATH. In zsh, compinit must run first.`,
     )
     .action((shell: Shell) => void context.stdout.write(scripts[shell]));
   program

@@ -14,7 +14,7 @@ export const inheritedDescriptor = { state: 4, device: 5 } as const;
 export interface Serving {
   readonly mountPoint: string;
   readonly transport: "kernel" | "native";
-  /** `major:minor` of the mount; undefined if it was unmounted at once. */
+  /** `major:minor` of the mount; undefined if the mount is already gone. */
   readonly device: string | undefined;
   readonly pid: number;
   readonly metricsUrl?: string | undefined;

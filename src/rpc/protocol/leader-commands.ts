@@ -272,8 +272,8 @@ export const leaderCommands = {
   },
   /**
    * Applies a tree operation to up to `maxTreeStep` entries of a directory that follow the cursor
-   * `after` in byte order. `last` finishes the directory. `error` skips one that could not be
-   * listed.
+   * `after` in byte order. `last` finishes the directory. If `error` is set, the directory could
+   * not be listed and is skipped.
    *
    * Recursive removal uses no cursor: entries may be anywhere in the tree or already gone, and the
    * root comes last. There, `last` reports entries that cannot be removed as failures instead of

@@ -154,12 +154,12 @@ function registerSetting(command: AddCommand, context: CliContext): void {
       )
       .option(
         "--replication-min <count>",
-        "Minimum number of replicas, or none",
+        "Minimum number of replicas; none removes the setting",
         orNone(parseNumber),
       )
       .option(
         "--replication-max <count>",
-        "Maximum number of replicas, or none",
+        "Maximum number of replicas; none removes the setting",
         orNone(parseNumber),
       )
       .addOption(
@@ -184,8 +184,8 @@ function registerSetting(command: AddCommand, context: CliContext): void {
         "--immutable",
         "Make the path read-only; the kernel can then read large files directly (FUSE passthrough)",
       )
-      .option("--bytes <size>", "Byte quota, or none", orNone(parseSize))
-      .option("--inodes <count>", "Inode quota, or none", orNone(parseNumber)),
+      .option("--bytes <size>", "Byte quota; none removes the setting", orNone(parseSize))
+      .option("--inodes <count>", "Inode quota; none removes the setting", orNone(parseNumber)),
   ).action((path: string, options: SetOptions) =>
     runSet(context, path, options, policyOf(options), partsOf(options)),
   );
@@ -277,8 +277,16 @@ function registerShortcuts(command: AddCommand, context: CliContext): void {
   command("replication <path>", "Set the minimum and maximum number of replicas", [
     "replication --min 2 --max 3 /models",
   ])
-    .option("--min <count>", "Minimum number of replicas, or none", orNone(parseNumber))
-    .option("--max <count>", "Maximum number of replicas, or none", orNone(parseNumber))
+    .option(
+      "--min <count>",
+      "Minimum number of replicas; none removes the setting",
+      orNone(parseNumber),
+    )
+    .option(
+      "--max <count>",
+      "Maximum number of replicas; none removes the setting",
+      orNone(parseNumber),
+    )
     .action(async (path: string, options: CommonOptions & ReplicasOptions) => {
       const { min, max } = options;
       if (min === undefined && max === undefined) {

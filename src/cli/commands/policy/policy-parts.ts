@@ -16,8 +16,16 @@ export interface OwnerOptions {
 
 export function withOwnerOptions(command: Command): Command {
   return command
-    .option("--uid <uid>", "Owner of new files, or none", orNone(parseNumber))
-    .option("--gid <gid>", "Group of new files, or none", orNone(parseNumber))
-    .option("--mode <bits>", "Mode bits to set on new files, or none", orNone(parseMode))
-    .option("--umask <bits>", "Mode bits to clear on new files, or none", orNone(parseMode));
+    .option("--uid <uid>", "Owner of new files; none removes the setting", orNone(parseNumber))
+    .option("--gid <gid>", "Group of new files; none removes the setting", orNone(parseNumber))
+    .option(
+      "--mode <bits>",
+      "Mode bits to set on new files; none removes the setting",
+      orNone(parseMode),
+    )
+    .option(
+      "--umask <bits>",
+      "Mode bits to clear on new files; none removes the setting",
+      orNone(parseMode),
+    );
 }

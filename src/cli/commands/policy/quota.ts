@@ -39,10 +39,14 @@ export function registerQuota(parent: Command, context: CliContext): void {
     "set /data --bytes 10GiB --inodes 1M",
     "set /data --inodes none",
   ])
-    .option("--bytes <size>", "Maximum total file size, or none", orNone(parseSize))
+    .option(
+      "--bytes <size>",
+      "Maximum total file size; none removes the setting",
+      orNone(parseSize),
+    )
     .option(
       "--inodes <count>",
-      "Maximum number of files and directories, or none",
+      "Maximum number of files and directories; none removes the setting",
       orNone(parseNumber),
     )
     .action((path: string, options: CommonOptions & QuotaOptions) =>

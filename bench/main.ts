@@ -18,6 +18,7 @@ const benches: Readonly<
   scale: () => import("./scale/scale.ts"),
   stream: () => import("./stream.ts"),
   fuse: () => import("./fuse.ts"),
+  everyday: () => import("./everyday/everyday.ts"),
   s3: () => import("./s3.ts"),
   gateway: () => import("./gateway.ts"),
   lineage: () => import("./lineage.ts"),
@@ -70,6 +71,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                   rename, delete
                 lineage: chain, fan, grid, write
                 gateway: get, memory, metrics
+                everyday: mount, cold, scale (with --files, default: 300000)
                 fuse: native, kernel, passthrough
   --profile DIR metadata: write CPU profiles of the client and masters to DIR (skips etcd)
 `;

@@ -1,0 +1,105 @@
+/** Starts the file systems that `everyday` compares, and runs the workload on them. */
+import { execFile, execFileSync } from "node:child_process";
+import { mkdirSync } from "node:fs";
+import { join } from "node:path";
+import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
+import { ControlledProcess, programOf } from "../../test/support/local-cluster.ts";
+
+const run = promisify(execFile);
+const sibling = (name: string) => fileURLToPath(new URL(name, import.meta.url));
+
+type Environment = Readonly<Record<string, string>>;
+
+export interface System {
+  readonly mountPoint: string;
+  start(): Promise<void>;
+  /** Replaces the mount, which empties the caches of the client and of the kernel. */
+  remount(): Promise<void>;
+  /** Waits for background work, so that it does not slow down the next measurement. */
+  settle(): Promise<void>;
+  /** Ends all processes and deletes the data. Synchronous, so that a signal handler can call it. */
+  destroy(): void;
+}
+
+/** One line of the workload's output. `cpuMs` is the whole machine's CPU time per file or MiB. */
+export interface Sample {
+  readonly figure: string;
+  readonly value: number;
+  readonly unit: string;
+  readonly cpuMs: number;
+}
+
+/** Runs one step of workload.py in `directory`. */
+export async function runWorkload(
+  step: "dataset" | "epoch" | "write" | "read",
+  directory: string,
+  environment: Environment = {},
+): Promise<Sample[]> {
+  const options = { env: { ...process.env, ...environment }, timeout: 3_600_000 };
+  const { stdout } = await run("python3", [sibling("workload.py"), step, directory], options);
+  return stdout.split("\n").flatMap((line) => (line === "" ? [] : (JSON.parse(line) as Sample)));
+}
+
+/** The cluster of `weir start`, with a mount that can be replaced. */
+export class Weir implements System {
+  readonly mountPoint: string;
+  readonly mount: ControlledProcess;
+  readonly #options: { cwd: string; env: NodeJS.ProcessEnv };
+
+  constructor(home: string, mountEnvironment: Environment = {}) {
+    const configPath = join(home, ".weir/weir.yaml");
+    this.mountPoint = join(home, "bench-mnt");
+    this.#options = { cwd: home, env: { ...process.env, WEIR_CONFIG: undefined } };
+    this.mount = new ControlledProcess({
+      name: "fuse",
+      command: process.execPath,
+      args: [...programOf("fuse"), "--config", configPath, "--mount", this.mountPoint],
+      isSupervisor: true,
+      logPath: join(home, "fuse.log"),
+      environment: mountEnvironment,
+    });
+  }
+
+  async command(...args: string[]): Promise<void> {
+    await run(process.execPath, [...programOf("cli"), ...args], this.#options);
+  }
+
+  async start(): Promise<void> {
+    mkdirSync(this.mountPoint, { recursive: true });
+    await this.command("start", "--detach", "--no-fuse", "--ports", "auto");
+    await this.remount();
+  }
+
+  async remount(): Promise<void> {
+    await this.mount.stop();
+    this.mount.start();
+    await this.mount.ready();
+  }
+
+  settle(): Promise<void> {
+    return this.command("fs", "persist", "--wait", "/");
+  }
+
+  destroy(): void {
+    const weir = (...args: string[]) =>
+      execFileSync(process.execPath, [...programOf("cli"), ...args], this.#options);
+    try {
+      if (this.mount.running) weir("fuse", "umount", this.mountPoint);
+    } finally {
+      weir("stop");
+      weir("destroy", "--yes");
+    }
+  }
+}
+
+export function seaweedFs(directory: string): System {
+  const argsOf = (verb: string) => [sibling("seaweedfs.sh"), verb, directory];
+  return {
+    mountPoint: join(directory, "mnt"),
+    start: async () => void (await run("bash", argsOf("start"))),
+    remount: async () => void (await run("bash", argsOf("remount"))),
+    settle: () => Promise.resolve(),
+    destroy: () => void execFileSync("bash", argsOf("stop")),
+  };
+}

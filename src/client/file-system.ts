@@ -271,6 +271,11 @@ export interface FileSystem {
   rmdir(parent: InodeId, name: string): Promise<void>;
   /** Like rename(2): replaces an existing target, or swaps the two with `exchange`. */
   rename(source: PathPlace, target: PathPlace, options?: RenameOptions): Promise<void>;
+  /**
+   * Like fsync(2) on a directory: waits until this client's earlier changes are committed.
+   * @throws WeirError of a deferred change that failed and has not been reported yet
+   */
+  syncDirectory(directory: InodeId): Promise<void>;
   setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus>;
   /** Returns an extended attribute by its full name. @throws WeirError `NoData` if not set */
   getXattr(inode: InodeId, name: string): Promise<Uint8Array>;

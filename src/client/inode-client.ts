@@ -149,6 +149,9 @@ export class InodeClient implements FileSystem {
     return this.#commands.rename(source, target, options);
   }
 
+  /** Does nothing, because this class commits every directory change before it returns. */
+  async syncDirectory(): Promise<void> {}
+
   setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
     return this.#commands.setAttributes(inode, changes);
   }

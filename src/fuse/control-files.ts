@@ -15,7 +15,7 @@ import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { type InodeId, rootInodeId, rootMountId } from "../lib/ids.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { Activity } from "./activity.ts";
-import { DerivedFiles } from "./derived-files.ts";
+import { DerivedFiles } from "../client/derived-files.ts";
 import { timestampAt } from "../rpc/posix/relatime.ts";
 
 const directoryName = ".weir";

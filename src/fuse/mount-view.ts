@@ -13,7 +13,7 @@ import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../lib/ids.ts";
 import { isMember } from "../rpc/posix/access.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
-import { DerivedFiles } from "./derived-files.ts";
+import { DerivedFiles } from "../client/derived-files.ts";
 import { SavedState } from "./saved-state.ts";
 import { fromText } from "../client/path-names.ts";
 import { loadCredentials } from "../security/credentials.ts";

@@ -278,6 +278,10 @@ export class PosixOperations {
     return this.#handle(handle).sync();
   }
 
+  syncDirectory(directory: InodeId): Promise<void> {
+    return this.#fileSystem.syncDirectory(directory);
+  }
+
   async release(handle: number): Promise<void> {
     if (this.#open.lost.delete(handle)) return;
     const open = this.#handle(handle);

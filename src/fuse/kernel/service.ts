@@ -223,9 +223,10 @@ export class Service {
         this.#directories.close(body.handle);
         return done;
       case "fsyncdir":
+        await this.#asCaller(header).syncDirectory(node);
+        return done;
       case "access":
-        // Nothing to do for either request. FSYNCDIR: directory changes are durable once they
-        // return. ACCESS: the kernel has already checked modes and ACLs.
+        // The kernel has already checked modes and ACLs.
         return done;
       case "mkdir": {
         const place = { parent: node, name: body.name };

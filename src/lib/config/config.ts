@@ -457,6 +457,11 @@ export const configSchema = z
         gid: userId.optional(),
         /** Treats root as `security.anonymousUid` on this mount, as in exports(5). */
         rootSquash: z.boolean().default(false),
+        /**
+         * Lets close, mkdir, rename and unlink return before they are committed. A crash of the
+         * mount loses the newest changes that were not synced.
+         */
+        writeback: z.boolean().default(false),
         /** Forbids executing programs from the mount. */
         noExec: z.boolean().default(false),
         /** Source name shown by df(1) and mount(8). */

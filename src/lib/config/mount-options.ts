@@ -9,6 +9,7 @@ const flags: Readonly<Record<string, Settings>> = {
   rw: { "fuse.readOnly": false },
   allow_other: { "fuse.allowOther": true },
   root_squash: { "fuse.rootSquash": true },
+  writeback: { "fuse.writeback": true },
   noexec: { "fuse.noExec": true },
   exec: { "fuse.noExec": false },
   insecure: { "security.insecure": true },

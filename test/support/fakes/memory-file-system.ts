@@ -248,6 +248,8 @@ export class MemoryFileSystem implements FileSystem {
     return true;
   }
 
+  async syncDirectory(): Promise<void> {}
+
   async statFs(): Promise<Capacity> {
     return { inodes: this.#nodes.size, capacityBytes: 2 ** 46, usedBytes: 2 ** 40 };
   }

@@ -17,11 +17,11 @@ import type {
   NodeOptions,
   SymlinkOptions,
   XattrMode,
-} from "../client/file-system.ts";
+} from "./file-system.ts";
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/posix/locks.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
-import type { PathPlace } from "../client/path-names.ts";
+import type { PathPlace } from "./path-names.ts";
 
 export abstract class DerivedFiles implements FileSystem {
   protected readonly below: FileSystem;
@@ -104,6 +104,10 @@ export abstract class DerivedFiles implements FileSystem {
   async rename(source: PathPlace, target: PathPlace, options?: RenameOptions): Promise<void> {
     const place = ({ parent, name }: PathPlace) => ({ parent: this.inward(parent), name });
     await this.below.rename(place(source), place(target), options);
+  }
+
+  async syncDirectory(directory: InodeId): Promise<void> {
+    await this.below.syncDirectory(this.inward(directory));
   }
 
   async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {

@@ -87,7 +87,7 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     if (request.promote === true) blockStore.promoteSoon(blockFile);
     leases.take(connection.id, blockFile);
     const { leaseMs } = leases;
-    return { address: { path: blockFile.path, offset: 0, length, leaseMs } };
+    return { address: { path: blockFile.path, offset: blockFile.offset, length, leaseMs } };
   });
 
   server.handle(workerApi.leaseBlock, async (request, { connection }) => {

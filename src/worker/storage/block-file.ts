@@ -36,6 +36,9 @@ const isLittleEndian = new Uint8Array(Uint32Array.of(1).buffer)[0] === 1;
 /** Bytes covered by one CRC. */
 export const crcUnitBytes = unitBytes;
 
+/** Largest block file that is stored in a shared pack file. */
+export const maxPackedBytes = 256 * 1024;
+
 /** Shared empty values, which save memory when a worker has a million block files. */
 const noBlocks: ReadonlySet<number> = new Set();
 const noFiles: readonly FormerFile[] = [];
@@ -59,6 +62,11 @@ export class BlockFile {
   tier: Tier;
   /** The replica is dirty: it must not be evicted until the masters release it. */
   kept: boolean;
+  /**
+   * Position of the first byte in the file at `path`. It is nonzero in a pack file, which block
+   * files share. Read `path` and `offset` in the same tick as taking a lease: both can change.
+   */
+  offset = 0;
   blocks = new BlockTable();
   #damaged: ReadonlySet<number> = noBlocks;
   /** The data was unsynced at the last reboot and has not been checked for corruption since. */

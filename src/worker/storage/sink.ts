@@ -18,7 +18,7 @@ import {
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
 import type { BlockStore } from "./block-store.ts";
-import type { BlockFile } from "./block-file.ts";
+import { areEqual, type BlockFile } from "./block-file.ts";
 import { syncData, copyRange, removeFile } from "./data-files.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import { rename } from "node:fs/promises";
@@ -77,6 +77,25 @@ export class BlockFileWriters {
    */
   open(id: BlockFileId, { resumeAt }: { resumeAt: number }): Promise<BlockFileSink> {
     return this.#serialized(blockFileName(id), () => this.#open(id, resumeAt));
+  }
+
+  /**
+   * Stores a whole dirty block file, unsynced. Concurrent calls share one write to a pack file.
+   * Repeating a call is harmless. `bytes` must not change until the call ends.
+   * @throws WeirError `InvalidArgument` if it exists with other content; `NoSpace`; `Unavailable`
+   */
+  put(id: BlockFileId, bytes: Uint8Array): Promise<void> {
+    return this.#serialized(blockFileName(id), async () => {
+      const found = await this.#blockStore.lookUp(id);
+      const isRepeated = found !== undefined && hasContent(found, bytes);
+      const sink = await this.#open(id, isRepeated ? bytes.length : 0);
+      try {
+        if (!isRepeated) await sink.append(bytes);
+        await sink.close({ keep: true });
+      } finally {
+        await sink.abort();
+      }
+    });
   }
 
   /**
@@ -197,6 +216,14 @@ export class BlockFileWriters {
       throw toWeirError(error, `Cannot write block file "${key}"`);
     }
   }
+}
+
+/** Whether an intact block file has the length and checksums of `bytes`. */
+function hasContent(blockFile: BlockFile, bytes: Uint8Array): boolean {
+  if (blockFile.soundLength !== bytes.length) return false;
+  const blocks = new GrowingBlocks(blockFile.blockSizeBytes);
+  blocks.add(0, bytes);
+  return [...blocks.infos()].every(([i, block]) => areEqual(block, blockFile.blocks.get(i)!));
 }
 
 type SinkState = { readonly length: number; readonly blocks: ReadonlyMap<number, BlockInfo> };

@@ -32,9 +32,11 @@ import type { PathPlace } from "./path-names.ts";
 import { type InodeClientOptions, makeSharedParts, type SharedParts } from "./shared-parts.ts";
 import { untilPersisted } from "./write/until-persisted.ts";
 import type { Workers } from "./workers.ts";
+import { Commits } from "./commit/commits.ts";
 
 export class InodeClient implements FileSystem {
   readonly layouts: Layouts;
+  readonly commits: Commits;
   readonly workers: Workers;
   readonly #options: InodeClientOptions;
   readonly #shared: SharedParts;
@@ -62,6 +64,7 @@ export class InodeClient implements FileSystem {
       },
       onRead: (status) => this.wasRead(status),
     });
+    this.commits = new Commits(options, { shared, metadata, commands, files: this.#files });
   }
 
   /** Returns a view of this client that acts as `caller`. Closing it also closes the original. */

@@ -21,6 +21,7 @@ import type { Session } from "./session.ts";
 import { Workers } from "./workers.ts";
 import { WriteBudget } from "./write/budget.ts";
 import { type Lru, lru } from "../lib/collections/lru.ts";
+import { Reservations } from "./commit/reservations.ts";
 
 /** Reads try a worker last if its latest heartbeat is older than this. */
 const silentMs = 3000;
@@ -43,6 +44,7 @@ export interface InodeClientOptions {
 export interface SharedParts {
   readonly workers: Workers;
   readonly layouts: Layouts;
+  readonly reservations: Reservations;
   readonly local: LocalStorage;
   /** Files that are open, being opened or being truncated. */
   readonly files: Map<InodeId, SharedFile>;
@@ -96,6 +98,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
       ...{ masters, clock, cache, operationTimeoutMs, recoveryWaitMs, readType },
       onRecoveryWait: options.onRecoveryWait,
     }),
+    reservations: new Reservations({ session, masters, clock, operationTimeoutMs }),
     local,
     replicas,
     files,

@@ -32,7 +32,8 @@ const grant = struct({
   writeId: unsigned<WriteId>(),
   /**
    * The number of committed bytes in the block file. A read token allows access only below this
-   * offset, and a write token only at or after it.
+   * offset, and a write token only at or after it. In a `create` token, this is instead the number
+   * of consecutive inode ids that the grant covers.
    */
   size: unsigned(),
   /** The `locationDigest` of the UFS object from which the block file may be loaded. */
@@ -41,8 +42,11 @@ const grant = struct({
 export type Grant = Infer<typeof grant>;
 
 const claimFields = {
-  /** `write` is for the holder of a write lease. `rewrite` is for workers that compact a file. */
-  mode: word("read", "write", "rewrite"),
+  /**
+   * `write` is for the holder of a write lease. `rewrite` is for workers that compact a file.
+   * `create` only stores whole new block files for reserved inode ids.
+   */
+  mode: word("read", "write", "rewrite", "create"),
   /** The party that may renew the token. */
   owner: text,
   grants: list(grant),
@@ -70,7 +74,18 @@ export function grantFor(
   token: BlockToken,
   { inode, writeId }: Pick<Grant, "inode" | "writeId">,
 ): Grant | undefined {
+  if (token.mode === "create") return undefined;
   return token.grants.find((each) => each.writeId === writeId && each.inode === inode);
+}
+
+/** Returns whether the token allows storing this new block file. Does not verify the token. */
+export function allowsCreate(
+  { mode, grants }: BlockToken,
+  { inode, writeId }: Pick<Grant, "inode" | "writeId">,
+): boolean {
+  const covers = (each: Grant) =>
+    each.writeId === writeId && inode >= each.inode && inode < each.inode + each.size;
+  return mode === "create" && grants.some(covers);
 }
 
 /** Signs and verifies block tokens. */

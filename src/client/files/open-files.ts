@@ -66,10 +66,20 @@ export class OpenFiles {
   }
 
   async create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle> {
-    const { writeReplicas, append, followsCuts, unnamed } = options;
-    const { status, writeId, token } = await retryWhileBusy(this.#host.writes, () =>
+    const created = await retryWhileBusy(this.#host.writes, () =>
       this.#commands.create(parent, name, { ...options, kind: "file", lease: true }),
     );
+    const handle = this.openCreated(created, options);
+    const isJobOutput = created.status.lineageId !== undefined;
+    if (options.append === true && isJobOutput) await this.#releaseLeaseForJob(handle);
+    return handle;
+  }
+
+  /** Returns a handle for a file whose create command also acquired the write lease. */
+  openCreated(
+    { status, writeId, token }: Awaited<ReturnType<InodeCommands["create"]>>,
+    { writeReplicas, append, followsCuts, unnamed }: Partial<CreateOptions>,
+  ): FileHandle {
     const file = this.#file(status.inode);
     if (unnamed === true) file.unlinked = true;
     const session = this.#session.current;
@@ -88,9 +98,7 @@ export class OpenFiles {
       draft,
       unnamed,
     };
-    const handle = new OpenFile(this.#host, file, status, openOptions);
-    if (append === true && status.lineageId !== undefined) await this.#releaseLeaseForJob(handle);
-    return handle;
+    return new OpenFile(this.#host, file, status, openOptions);
   }
 
   async open(inode: InodeId, requested: OpenOptions): Promise<FileHandle> {

@@ -14,7 +14,7 @@ import type { PathPlace } from "../path-names.ts";
 import type { Session } from "../session.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
 import { untilRemoved } from "./until-removed.ts";
-import { maxLoweredDirectories } from "../../rpc/protocol/client-commands.ts";
+import { maxLoweredDirectories, type ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 
 /** Maximum attempts of a rename that the masters reject for exceeding the directory depth limit. */
@@ -274,6 +274,18 @@ export class InodeCommands {
       `Cannot remove attribute "${name}" of inode ${inode}`,
     );
     return this.#refreshed(inode, status, at);
+  }
+
+  /** Updates the cache after a command that `Commits` sent. */
+  cacheResult(command: ClientCommand, status: FileStatus | undefined, at: ResponseFreshness): void {
+    if (command.kind === "create" || command.kind === "createFile") {
+      this.#cacheNewName(command.parent, command.name, status, at);
+    } else if (command.kind === "unlink" || command.kind === "rmdir") {
+      this.#invalidateName(command.parent, command.name, at.index);
+    } else if (command.kind === "rename") {
+      this.#invalidateName(command.sourceParent, command.sourceName, at.index);
+      this.#invalidateName(command.targetParent, command.targetName, at.index);
+    } else if (status !== undefined) this.#cache.putResult(status, at);
   }
 
   /** Updates the cache after a command created `name`. */

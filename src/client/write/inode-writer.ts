@@ -287,6 +287,13 @@ export class InodeWriter {
     this.#mtime = mtime;
   }
 
+  /** Dates the pending writes back to times that programs have already seen. */
+  keepTimes({ mtime, ctime }: Pick<FileStatus, "mtime" | "ctime">): void {
+    this.#mtime = mtime;
+    this.#writtenAt = ctime;
+    this.#isSeen = true;
+  }
+
   /**
    * Commits all earlier writes. `release` also gives up the write lease, which allows write-back.
    * `sync` puts the bytes on disk if possible (see `isSynced`). `endDraft` tells the masters

@@ -112,9 +112,9 @@ function staticGroups(security: SecurityConfig): (uid: number) => UserGroups | u
   return (uid) => table.get(uid);
 }
 
-/** Replaces the claimed identity with the mapped one as the owner in a `create` command. */
+/** Replaces the claimed identity with the mapped one as the owner of a new inode. */
 function withMappedOwner(command: Command, sent: Caller, caller: Caller): Command {
-  if (command.kind !== "create") return command;
+  if (command.kind !== "create" && command.kind !== "createFile") return command;
   const uid = command.uid === sent.uid ? caller.uid : command.uid;
   const isOurs = isMember(sent, command.gid) && !isMember(caller, command.gid);
   return { ...command, uid, gid: isOurs ? caller.gid : command.gid };

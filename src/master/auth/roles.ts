@@ -62,6 +62,8 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   subscribe: readers,
 
   free: writers,
+  checkName: writers,
+  reservationToken: writers,
   spaceOutlook: writers,
 
   problems: viewers,
@@ -118,6 +120,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   stageOutput: workers,
   stagedObject: workers,
   writeState: workers,
+  areReserved: workers,
   handOff: workers,
   mountTargets: workers,
 
@@ -135,6 +138,9 @@ const commandRoles: Record<ClientCommand["kind"], Roles> = {
   resumeSession: readers,
 
   create: writers,
+  createFile: writers,
+  reserveInodes: writers,
+  releaseInodes: writers,
   publish: writers,
   link: writers,
   unlink: writers,

@@ -12,9 +12,18 @@ import type { Caller, FileLayout, FileStatus } from "../../rpc/protocol/namespac
 import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
 import { type BlockToken, type Grant, locationDigest } from "../../security/block-tokens.ts";
 import type { Principal } from "../../security/principal.ts";
-import { blockFileOf, clusterOf, inodeOf, may } from "../state/core/queries.ts";
+import {
+  blockFileOf,
+  clusterOf,
+  inodeOf,
+  may,
+  isReserved,
+  reservationOf,
+} from "../state/core/queries.ts";
 import { type MasterParts, readBarrier } from "./context.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
+import { ownsSession } from "../auth/session-owners.ts";
+import { inodesPerReservation } from "../../rpc/protocol/reserved-inodes.ts";
 
 /**
  * Maximum number of block files that one token covers. Clients send a token with every read, so a
@@ -44,7 +53,8 @@ export function serveBlockTokens(server: RpcServer, parts: MasterParts): void {
     // Renew a read token without checking permissions again: like a file descriptor, it survives
     // chmod and unlink. It covers only immutable bytes that its owner was allowed to read.
     if (token.mode === "read") return { token: blockTokens.issue(token) };
-    const renewed = writeToken(parts, token.grants[0]!, call.principal);
+    const renewed =
+      token.mode === "create" ? undefined : writeToken(parts, token.grants[0]!, call.principal);
     if (renewed === undefined)
       throw new WeirError("LeaseLost", `${operation}: the write lease has ended`);
     return { token: renewed };
@@ -54,6 +64,38 @@ export function serveBlockTokens(server: RpcServer, parts: MasterParts): void {
     await readBarrier(parts, "linearizable", call);
     return writeStateOf(parts, blockFile);
   });
+
+  server.handle(masterApi.reservationToken, async ({ writeId }, call) => {
+    await readBarrier(parts, "linearizable", call);
+    const found = reservationOf(parts.metastore, writeId);
+    if (found === undefined || !(await ownsSession(parts, call, found.session))) {
+      const reason = `this client has no reservation ${writeId}`;
+      throw new WeirError("LeaseLost", `Cannot issue a block token: ${reason}`);
+    }
+    const grants = unusedRanges(parts, { inode: found.first, writeId });
+    const owner = ownerOf(parts, call.principal);
+    return { token: parts.blockTokens?.issue({ mode: "create", owner, grants }) };
+  });
+
+  server.handle(masterApi.areReserved, async ({ blockFiles }, call) => {
+    await readBarrier(parts, "linearizable", call);
+    return { areReserved: blockFiles.every((each) => isReserved(parts.metastore, each)) };
+  });
+}
+
+/** Returns one grant for each run of unused ids in the reservation that starts at `first`. */
+function unusedRanges(
+  { metastore }: MasterParts,
+  { inode: first, writeId }: BlockFileName,
+): Grant[] {
+  const grants: (BlockFileName & { size: number; ufs: undefined })[] = [];
+  for (let inode = first; inode < first + inodesPerReservation; inode++) {
+    if (!isReserved(metastore, { inode, writeId })) continue;
+    const last = grants.at(-1);
+    if (last !== undefined && last.inode + last.size === inode) last.size++;
+    else grants.push({ inode, writeId, size: 1, ufs: undefined });
+  }
+  return grants;
 }
 
 /** Adds read tokens to a layout. The caller must have checked read permission. */

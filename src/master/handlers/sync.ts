@@ -14,6 +14,7 @@ import { noCounts } from "../ufs-sync/directory-sync.ts";
 import { directoriesBelow } from "../reads/listings.ts";
 import { type MasterParts, readBarrier, existingInode, confirmedLeader } from "./context.ts";
 import { requireAccess } from "../auth/read-permissions.ts";
+import { edgeOf } from "../state/core/queries.ts";
 
 /** Maximum entries scanned for one page of subdirectories. */
 const maxScanned = 10_000;
@@ -40,6 +41,15 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
     const { loader } = await confirmedLeader(parts, signal);
     directoryFor(parts, caller, parent);
     return loader.syncName(parent, name, signal);
+  });
+
+  server.handle(masterApi.checkName, async ({ parent, name, caller }, { signal }) => {
+    const { revalidation } = await confirmedLeader(parts, signal);
+    const directory = existingInode(metastore, parent);
+    const needed = permission.write | permission.execute;
+    requireAccess(metastore, caller, directory, needed, `Cannot create in directory ${parent}`);
+    await revalidation.checkNew({ parent, name }, signal);
+    return { isFree: directory.loaded && edgeOf(metastore, parent, name) === undefined };
   });
 
   server.handle(masterApi.subdirectories, async (request, { signal }) => {

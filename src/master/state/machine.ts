@@ -25,6 +25,8 @@ import {
   retain,
   revert,
 } from "./content/commands.ts";
+import { createFile } from "./content/create-file.ts";
+import { releaseInodes, reserveInodes } from "./sessions/reservations.ts";
 import { clearExtentsStep } from "./content/truncation.ts";
 import { compactContent, endCompaction, startCompaction } from "./content/compaction.ts";
 import { endBlockFileGc, moveExtents, startBlockFileGc } from "./content/block-file-gc.ts";
@@ -361,6 +363,9 @@ type Handlers = {
 
 const handlers: Handlers = {
   create,
+  createFile,
+  reserveInodes,
+  releaseInodes,
   link,
   unlink,
   rmdir,

@@ -55,7 +55,7 @@ export class PrefetchPlan {
   constructor({ requests }: EntryPayload) {
     // Creates are the most common commands and have nothing to prefetch.
     this.#commands = requests.flatMap(({ commands }) =>
-      commands.filter(({ kind }) => kind !== "create"),
+      commands.filter(({ kind }) => kind !== "create" && kind !== "createFile"),
     );
     for (const command of this.#commands) this.#add(command);
   }

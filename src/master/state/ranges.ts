@@ -128,6 +128,12 @@ class RangeCollector {
       this.#extents(command.inode, (inode) =>
         rangesOfHole(inode, holeIn(inode, command), this.#blockSizeBytes),
       );
+    } else if (command.kind === "createFile") {
+      // It scans nothing, but a later command may scan the rows that it adds.
+      const { inode } = command.reserved;
+      if (inodeOf(this.#reader, inode) !== undefined) return;
+      this.#inodes.add(inode);
+      this.#marked.add(inode);
     } else if (command.kind === "setXattr") {
       this.#marked.add(command.inode);
     } else if (command.kind === "commitAttempt") {

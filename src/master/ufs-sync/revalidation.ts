@@ -68,7 +68,7 @@ export class Revalidation {
   namesFor(commands: readonly Command[]): NameToCheck[] {
     const names: NameToCheck[] = [];
     for (const command of commands) {
-      if (command.kind === "create") {
+      if (command.kind === "create" && command.reserved === undefined) {
         this.#add(names, command, { opensExisting: !command.exclusive });
       } else if (command.kind === "link" || command.kind === "publish") {
         this.#add(names, command);
@@ -90,6 +90,13 @@ export class Revalidation {
       }
     }
     return names;
+  }
+
+  /** Syncs a name that a client is about to create with a reserved id, if a create would. */
+  async checkNew(link: Link, signal: AbortSignal): Promise<void> {
+    const names: NameToCheck[] = [];
+    this.#add(names, link, { opensExisting: false });
+    for (const name of names) await this.check(name, signal);
   }
 
   /** Syncs a file that is being opened for writing. Returns false if the sync removed a link. */

@@ -34,6 +34,7 @@ import {
 } from "./namespace.ts";
 import { pathPolicy, policyKey } from "./path-policy.ts";
 import { user } from "./users.ts";
+import { reservedId, reservedInodeCommands } from "./reserved-inodes.ts";
 
 /** Maximum number of reads in one `touchAtimes`. */
 export const maxAtimes = 500;
@@ -71,6 +72,10 @@ export const clientCommands = {
      * `release`. It fails now if `publish` could not give the file this name.
      */
     unnamed: appended(boolean),
+    /** The id to use. The name is then not revalidated against the UFS, as in `createFile`. */
+    reserved: appended(reservedId),
+    /** The time of creation, if the client has already reported it to a program. */
+    seenAt: appended(timestamp),
   },
   /**
    * Names a file that was created `unnamed` in `parent`. It replaces a file of that name, and takes
@@ -106,6 +111,7 @@ export const clientCommands = {
     noReplace: boolean,
     exchange: appended(boolean),
   },
+  ...reservedInodeCommands,
 
   // Attributes
   setAttributes: {

@@ -30,7 +30,7 @@ import { backupItem } from "./backup-items.ts";
 import { clientCommand } from "./client-commands.ts";
 import { commandResult } from "./command-result.ts";
 import { fsckItem } from "./fsck-items.ts";
-import { blockFileId, inodeId as inode, sessionId as session } from "./ids.ts";
+import { blockFileId, inodeId as inode, sessionId as session, writeId } from "./ids.ts";
 import { jobStatus, lossImpact, recoveryInfo } from "./lineage-status.ts";
 import { fileLock } from "../posix/locks.ts";
 import { problem } from "./problems.ts";
@@ -295,6 +295,24 @@ export const masterApi = {
     "writeState",
     blockFileId,
     struct({ isLeased: boolean, committedBytes: unsigned() }),
+  ),
+  /** Issues a token to store data for the unused ids of one of the client's reservations. */
+  reservationToken: method(
+    "reservationToken",
+    struct({ writeId }),
+    struct({ token: optional(blockToken) }),
+  ),
+  /** Tells a worker whether all of these block files belong to unused reserved inode ids. */
+  areReserved: method(
+    "areReserved",
+    struct({ blockFiles: list(blockFileId) }),
+    struct({ areReserved: boolean }),
+  ),
+  /** Revalidates a name against the UFS as an exclusive `create` would, and looks it up. */
+  checkName: method(
+    "checkName",
+    struct({ parent: inode, name, caller: optionalCaller }),
+    struct({ isFree: boolean }),
   ),
   /** Returns an inode's path. For a file with several hard links, returns the primary one. */
   pathOf: method("pathOf", struct({ inode, caller: optionalCaller }), struct({ path: name })),

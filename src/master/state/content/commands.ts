@@ -6,7 +6,7 @@ import type { SessionId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
-import { isLater, laterOf } from "../../../rpc/posix/relatime.ts";
+import { laterOf } from "../../../rpc/posix/relatime.ts";
 import {
   holdInode,
   requireHolders,
@@ -42,7 +42,7 @@ import {
   requireWriteOrOwn,
 } from "../access/permissions.ts";
 import { inodeOf, isUncomputed, readingsOf, ufsPathOf, workerOf } from "../core/queries.ts";
-import { earliestSeen, requireTime } from "../namespace/times.ts";
+import { plausibleTime, requireTime } from "../namespace/times.ts";
 import {
   persistByWriteType,
   persistFile,
@@ -138,9 +138,8 @@ function preserveReportedTime(
   { id, ctime }: Inode,
   time: Timestamp | undefined,
 ): void {
-  const seenAt = requireTime(time);
-  if (seenAt === undefined || isLater(seenAt, context.wallTime)) return;
-  if (!isLater(seenAt, earliestSeen(context.wallTime))) return;
+  const seenAt = plausibleTime(context, time);
+  if (seenAt === undefined) return;
   patchInode(context, id, { mtime: seenAt, ctime: laterOf(ctime, seenAt) });
 }
 
@@ -160,7 +159,7 @@ function recordPartialCommit(
 }
 
 /** Clears setuid and setgid, so that modified content cannot run with the owner's privileges. */
-function dropSetId(context: Context, inode: Inode): void {
+export function dropSetId(context: Context, inode: Inode): void {
   const mode = modeAfterWrite(context, inode);
   if (mode === inode.mode) return;
   const changed = patchInode(context, inode.id, { mode });

@@ -331,6 +331,10 @@ export function sessionOfKey(key: string): SessionId {
   return idAt(key, key.length - idLength) as SessionId;
 }
 
+export const reservationKey: (writeId: WriteId) => string = idKeys(
+  (each) => `reserved/${id(each)}`,
+);
+
 /** Key of the number of sessions that a user has open. */
 export function sessionCountKey(owner: string): string {
   return `sessions/${owner}`;

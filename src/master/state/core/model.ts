@@ -426,8 +426,14 @@ export const session = struct({
   waits: appended(list(struct({ owner: name, inode: inodeId }))),
   /** The principal that may use the session (auth/session-owners.ts). */
   owner: appended(text),
+  /** The session's reservations of inode ids, if any. */
+  reservations: appended(list(writeId)),
 });
 export type Session = Infer<typeof session>;
+
+/** `reserved/<writeId>`: consecutive inode ids from `first`. `used` has one bit for each. */
+export const reservation = struct({ session: sessionId, first: inodeId, used: bytes });
+export type Reservation = Infer<typeof reservation>;
 
 /** `user/<name>`. */
 export const account = struct({ user, tokens: list(storedToken) });

@@ -54,6 +54,7 @@ import {
   workerKey,
   workerUuidKey,
   xattrKey,
+  reservationKey,
 } from "./keys.ts";
 import {
   accessAclBit,
@@ -95,6 +96,8 @@ import {
   type Worker,
   worker,
   xattrValue,
+  type Reservation,
+  reservation,
 } from "./model.ts";
 
 /** The cluster's identity, or undefined before `bootstrap`. */
@@ -518,7 +521,7 @@ export function blockFileUse(
 ): "kept" | "source" | "writing" | "unknown" {
   if (blockFileOf(reader, blockFile.inode, blockFile.writeId) !== undefined) return "kept";
   const owner = inodeOf(reader, blockFile.inode);
-  if (owner === undefined) return "unknown";
+  if (owner === undefined) return isReserved(reader, blockFile) ? "writing" : "unknown";
   if (owner.source?.writeId === blockFile.writeId) return "source";
   if (owner.lease?.writeId === blockFile.writeId) return "writing";
   if (owner.compaction?.running?.writeId === blockFile.writeId) return "writing";
@@ -526,6 +529,20 @@ export function blockFileUse(
   if (owner.lineageId === undefined) return "unknown";
   const running = lineageOf(reader, owner.lineageId)?.running;
   return running?.epoch === blockFile.writeId ? "writing" : "unknown";
+}
+
+export function reservationOf(reader: PointReader, writeId: WriteId): Reservation | undefined {
+  return reader.read(reservation, reservationKey(writeId));
+}
+
+/** Returns whether `inode` is an unused id of the reservation `writeId`. */
+export function isReserved(reader: PointReader, id: { inode: InodeId; writeId: WriteId }): boolean {
+  const found = reservationOf(reader, id.writeId);
+  if (found === undefined) return false;
+  const bit = id.inode - found.first;
+  return (
+    bit >= 0 && bit < found.used.length * 8 && (found.used[bit >> 3]! & (1 << (bit & 7))) === 0
+  );
 }
 
 export function lineageOf(reader: PointReader, id: LineageId): Lineage | undefined {

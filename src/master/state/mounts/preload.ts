@@ -15,7 +15,12 @@ interface Dependency {
 }
 
 function dependenciesOf(command: Command): readonly Dependency[] {
-  if (command.kind === "create" || command.kind === "link" || command.kind === "unlink") {
+  if (
+    command.kind === "create" ||
+    command.kind === "createFile" ||
+    command.kind === "link" ||
+    command.kind === "unlink"
+  ) {
     return [{ ...command, needsChildren: false }];
   }
   if (command.kind === "deleteTree" || command.kind === "unmount" || command.kind === "publish")
@@ -48,7 +53,7 @@ export function directoriesToLoad(
 ): readonly InodeId[] {
   const isAbsent = (directory: InodeId, name: string) =>
     absent.some((each) => each.directory === directory && each.name === name);
-  if (command.kind === "create") {
+  if (command.kind === "create" || command.kind === "createFile") {
     const { parent, name } = command;
     // Fast path: creates are frequent, and their parent is nearly always loaded.
     return isUnloaded(reader, parent) && !hasName(reader, command) && !isAbsent(parent, name)

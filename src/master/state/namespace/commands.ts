@@ -75,8 +75,9 @@ import {
   queueHardLink,
 } from "../writeback/queue.ts";
 import { countHardLink, failedLinkWrite } from "../writeback/hard-links.ts";
-import { timesOf } from "./times.ts";
+import { timesOf, plausibleTime } from "./times.ts";
 import { updateAclForMode, putNewRights, rightsOfNew } from "../access/xattrs.ts";
+import { useReservedId } from "../sessions/reservations.ts";
 
 /** Returns a successful result with the inode's current status. */
 export function statusResult(context: Context, id: InodeId, writeId?: WriteId): CommandResult {
@@ -96,15 +97,33 @@ export function requireWritableDirectory(context: Context, id: InodeId): Inode {
 /** Creates an inode. Returns its status, and the `writeId` if a lease was requested. */
 export function create(context: Context, command: CommandOf<"create">): CommandResult {
   requireValidName(command.name);
-  const existing = edgeOf(context.state, command.parent, command.name);
-  const isUnnamed = command.unnamed === true;
-  if (isUnnamed && !(command.lease && command.exclusive)) {
+  if (command.unnamed === true && !(command.lease && command.exclusive)) {
     refuse("InvalidArgument", "an unnamed file must be created exclusively and with a lease");
   }
-  if (existing !== undefined && !command.exclusive && command.fileKind === "file") {
+  const mayOpen = !command.exclusive && command.fileKind === "file";
+  const existing = mayOpen ? edgeOf(context.state, command.parent, command.name) : undefined;
+  if (existing !== undefined) {
     requireSearch(context, inodeOf(context.state, command.parent)!);
     return openExisting(context, existing.child, existing.kind, command.lease);
   }
+  const created = addInode(context, command);
+  const writeId = created.lease?.writeId;
+  // Queue no write-back yet for a file created with a write lease: its content is still to come,
+  // and is persisted when the lease ends.
+  if (created.writeType === "MUST_CACHE" || writeId !== undefined) {
+    const status =
+      writeId === undefined ? statusOf(created) : leasedStatusOf(context.state, created);
+    return { ok: true, status, writeId, id: undefined };
+  }
+  if (created.kind === "directory" || created.kind === "symlink") queueCreate(context, created);
+  else persistByWriteType(context, created.id);
+  return statusResult(context, created.id);
+}
+
+/** Checks and adds a new inode whose name is valid. The caller queues its write-back. */
+export function addInode(context: Context, command: CommandOf<"create">): Inode {
+  const existing = edgeOf(context.state, command.parent, command.name);
+  const isUnnamed = command.unnamed === true;
   const parent = requireWritableDirectory(context, command.parent);
   if (isUnnamed) fileToReplace(context, parent, command.name);
   else if (existing !== undefined) refuse("AlreadyExists", `"${command.name}" exists already`);
@@ -154,6 +173,7 @@ export function create(context: Context, command: CommandOf<"create">): CommandR
     inherits,
   );
   const createdAtMs = kind === "directory" ? context.clusterTimeMs : undefined;
+  const seenAt = plausibleTime(context, command.seenAt);
   let created = createInode(
     context,
     {
@@ -170,6 +190,8 @@ export function create(context: Context, command: CommandOf<"create">): CommandR
       link: isUnnamed ? undefined : link,
       lease,
       createdAtMs,
+      ...(command.reserved && { id: useReservedId(context, command.reserved) }),
+      ...(seenAt && { atime: seenAt, mtime: seenAt, ctime: seenAt }),
     },
   );
   if (rights.access !== undefined || rights.defaults !== undefined) {
@@ -182,17 +204,7 @@ export function create(context: Context, command: CommandOf<"create">): CommandR
   } else addEdge(context, created, link);
   if (lease !== undefined) context.state.put(leaseKey(lease.session, created.id), presence);
   if (lease !== undefined && command.draft === true) created = beginDraft(context, created.id);
-  const writeId = lease?.writeId;
-  // Queue no write-back yet for a file created with a write lease: its content is still to come,
-  // and is persisted when the lease ends.
-  if (created.writeType === "MUST_CACHE" || writeId !== undefined) {
-    const status =
-      writeId === undefined ? statusOf(created) : leasedStatusOf(context.state, created);
-    return { ok: true, status, writeId, id: undefined };
-  }
-  if (created.kind === "directory" || created.kind === "symlink") queueCreate(context, created);
-  else persistByWriteType(context, created.id);
-  return statusResult(context, created.id);
+  return created;
 }
 
 /** Returns the file at `name`, if any. The caller must be allowed to both write and remove it. */

@@ -22,6 +22,16 @@ export function earliestSeen(wallTime: Timestamp): Timestamp {
   return minus(wallTime, maxCommitDelayMs);
 }
 
+/** Returns a time that a client has shown to programs, unless it is in the future or too old. */
+export function plausibleTime(
+  { wallTime }: Context,
+  time: Timestamp | undefined,
+): Timestamp | undefined {
+  const seenAt = requireTime(time);
+  if (seenAt === undefined || isLater(seenAt, wallTime)) return undefined;
+  return isLater(seenAt, earliestSeen(wallTime)) ? seenAt : undefined;
+}
+
 /** Returns the timestamps that `setAttributes` requests. Undefined means unchanged. */
 export function timesOf(
   context: Context,

@@ -16,6 +16,7 @@ import type { LedgerMark } from "./usage-ledger.ts";
 /** Commands that are subject to quotas. */
 export const limitedCommands: ReadonlySet<Command["kind"]> = new Set([
   "create",
+  "createFile",
   "publish",
   "link",
   "rename",

@@ -25,6 +25,7 @@ import { count, type Session, session } from "../core/model.ts";
 import { sessionOf } from "../core/queries.ts";
 import { expiryOf } from "./session-table.ts";
 import { isEntryFull } from "../writeback/queue.ts";
+import { endReservations } from "./reservations.ts";
 
 /** Maximum number of resources (leases, locks, cached responses, etc.) freed per `closeSession`. */
 export const closeStepLimit = 1000;
@@ -93,6 +94,7 @@ export function closeSession(context: Context, command: CommandOf<"closeSession"
   const id = command.session;
   const session = sessionOf(context.state, id);
   if (session === undefined) return { ok: true, id: 0 };
+  endReservations(context, id);
   let left = closeStepLimit;
   const take = (range: ReturnType<typeof leaseRange>, end: (key: string) => void) => {
     const keys = context.state.scan({ ...range, limit: closeStepLimit }).slice(0, left);
@@ -132,6 +134,7 @@ export function resumeSession(
   command: CommandOf<"resumeSession">,
 ): CommandResult {
   const { state, session } = context;
+  endReservations(context, session);
   const kept = new Set(command.keptDrafts);
   const leased = state.scan({ ...leaseRange(session), limit: closeStepLimit });
   const drafts = state.scan({ ...draftRange(session), limit: closeStepLimit + kept.size });

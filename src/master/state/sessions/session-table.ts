@@ -101,6 +101,7 @@ export function admit(state: StateWriter, request: Request, clusterTimeMs: numbe
     executedBelow: isFirst ? request.sequence + 1 : found.executedBelow,
     waits: found.waits,
     owner: found.owner,
+    reservations: found.reservations,
   });
   return execute;
 }

@@ -18,7 +18,7 @@ import type {
   MountLayer,
   WriteType,
 } from "../../../../src/rpc/protocol/namespace.ts";
-import { inodeOf } from "../../../../src/master/state/core/queries.ts";
+import { inodeOf, reservationOf, sessionOf } from "../../../../src/master/state/core/queries.ts";
 import { noPolicy, type PathPolicy, policyKeys } from "../../../../src/rpc/protocol/path-policy.ts";
 import { blockSizeBytes, commitCommand, createCommand, extentsOver } from "../machine-fixture.ts";
 import { migrationOf } from "../union-fixture.ts";
@@ -81,6 +81,14 @@ function policy(present: Present): PathPolicy {
   return { ...noPolicy, [key]: all[key] };
 }
 
+/** Picks an id, used or not, from one of the session's reservations. */
+function reservedId(present: Present) {
+  const { state } = present.machine;
+  const writeId = present.id(sessionOf(state, present.session)?.reservations ?? []);
+  const first = reservationOf(state, writeId)?.first ?? 1;
+  return { inode: (first + present.below(8)) as InodeId, writeId };
+}
+
 export const clientMakers: Makers<ClientCommand["kind"]> = {
   create: (present) => {
     const fileKind = present.one(kinds);
@@ -97,6 +105,26 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       ...(fileKind === "charDevice" ? { rdev: 5 } : {}),
       ...(isPlain && present.once(4) && { unnamed: true, exclusive: true, draft: false }),
     });
+  },
+  reserveInodes: () => ({ kind: "reserveInodes" }),
+  releaseInodes: (present) => ({ kind: "releaseInodes", writeId: reservedId(present).writeId }),
+  createFile: (present) => {
+    const time = { sec: present.machine.wallSeconds, nsec: 0 };
+    const size = 1 + present.below(blockSizeBytes);
+    const changes = [
+      { kind: "setXattr", name: "user.x", value: Buffer.from("value"), how: "set" },
+      { kind: "setAttributes", mode: 0o600, uid: present.perhaps(7), gid: undefined },
+    ] as const;
+    return {
+      kind: "createFile",
+      ...{ parent: present.directory(), name: present.name(), reserved: reservedId(present) },
+      ...{ mode: 0o644, uid: 1000, gid: 1000, umask: undefined, byDefault: undefined },
+      writeType: present.one(writeTypes),
+      content: present.once(4) ? undefined : { size, holders: present.holders(), wanted: 2 },
+      changes: present.some(changes, 2),
+      times: { atime: time, mtime: time, ctime: time },
+      staysOpen: present.once(4),
+    };
   },
   publish: (present) => {
     const inode = present.file(

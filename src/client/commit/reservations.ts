@@ -1,0 +1,116 @@
+/**
+ * The client's supply of reserved inode ids, and the block tokens for their data.
+ *
+ * Invariant: a reservation is released only when every id taken from it has been settled.
+ */
+import type { Clock } from "../../lib/clock.ts";
+import { WeirError } from "../../lib/errors.ts";
+import type { InodeId, SessionId, WriteId } from "../../lib/ids.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import { inodesPerReservation } from "../../rpc/protocol/reserved-inodes.ts";
+import type { BlockToken } from "../../security/block-tokens.ts";
+import type { Session } from "../session.ts";
+import type { ReservedInode } from "./operations.ts";
+
+/** A worker confirms a token with the masters once it is two seconds old, so renew it earlier. */
+const tokenAgeMs = 1200;
+
+interface Reservation {
+  readonly session: SessionId;
+  readonly writeId: WriteId;
+  /** The ids [next, end) have not been taken yet. */
+  next: number;
+  readonly end: number;
+  readonly unsettled: Set<InodeId>;
+  token?: { readonly value: Promise<BlockToken | undefined>; readonly askedMs: number };
+}
+
+interface ReservationOptions {
+  readonly session: Session;
+  readonly masters: MasterConnection;
+  readonly clock: Clock;
+  readonly operationTimeoutMs: number;
+}
+
+export class Reservations {
+  readonly #options: ReservationOptions;
+  readonly #held = new Map<WriteId, Reservation>();
+  #current: Reservation | undefined;
+  #reserving: Promise<void> | undefined;
+
+  constructor(options: ReservationOptions) {
+    this.#options = options;
+    options.session.whenExpired(() => {
+      this.#held.clear();
+      this.#current = undefined;
+    });
+  }
+
+  async take(): Promise<ReservedInode> {
+    while (this.#current === undefined || this.#current.next === this.#current.end) {
+      await (this.#reserving ??= this.#reserve().finally(() => (this.#reserving = undefined)));
+    }
+    const { session, writeId, unsettled } = this.#current;
+    const inode = this.#current.next++ as InodeId;
+    unsettled.add(inode);
+    return { inode, writeId, session };
+  }
+
+  /** Records that the id was used or never will be. Idempotent. */
+  settle({ inode, writeId }: ReservedInode): void {
+    const held = this.#held.get(writeId);
+    if (held?.unsettled.delete(inode) === true && isSpent(held)) this.#release(held);
+  }
+
+  /** Takes no more ids from this id's reservation, so that data stored in vain is freed soon. */
+  retire({ writeId }: ReservedInode): void {
+    const held = this.#held.get(writeId);
+    if (held !== undefined) held.next = held.end;
+  }
+
+  /** Returns a recent token for the unused ids of a reservation; undefined without security. */
+  async token(writeId: WriteId): Promise<BlockToken | undefined> {
+    const { masters, clock, operationTimeoutMs: deadlineMs } = this.#options;
+    const held = this.#held.get(writeId);
+    if (held === undefined) {
+      throw new WeirError("SessionExpired", "Cannot store a new file: its reservation has ended");
+    }
+    const askedMs = clock.monotonicMs();
+    if (held.token === undefined || askedMs - held.token.askedMs > tokenAgeMs) {
+      const call = masters.call(
+        masterApi.reservationToken,
+        { writeId },
+        { deadlineMs, idempotent: true },
+      );
+      held.token = { value: call.then(({ token }) => token), askedMs };
+    }
+    return held.token.value;
+  }
+
+  async #reserve(): Promise<void> {
+    // Repeat the releases that have failed.
+    for (const held of this.#held.values()) if (isSpent(held)) this.#release(held);
+    const client = this.#options.session;
+    const session = await client.ensure();
+    const operation = "Cannot reserve inode ids";
+    const { id, writeId } = await client.execute({ kind: "reserveInodes" }, operation, { session });
+    if (client.current !== session) return;
+    const end = id! + inodesPerReservation;
+    this.#current = { session, writeId: writeId!, next: id!, end, unsettled: new Set() };
+    this.#held.set(writeId!, this.#current);
+  }
+
+  #release(held: Reservation): void {
+    const { session, writeId } = held;
+    const client = this.#options.session;
+    this.#held.delete(writeId);
+    client.mutate([{ kind: "releaseInodes", writeId }], { session }).catch(() => {
+      if (client.current === session) this.#held.set(writeId, held);
+    });
+  }
+}
+
+function isSpent({ next, end, unsettled }: Reservation): boolean {
+  return next === end && unsettled.size === 0;
+}

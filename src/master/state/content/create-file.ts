@@ -1,0 +1,69 @@
+/** Creates a file with its content and attributes in one command. */
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import { maxNewFileChanges } from "../../../rpc/protocol/reserved-inodes.ts";
+import { setXattr } from "../access/xattr-commands.ts";
+import { type Context, patchInode, refuse, requireAtMost } from "../core/context.ts";
+import type { Inode } from "../core/model.ts";
+import { addInode, setAttributes, statusResult } from "../namespace/commands.ts";
+import { plausibleTime, requireTime } from "../namespace/times.ts";
+import { leasedStatusOf } from "../policies/path-policies.ts";
+import { persistByWriteType } from "../writeback/queue.ts";
+import { requireActiveHolders, requireHolders, setHolders } from "./block-files.ts";
+import { dropSetId } from "./commands.ts";
+import { changeContent } from "./content.ts";
+import { requireValidName } from "../namespace/links.ts";
+
+type CreateFile = CommandOf<"createFile">;
+
+export function createFile(context: Context, command: CreateFile): CommandResult {
+  const { parent, name, reserved, mode, uid, gid, umask, writeType, byDefault } = command;
+  const { changes, times, staysOpen } = command;
+  requireValidName(name);
+  requireAtMost(changes.length, maxNewFileChanges, "changes");
+  const file = addInode(context, {
+    kind: "create",
+    ...{ parent, name, reserved, mode, uid, gid, umask, writeType, byDefault },
+    ...{ fileKind: "file", target: undefined, exclusive: true, lease: staysOpen, draft: staysOpen },
+  });
+  const { id: inode } = file;
+  if (!staysOpen && (file.writeType === "THROUGH" || file.writeType === "CACHE_THROUGH")) {
+    refuse("Stale", "a write-through file must be written under a lease");
+  }
+  addContent(context, file, command);
+  // The UFS does not know the file yet, so these changes queue no write-back of their own.
+  for (const change of changes) {
+    if (change.kind === "setXattr") setXattr(context, { inode, ...change });
+    else setAttributes(context, { inode, ...change, atime: undefined, mtime: undefined });
+  }
+  patchInode(context, inode, {
+    atime: requireTime(times.atime)!,
+    mtime: requireTime(times.mtime)!,
+    ctime: plausibleTime(context, times.ctime) ?? context.wallTime,
+  });
+  if (!staysOpen) persistByWriteType(context, inode);
+  return statusResult(context, inode, file.lease?.writeId);
+}
+
+function addContent(context: Context, file: Inode, { content, reserved }: CreateFile): void {
+  if (content === undefined) return;
+  const { size, wanted } = content;
+  if (size === 0 || size > context.blockSizeBytes) {
+    refuse(
+      "InvalidArgument",
+      `the content has ${size} bytes, expected 1 to ${context.blockSizeBytes}`,
+    );
+  }
+  const { writeReplicas, strictWriteReplicas } = leasedStatusOf(context.state, file);
+  if (writeReplicas !== undefined || strictWriteReplicas !== undefined) {
+    refuse("Stale", "a file with a replica policy must be written under a lease");
+  }
+  const holders = [...new Set(content.holders)];
+  requireHolders(context, holders);
+  requireActiveHolders(context, holders);
+  setHolders(context, reserved, { holders, size, wanted });
+  const { writeId } = reserved;
+  const extent = { fileOffset: 0, length: size, writeId, blockIndex: 0, offset: 0 };
+  changeContent(context, file, { added: [extent], size });
+  dropSetId(context, file);
+}

@@ -1,0 +1,76 @@
+/**
+ * Inode ids that a session has reserved for files that it will create.
+ *
+ * Invariants
+ * 1. Reserved ids come from the inode counter. A bitmap records their use, so an id cannot be used
+ *    again after its inode was deleted.
+ * 2. `reserved/<writeId>` exists if and only if its session lists that write id.
+ */
+import type { InodeId, SessionId, WriteId } from "../../../lib/ids.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import {
+  inodesPerReservation,
+  maxReservationsPerSession,
+  type ReservedId,
+} from "../../../rpc/protocol/reserved-inodes.ts";
+import { type Context, refuse } from "../core/context.ts";
+import { counterKey, reservationKey, sessionKey } from "../core/keys.ts";
+import { reservation, session, storedId } from "../core/model.ts";
+import { isReserved, nextId, reservationOf, sessionOf } from "../core/queries.ts";
+
+export function reserveInodes(context: Context): CommandResult {
+  const { state, session: owner } = context;
+  if (owner === 0) refuse("InvalidArgument", "only a client session can reserve inode ids");
+  const held = reservationsOf(context, owner);
+  if (held.length >= maxReservationsPerSession) {
+    refuse("QuotaExceeded", `the session has ${held.length} reservations; release one first`);
+  }
+  const first = nextId(state, "Inode") as InodeId;
+  const writeId = context.position as number as WriteId;
+  const used = new Uint8Array(inodesPerReservation / 8);
+  state.write(storedId, counterKey("Inode"), first + inodesPerReservation);
+  state.add(reservation, reservationKey(writeId), { session: owner, first, used });
+  setReservations(context, owner, [...held, writeId]);
+  return { ok: true, id: first, writeId };
+}
+
+export function releaseInodes(
+  context: Context,
+  { writeId }: CommandOf<"releaseInodes">,
+): CommandResult {
+  const held = reservationsOf(context, context.session);
+  if (!held.includes(writeId)) return { ok: true };
+  context.state.delete(reservationKey(writeId));
+  setReservations(context, context.session, held.toSpliced(held.indexOf(writeId), 1));
+  return { ok: true };
+}
+
+/** Ends all reservations of a session. */
+export function endReservations(context: Context, id: SessionId): void {
+  const held = reservationsOf(context, id);
+  for (const writeId of held) context.state.delete(reservationKey(writeId));
+  if (held.length > 0) setReservations(context, id, []);
+}
+
+/** Marks an id as used. Fails with `LeaseLost` unless it is an unused id of this session. */
+export function useReservedId(context: Context, id: ReservedId): InodeId {
+  const found = reservationOf(context.state, id.writeId);
+  if (found?.session !== context.session || !isReserved(context.state, id)) {
+    refuse("LeaseLost", `inode id ${id.inode} was used already or is not reserved by this session`);
+  }
+  const bit = id.inode - found.first;
+  const used = Uint8Array.from(found.used);
+  used[bit >> 3]! |= 1 << (bit & 7);
+  context.state.write(reservation, reservationKey(id.writeId), { ...found, used });
+  return id.inode;
+}
+
+function reservationsOf({ state }: Context, id: SessionId): readonly WriteId[] {
+  return sessionOf(state, id)?.reservations ?? [];
+}
+
+function setReservations({ state }: Context, id: SessionId, held: readonly WriteId[]): void {
+  const reservations = held.length === 0 ? undefined : held;
+  state.write(session, sessionKey(id), { ...sessionOf(state, id)!, reservations });
+}

@@ -5,6 +5,7 @@ import type { BlockConnection } from "./connection.ts";
 import { readBlock } from "./read-stream.ts";
 import type { BlockClient } from "./types.ts";
 import { openWriter } from "./write-stream.ts";
+import { sendPut } from "./put.ts";
 
 export interface BlockClientOptions {
   readonly clusterName: string;
@@ -45,6 +46,7 @@ export function createBlockClient(
         deadlineMs: silenceMs ?? deadlineMs,
         signal,
       }),
+    putWhole: (worker, request) => sendPut(connection, { clusterName, worker }, request),
     close: async () => {
       closing.abort();
     },

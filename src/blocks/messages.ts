@@ -1,9 +1,10 @@
 /**
  * Block protocol messages. A NATS message body is: header length (u16, big-endian) | header
- * (msgpack) | payload. Only `chunk` has a payload, the raw block bytes.
+ * (msgpack) | payload. Only `chunk` and `put` have a payload, the raw block bytes.
  *
  * Subjects, for cluster `C` and worker `W`:
  * - `weir.C.w.W.read.CONNECTION.STREAM`, `weir.C.w.W.open.CONNECTION.STREAM`: requests
+ * - `weir.C.w.W.put.CONNECTION.STREAM`: a `put`, which is answered by `stored` or `error`
  * - `weir.C.w.W.flow.CONNECTION.STREAM`: messages to the worker on an open stream
  * - `weir.C.r.CONNECTION.STREAM`: inboxes
  *
@@ -87,6 +88,13 @@ export const header = union({
   error: { code: text, message: text },
   cancel: {},
   alive: {},
+  /** Stores whole new block files, which the payload contains in order. `crc` covers all of it. */
+  put: {
+    parts: list(struct({ blockFile, length: unsigned() })),
+    crc: unsigned(),
+    token: optional(blockToken),
+  },
+  stored: {},
 });
 export type Header = Infer<typeof header>;
 export type ReadHeader = Extract<Header, { kind: "read" }>;

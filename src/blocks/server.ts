@@ -25,6 +25,7 @@ import { serveWrite } from "./serve-write.ts";
 import { ServerStream } from "./server-stream.ts";
 import type { BlockService } from "./types.ts";
 import { UserStreams } from "./user-streams.ts";
+import { PutServer } from "./put.ts";
 
 export interface ServeBlocksOptions {
   readonly clusterName: string;
@@ -45,7 +46,7 @@ const maxDownstream = 7;
 const readBufferBytes = 128 * 1024 * 1024;
 
 /** Lengths are bounded because NATS disconnects a worker that replies to an overlong subject. */
-const streamSubject = /^\.(read|open|flow)\.([\w-]{1,32}\.\d{1,16})$/;
+const streamSubject = /^\.(read|open|put|flow)\.([\w-]{1,32}\.\d{1,16})$/;
 
 /** Serves a worker's reads and writes until closed, across NATS reconnects. */
 export function serveBlocks(
@@ -55,6 +56,7 @@ export function serveBlocks(
   const { worker, service, deadlineMs, attemptTimeoutMs } = options;
   const logger = rateLimited(options.logger);
   const users = new UserStreams();
+  const puts = new PutServer(service);
   const root = workerSubject(options.clusterName, worker);
   const client = createBlockClient(connection, options);
   const streams = new Map<string, { stream: ServerStream; done: Promise<void> }>();
@@ -112,6 +114,11 @@ export function serveBlocks(
           encodeMessage({ kind: "error", code: "Unavailable", message: text }),
         );
       }
+    } else if (reply !== undefined && header.kind === "put") {
+      puts
+        .serve(header, message.payload, options.userOf?.(header.token))
+        .then((response) => connection.send(reply, encodeMessage(response)))
+        .catch((err: unknown) => logger.warn({ err }, "cannot answer a small write"));
     } else if (reply !== undefined && (header.kind === "read" || header.kind === "open")) {
       start(reply, header);
     }
@@ -134,6 +141,7 @@ export function serveBlocks(
       const open = [...streams.values()];
       for (const { stream } of open) stream.abort(new Error("the worker is stopping"));
       await Promise.all(open.map(({ done }) => done));
+      await puts.close();
       await client.close();
     },
   };

@@ -48,6 +48,17 @@ export interface BlockRead {
  */
 export type Demand = () => Promise<number>;
 
+export interface WholeBlockFile {
+  readonly blockFile: BlockFileId;
+  readonly bytes: Uint8Array;
+}
+
+/** New block files for reserved inode ids, within the limits in put.ts. */
+export interface BlockPut {
+  readonly files: readonly WholeBlockFile[];
+  readonly token: BlockToken | undefined;
+}
+
 /** The worker's storage operations, called by the block server. */
 export interface BlockService {
   /**
@@ -64,6 +75,8 @@ export interface BlockService {
     blockFile: BlockFileId,
     options: { resumeAt: number; token?: BlockToken | undefined },
   ): Promise<BlockFileSink>;
+  /** Stores dirty block files, unsynced. Never changes one that exists; a repeat succeeds. */
+  putWhole?(request: BlockPut): Promise<void>;
 }
 
 /** A block file being written on this worker. */
@@ -122,6 +135,8 @@ export interface BlockClient {
       silenceMs?: number | undefined;
     },
   ): Promise<BlockFileWriter>;
+  /** Stores small block files on one worker. Where this is absent, callers use streams. */
+  readonly putWhole?: ((worker: WorkerId, request: BlockPut) => Promise<void>) | undefined;
   close(): Promise<void>;
 }
 

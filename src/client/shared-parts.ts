@@ -22,6 +22,7 @@ import { Workers } from "./workers.ts";
 import { WriteBudget } from "./write/budget.ts";
 import { type Lru, lru } from "../lib/collections/lru.ts";
 import { Reservations } from "./commit/reservations.ts";
+import { SmallWrites } from "./commit/small-writes.ts";
 
 /** Reads try a worker last if its latest heartbeat is older than this. */
 const silentMs = 3000;
@@ -45,6 +46,7 @@ export interface SharedParts {
   readonly workers: Workers;
   readonly layouts: Layouts;
   readonly reservations: Reservations;
+  readonly smallWrites: SmallWrites;
   readonly local: LocalStorage;
   /** Files that are open, being opened or being truncated. */
   readonly files: Map<InodeId, SharedFile>;
@@ -84,6 +86,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     distrusts: (id) => workers.distrusts(id) || (workers.get(id)?.silentMs ?? 0) > silentMs,
   });
   const files = new Map<InodeId, SharedFile>();
+  const reservations = new Reservations({ session, masters, clock, operationTimeoutMs });
   const lockOwners = new LockOwners();
   session.whenExpired((id) => {
     for (const inode of lockOwners.ended(id)) {
@@ -98,7 +101,8 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
       ...{ masters, clock, cache, operationTimeoutMs, recoveryWaitMs, readType },
       onRecoveryWait: options.onRecoveryWait,
     }),
-    reservations: new Reservations({ session, masters, clock, operationTimeoutMs }),
+    reservations,
+    smallWrites: new SmallWrites({ ...options, config: config.client, reservations, workers }),
     local,
     replicas,
     files,

@@ -55,6 +55,7 @@ export function withTokenRenewal(
         return await client.openBlockFile(chain, blockFile, { ...options, token });
       }
     },
+    putWhole: client.putWhole,
     close: () => client.close(),
   };
 }

@@ -5,7 +5,7 @@
  * then, the lease may have ended or more bytes may have been committed. A recent token is enough to
  * open a new block file. The worker asks the masters before anything else that could change
  * committed bytes: a late or repeated open, discarding flushed data, or appending after the token
- * has expired.
+ * has expired. The same rule applies to a `create` token and its reservation.
  */
 import { allowsRead, readGrant } from "../blocks/access.ts";
 import {
@@ -16,11 +16,17 @@ import {
   type BlockRead,
   type BlockService,
   type Demand,
+  type BlockPut,
 } from "../blocks/types.ts";
 import type { Clock } from "../lib/clock.ts";
 import { lru } from "../lib/collections/lru.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
-import { type BlockToken, type BlockTokens, grantFor } from "../security/block-tokens.ts";
+import {
+  type BlockToken,
+  type BlockTokens,
+  grantFor,
+  allowsCreate,
+} from "../security/block-tokens.ts";
 import type { AuditLog } from "../security/audit-log.ts";
 
 /** Up to this age, a write token is accepted as proof that its lease still exists. */
@@ -46,6 +52,8 @@ export interface BlockGuardOptions {
    * are committed.
    */
   writeState(blockFile: BlockFileId): Promise<{ isLeased: boolean; committedBytes: number }>;
+  /** Asks the masters whether all block files belong to reserved ids that are still unused. */
+  areReserved(blockFiles: readonly BlockFileId[]): Promise<boolean>;
 }
 
 export class BlockGuard implements BlockService {
@@ -84,6 +92,27 @@ export class BlockGuard implements BlockService {
       this.#audit("writeBlock", blockFile, options.token, error);
       throw error;
     });
+  }
+
+  async putWhole({ files, token: given }: BlockPut): Promise<void> {
+    const { service, tokens, clock } = this.#options;
+    const blockFiles = files.map(({ blockFile }) => blockFile);
+    try {
+      const token = tokens.verify(given);
+      if (files.length === 0 || !blockFiles.every((each) => allowsCreate(token, each)))
+        throw notCovered();
+      const names = blockFiles.map(blockFileName);
+      const isFresh = Math.abs(clock.wallMs() - token.issuedAtMs) < freshMs;
+      const isProof = isFresh && !names.some((name) => this.#opened.has(name));
+      if (!isProof && !(await this.#options.areReserved(blockFiles))) {
+        throw new WeirError("LeaseLost", "Cannot write: the inode id is no longer reserved");
+      }
+      for (const name of names) this.#opened.set(name, true);
+      await service.putWhole!({ files, token });
+    } catch (error) {
+      if (files.length > 0) this.#audit("writeBlock", blockFiles[0]!, given, error);
+      this.#rethrow(error);
+    }
   }
 
   #audit(operation: string, { inode }: BlockFileId, token: BlockToken | undefined, error: unknown) {

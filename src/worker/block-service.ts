@@ -9,6 +9,7 @@ import {
   type BlockFileSink,
   blockFileName,
   type Demand,
+  type BlockPut,
 } from "../blocks/types.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { BlockLoader } from "./read/block-loader.ts";
@@ -103,6 +104,13 @@ export class WorkerBlockService implements BlockService {
   #promote({ blockFile, promote }: BlockRead): void {
     const here = promote === true ? this.#blockStore.peek(blockFile) : undefined;
     if (here !== undefined) this.#blockStore.promoteSoon(here);
+  }
+
+  async putWhole({ files }: BlockPut): Promise<void> {
+    const puts = files.map(({ blockFile, bytes }) => this.#writers.put(blockFile, bytes));
+    // A message counts against the server's limit until none of its data is in use.
+    await Promise.allSettled(puts);
+    await Promise.all(puts);
   }
 
   openBlockFile(blockFile: BlockFileId, options: { resumeAt: number }): Promise<BlockFileSink> {

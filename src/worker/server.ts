@@ -219,6 +219,10 @@ export async function startWorker(
       tierPaths: own.tiers.flatMap(({ directories }) =>
         directories.map((path) => resolvePath(path)),
       ),
+      areReserved: async (blockFiles) => {
+        const limits = { deadlineMs: writeStateDeadlineMs, idempotent: true };
+        return (await masters.call(masterApi.areReserved, { blockFiles }, limits)).areReserved;
+      },
       writeState: (blockFile) =>
         masters.call(masterApi.writeState, blockFile, {
           deadlineMs: writeStateDeadlineMs,

@@ -37,6 +37,7 @@ function setUp({ size = 0 } = {}) {
   };
   const newGuard = (audit?: AuditLog) =>
     new BlockGuard({
+      areReserved: async () => false,
       audit,
       service,
       tokens,

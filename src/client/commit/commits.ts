@@ -21,12 +21,13 @@ import type { InodeCommands } from "../metadata/inode-commands.ts";
 import type { InodeMetadata } from "../metadata/inode-metadata.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
 import type { NewFile, NewNode, Operation, ReservedInode } from "./operations.ts";
+import type { Content } from "./small-writes.ts";
+import { candidatesOf } from "../files/file-host.ts";
+import type { Candidate } from "../write/placement.ts";
 
 const maxBatchCommands = 256;
 /** Extended attributes are the only large part of a command. */
 const maxBatchXattrBytes = 256 * 1024;
-
-type Content = CommandOf<"createFile">["content"];
 
 export interface OrderedOutcome {
   /** One element for each leading operation that was committed; undefined for `rmdir`. */
@@ -87,13 +88,15 @@ export class Commits {
   async commitInOrder(operations: readonly Operation[]): Promise<OrderedOutcome> {
     const statuses: (FileStatus | undefined)[] = [];
     try {
-      const commands = await Promise.all(operations.map((each) => this.#prepare(each)));
+      let commands: (ClientCommand | undefined)[] = [];
       while (statuses.length < operations.length) {
-        const start = statuses.length;
-        const batch = leadingBatch(commands.slice(start));
-        const done = await this.#send(operations.slice(start, start + batch.length), batch);
-        if (done.length > 0) statuses.push(...done);
-        else statuses.push(await this.#writeThroughHandle(operations[start] as NewFile));
+        const next = operations.slice(statuses.length, statuses.length + maxBatchCommands);
+        if (commands.length === 0) commands = await this.#prepareLeading(next);
+        const batch = leadingBatch(commands);
+        const done = await this.#send(next.slice(0, batch.length), batch);
+        if (done.length === 0) done.push(await this.#writeThroughHandle(next[0] as NewFile));
+        statuses.push(...done);
+        commands = commands.slice(done.length);
       }
       return { statuses, error: undefined };
     } catch (error) {
@@ -128,8 +131,24 @@ export class Commits {
     return handle;
   }
 
+  /** Prepares as many leading operations as the workers have room for: at least one. */
+  async #prepareLeading(operations: readonly Operation[]): Promise<(ClientCommand | undefined)[]> {
+    const { shared } = this.#parts;
+    const candidates = await candidatesOf(shared);
+    if (operations.length > 1) await shared.writeBudget.refresh();
+    let leftBytes = shared.writeBudget.commitBytes;
+    const leading = operations.filter((each, i) => {
+      if (each.kind === "createFile") leftBytes -= each.data.length;
+      return i === 0 || leftBytes >= 0;
+    });
+    return Promise.all(leading.map((each) => this.#prepare(each, candidates)));
+  }
+
   /** Stores an operation's data. Returns its command, or undefined if it needs a handle. */
-  async #prepare(operation: Operation): Promise<ClientCommand | undefined> {
+  async #prepare(
+    operation: Operation,
+    candidates: readonly Candidate[],
+  ): Promise<ClientCommand | undefined> {
     if (operation.kind === "createNode") {
       return {
         ...operation,
@@ -142,7 +161,8 @@ export class Commits {
     }
     if (operation.kind !== "createFile") return operation;
     if (operation.data.length === 0) return this.#createFile(operation, undefined);
-    return undefined;
+    const content = await this.#parts.shared.smallWrites.store(operation, candidates);
+    return content && this.#createFile(operation, content);
   }
 
   #createFile(file: NewFile, content: Content): CommandOf<"createFile"> {
@@ -173,7 +193,10 @@ export class Commits {
     const refused = results.findIndex((each) => !each.ok && each.code !== "Cancelled");
     if (refused > 0) return this.#send(operations.slice(0, refused), commands.slice(0, refused));
     const first = results[0]!;
-    if (!first.ok && first.code === "Stale" && commands[0]!.kind === "createFile") return [];
+    if (!first.ok && first.code === "Stale" && commands[0]?.kind === "createFile") {
+      this.#parts.shared.smallWrites.pause(commands[0].parent);
+      return [];
+    }
     return operations.map((operation, i) => {
       const { status } = unwrap(results[i]!, describe(operation));
       if ("reserved" in operation) this.discard(operation.reserved);
@@ -194,7 +217,7 @@ export class Commits {
 function leadingBatch(commands: readonly (ClientCommand | undefined)[]): ClientCommand[] {
   const batch: ClientCommand[] = [];
   let xattrBytes = 0;
-  for (const command of commands.slice(0, maxBatchCommands)) {
+  for (const command of commands) {
     if (command === undefined || xattrBytes > maxBatchXattrBytes) break;
     batch.push(command);
     for (const change of command.kind === "createFile" ? command.changes : []) {

@@ -133,7 +133,8 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
   };
 }
 
-async function candidatesOf({ workers, local }: SharedParts): Promise<Candidate[]> {
+/** Returns the workers that accept new data. */
+export async function candidatesOf({ workers, local }: SharedParts): Promise<Candidate[]> {
   const live = (await workers.live()).filter(({ draining }) => draining !== true);
   return await Promise.all(
     live.map(async (worker) => {

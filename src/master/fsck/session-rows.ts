@@ -30,6 +30,9 @@ export class SessionRows {
   readonly #orphanCounts = new Map<number, number>();
   /** For each user, the stored session count minus the sessions actually found. Should end at 0. */
   readonly #excess = new Map<string, number>();
+  /** For each reservation, its rows minus its mentions by its session. Should end at 0. */
+  readonly #reservations = new Map<string, number>();
+  greatestReservedId = 0;
 
   constructor(context: CheckContext) {
     this.#context = context;
@@ -45,7 +48,12 @@ export class SessionRows {
     }
     const { relation } = this.#context;
     if (table === 0) {
-      const { waits = [], owner } = recordOf(this.#context, model.session, key, value) ?? {};
+      const {
+        waits = [],
+        reservations = [],
+        owner,
+      } = recordOf(this.#context, model.session, key, value) ?? {};
+      for (const writeId of reservations) this.#countReservation(id, writeId, -1);
       for (const { inode } of waits) relation.add(facts.lockWait(id, inode), 1);
       if (owner?.startsWith(userOwnerPrefix) === true) {
         const countKey = sessionCountKey(owner);
@@ -66,6 +74,29 @@ export class SessionRows {
   /** Notes a user's stored session count. Call it before `row`. */
   countRow(key: string, value: Uint8Array): void {
     this.#excess.set(key, recordOf(this.#context, model.count, key, value) ?? 0);
+  }
+
+  /** Notes a reservation of inode ids. */
+  reservationRow(key: string, value: Uint8Array): void {
+    const found = recordOf(this.#context, model.reservation, key, value);
+    if (found === undefined) return;
+    const last = found.first + found.used.length * 8 - 1;
+    this.greatestReservedId = Math.max(this.greatestReservedId, last);
+    this.#countReservation(found.session, firstIdOf(key), 1);
+  }
+
+  #countReservation(session: SessionId, writeId: number, change: 1 | -1): void {
+    const subject = `reservation ${writeId} of session ${session}`;
+    this.#reservations.set(subject, (this.#reservations.get(subject) ?? 0) + change);
+  }
+
+  checkReservations(): void {
+    for (const [subject, excess] of this.#reservations) {
+      if (excess === 0) continue;
+      const is = excess > 0 ? "is not listed by that session" : "has no row";
+      const wanted = "one row that its session lists";
+      this.#context.report({ check: "leases", inode: undefined, subject, is, wanted });
+    }
   }
 
   checkCounts(): void {

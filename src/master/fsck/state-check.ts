@@ -73,6 +73,7 @@ const keyPrefixes = [
   "policy/",
   "reading/",
   "recall/",
+  "reserved/",
   "result/",
   "retained/",
   "session/",
@@ -160,9 +161,11 @@ export class StateCheck {
     });
     yield passOver(["user/"], (_, key, value) => tables.user(key, value));
     yield passOver(["sessions/"], (_, key, value) => this.#sessions.countRow(key, value));
+    yield passOver(["reserved/"], (_, key, value) => this.#sessions.reservationRow(key, value));
     yield* this.#inodePasses();
     yield* this.#others();
     this.#sessions.checkCounts();
+    this.#sessions.checkReservations();
     yield passOver(treeOpTables, (table, key, value) => this.#treeOps.row(table, key, value));
     this.#treeOps.endAll();
     yield* this.#globalChecks();
@@ -226,7 +229,7 @@ export class StateCheck {
   /** Runs the checks that need all rows to have been read. */
   *#globalChecks(): Generator<undefined, void> {
     this.#tables.counters(this.#inodes.count, {
-      Inode: this.#inodes.greatestId,
+      Inode: Math.max(this.#inodes.greatestId, this.#sessions.greatestReservedId),
       TreeOp: this.#treeOps.greatestId,
     });
     this.#inodes.counts();

@@ -48,7 +48,7 @@ export const reservedInodeCommands = {
    * Acts as an exclusive `create`, a `commit` and `changes`, in that order and with their checks.
    * The name is not revalidated against the UFS; see the `checkName` method. Fails with `Stale` if
    * the file has to be written under a lease instead: a holder accepts no data, the file is
-   * write-through, or its path has a replica policy. Result: as for `create`.
+   * write-through or exceeds a block, or its path has a replica policy. Result: as for `create`.
    */
   createFile: {
     parent: inode,

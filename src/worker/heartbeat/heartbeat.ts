@@ -215,9 +215,14 @@ export class WorkerHeartbeat {
     const { blockStore, heartbeatMs, logger } = this.#options;
     const reporter = new Reporter(blockStore);
     let silent = false;
+    let hadTasks = false;
+    let repeatedMs = 0;
     while (!signal.aborted) {
-      const report = reporter.next();
       const startedMs = performance.now();
+      // Every task ends a heartbeat, and repeating the dirty replicas costs more than a small task.
+      const repeatsDirty: boolean = !hadTasks || startedMs - repeatedMs >= heartbeatMs;
+      if (repeatsDirty) repeatedMs = startedMs;
+      const report = reporter.next({ repeatsDirty });
       try {
         const waitMs = report.more ? 0 : heartbeatMs;
         const reply = await master.call(
@@ -253,6 +258,7 @@ export class WorkerHeartbeat {
           { deadlineMs: waitMs + 5000, signal },
         );
         silent = false;
+        hadTasks = reply.tasks.length > 0;
         if (reply.leader) this.#leaderAnsweredMs = performance.now();
         if (report.slot === "wanted") reporter.slotAnswered(reply.slot);
         else if (reply.resync) reporter.reset();

@@ -37,7 +37,8 @@ export class Reporter {
     this.#changes = new ChangeReader(blockStore.changes);
   }
 
-  next(): {
+  /** Without `repeatsDirty`, the report has only the changes. */
+  next({ repeatsDirty = true } = {}): {
     sequence: number;
     full: boolean;
     /** Another page should be sent immediately. */
@@ -78,7 +79,7 @@ export class Reporter {
       if (report === undefined) removed.push(blockFile);
       else changed.set(`${report.inode}.${report.writeId}`, report);
     }
-    if (!more) {
+    if (!more && repeatsDirty) {
       for (const report of this.#nextDirty()) {
         changed.set(`${report.inode}.${report.writeId}`, report);
       }

@@ -48,12 +48,9 @@ export function createFile(context: Context, command: CreateFile): CommandResult
 function addContent(context: Context, file: Inode, { content, reserved }: CreateFile): void {
   if (content === undefined) return;
   const { size, wanted } = content;
-  if (size === 0 || size > context.blockSizeBytes) {
-    refuse(
-      "InvalidArgument",
-      `the content has ${size} bytes, expected 1 to ${context.blockSizeBytes}`,
-    );
-  }
+  if (size === 0) refuse("InvalidArgument", "an empty file has no content; omit it");
+  if (size > context.blockSizeBytes)
+    refuse("Stale", "a file of several blocks must be written under a lease");
   const { writeReplicas, strictWriteReplicas } = leasedStatusOf(context.state, file);
   if (writeReplicas !== undefined || strictWriteReplicas !== undefined) {
     refuse("Stale", "a file with a replica policy must be written under a lease");

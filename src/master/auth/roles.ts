@@ -43,6 +43,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   listXattrs: readers,
   testLock: readers,
   sessionLocks: readers,
+  directoryLeases: readers,
   list: readers,
   pathOf: readers,
   renewBlockToken: readers,
@@ -136,6 +137,8 @@ const commandRoles: Record<ClientCommand["kind"], Roles> = {
   unlock: readers,
   endLockWait: readers,
   resumeSession: readers,
+  acquireDirectories: readers,
+  releaseDirectories: readers,
 
   create: writers,
   createFile: writers,
@@ -193,5 +196,6 @@ export function rolesOfMethod(method: string): Roles {
 }
 
 export function rolesOfCommand(command: ClientCommand): Roles {
+  if (command.kind === "acquireDirectories" && command.mode === "exclusive") return writers;
   return command.kind === "lock" && command.isExclusive ? writers : commandRoles[command.kind];
 }

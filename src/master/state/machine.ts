@@ -411,6 +411,8 @@ const handlers: Handlers = {
   deleteLineage,
   invalidateLineage,
   resumeSession,
+  acquireDirectories: () => ({ ok: true }),
+  releaseDirectories: () => ({ ok: true }),
   addUser,
   removeUser,
   revokeToken,

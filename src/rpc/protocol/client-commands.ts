@@ -19,6 +19,7 @@ import {
   word,
 } from "../../lib/codec/schema.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
+import { leaseMode, leaseRelease } from "./directory-leases.ts";
 import { lockRange, requestedLock } from "../posix/locks.ts";
 import {
   dataJob,
@@ -76,6 +77,8 @@ export const clientCommands = {
     reserved: appended(reservedId),
     /** The time of creation, if the client has already reported it to a program. */
     seenAt: appended(timestamp),
+    /** Also asks for an exclusive lease on a new directory; see `acquireDirectories`. */
+    leaseDirectory: appended(boolean),
   },
   /**
    * Names a file that was created `unnamed` in `parent`. It replaces a file of that name, and takes
@@ -112,6 +115,15 @@ export const clientCommands = {
     exchange: appended(boolean),
   },
   ...reservedInodeCommands,
+
+  // Directory leases
+  /**
+   * Asks for leases on up to `maxLeaseBatch` directories, and skips those that cannot be leased. It
+   * never waits or recalls. The grants are in `leases` of the `mutate` response.
+   */
+  acquireDirectories: { inodes: list(inode), mode: leaseMode },
+  /** Ends or downgrades up to `maxLeaseBatch` leases. Skips those acquired again since `id`. */
+  releaseDirectories: { leases: list(leaseRelease) },
 
   // Attributes
   setAttributes: {

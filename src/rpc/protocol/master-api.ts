@@ -29,6 +29,7 @@ import { conflictInfo } from "./conflicts.ts";
 import { backupItem } from "./backup-items.ts";
 import { clientCommand } from "./client-commands.ts";
 import { commandResult } from "./command-result.ts";
+import { leaseGrant, leaseMode, leaseRecall } from "./directory-leases.ts";
 import { fsckItem } from "./fsck-items.ts";
 import { blockFileId, inodeId as inode, sessionId as session, writeId } from "./ids.ts";
 import { jobStatus, lossImpact, recoveryInfo } from "./lineage-status.ts";
@@ -83,6 +84,8 @@ const nothing = struct({});
 
 /** The calling user; absent for the superuser. */
 const optionalCaller = appended(caller);
+/** The reader's session, if it takes directory leases. A read never recalls that session's. */
+const holder = appended(session);
 const namedAddress = { name: text, host: text, raftPort: unsigned(), rpcPort: unsigned() };
 const syncCounts = {
   added: unsigned(),
@@ -160,25 +163,36 @@ export const masterApi = {
        * workers.
        */
       writeTokens: appended(list(optional(blockToken))),
+      /** The directory leases that the commands asked for and that the session now holds. */
+      leases: appended(list(leaseGrant)),
     }),
+  ),
+  /**
+   * Returns all directory leases of a session, for a holder that has missed part of the change
+   * feed. Linearizable. A lease whose id is unchanged has been held without interruption.
+   */
+  directoryLeases: method(
+    "directoryLeases",
+    struct({ session }),
+    struct({ appliedIndex, leases: list(leaseGrant), recalls: list(leaseRecall) }),
   ),
 
   // Reads
   lookup: method(
     "lookup",
-    struct({ parent: inode, name, consistency, caller: optionalCaller }),
+    struct({ parent: inode, name, consistency, caller: optionalCaller, holder }),
     struct({ appliedIndex, status: fileStatus }),
   ),
   /** Resolves an absolute path. `follow` follows a final symlink. `/` has no `parent`. */
   resolve: method(
     "resolve",
-    struct({ path: name, consistency, caller: optionalCaller, follow: appended(boolean) }),
+    struct({ path: name, consistency, caller: optionalCaller, follow: appended(boolean), holder }),
     struct({ appliedIndex, status: fileStatus, parent: optional(inode) }),
   ),
   /** Returns an inode's status, after checking the `access` permission bits if given. */
   getStatus: method(
     "getStatus",
-    struct({ inode, consistency, caller: optionalCaller, access: appended(unsigned()) }),
+    struct({ inode, consistency, caller: optionalCaller, access: appended(unsigned()), holder }),
     struct({
       appliedIndex,
       status: fileStatus,
@@ -192,13 +206,13 @@ export const masterApi = {
   /** Reads an extended attribute. `NoData` if it is missing or hidden from the caller. */
   getXattr: method(
     "getXattr",
-    struct({ inode, name, consistency, caller: optionalCaller }),
+    struct({ inode, name, consistency, caller: optionalCaller, holder }),
     struct({ appliedIndex, value: bytes }),
   ),
   /** Lists the extended attributes visible to the caller, in byte order. */
   listXattrs: method(
     "listXattrs",
-    struct({ inode, consistency, caller: optionalCaller }),
+    struct({ inode, consistency, caller: optionalCaller, holder }),
     struct({ appliedIndex, names: list(name) }),
   ),
   /**
@@ -235,6 +249,9 @@ export const masterApi = {
       namesOnly: appended(boolean),
       /** Also return `layouts` and `token`. Only the leader can do this. */
       withLayouts: appended(boolean),
+      holder,
+      /** Acquires a lease for `holder` before reading the page. Only the leader can do this. */
+      lease: appended(leaseMode),
     }),
     struct({
       appliedIndex,
@@ -247,6 +264,10 @@ export const masterApi = {
       layouts: appended(list(fileLayout)),
       /** A block token that authorizes reading all the data in `layouts` from the workers. */
       token: appended(blockToken),
+      /** The requested lease, if it was granted. It covers this page and `status`. */
+      lease: appended(leaseGrant),
+      /** The directory's own status. Present with `lease`. */
+      status: appended(fileStatus),
     }),
   ),
   /**
@@ -278,6 +299,7 @@ export const masterApi = {
        * default, the call waits until its deadline.
        */
       attemptTimeoutMs: appended(unsigned()),
+      holder,
     }),
     struct({ appliedIndex, layout: fileLayout, waitsFor: appended(text) }),
   ),
@@ -788,6 +810,8 @@ export const masterApi = {
         links: appended(list(pair(inode, inode))),
         /** Blocked lock requests that are no longer waiting, identified by their log positions. */
         endedWaits: appended(list(unsigned<Position>())),
+        /** Recalled directory leases. A client ignores those of other sessions. */
+        leaseRecalls: appended(list(leaseRecall)),
       },
       /** Some changes were missed. Drop all caches; the stream resumes at `index`. */
       gap: { index: unsigned() },

@@ -315,6 +315,8 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     ...{ owner: present.one(["p", "q"]), from: present.once(2) ? 0 : present.below(20) },
     to: present.once(2) ? endless : 30,
   }),
+  acquireDirectories: () => ({ kind: "acquireDirectories", inodes: [], mode: "shared" }),
+  releaseDirectories: () => ({ kind: "releaseDirectories", leases: [] }),
   resumeSession: () => ({ kind: "resumeSession", keptDrafts: [] }),
   endLockWait: (present) => {
     const inode = present.locked();

@@ -10,6 +10,7 @@ import type { Caller } from "../rpc/protocol/namespace.ts";
 import { defaultCaller, permittedCaller } from "./caller.ts";
 import { ChangeFeed, type ChangeListener } from "./metadata/change-feed.ts";
 import { InodeClient } from "./inode-client.ts";
+import { LeaseHolder } from "./leases/holder.ts";
 import type { RecoveryWait } from "./read/layouts.ts";
 import { TrafficReporter } from "../rpc/traffic-reporter.ts";
 import { MetadataCache } from "./metadata/cache.ts";
@@ -17,6 +18,9 @@ import { attemptTimeoutMs } from "./shared-parts.ts";
 import { Session, type SessionTicket } from "./session.ts";
 import { loadCredentials } from "../security/credentials.ts";
 import { withTokenRenewal } from "./token-renewal.ts";
+
+/** Leased entries are more compact than others, so `client.cacheEntries` allows more of them. */
+const leasedPerCacheEntry = 4;
 
 export interface ClientOptions {
   readonly config: Config;
@@ -29,6 +33,8 @@ export interface ClientOptions {
   readonly caller?: Caller | undefined;
   /** Maximum uncommitted data of one file. Less memory costs more commits. Default: 64 MiB. */
   readonly writeBufferBytes?: number | undefined;
+  /** Takes directory leases, which suits long-running clients. Default: false. */
+  readonly leases?: boolean | undefined;
   /** Called for each new session before it is used. */
   readonly onSession?: ((ticket: SessionTicket) => void) | undefined;
   /**
@@ -60,15 +66,24 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     logger,
     clock,
     credentials,
+    holder: options.leases === true ? () => session.current : undefined,
   }).as(caller);
   const { operationTimeoutMs } = config.client;
   const cache = new MetadataCache(clock, config.client.cacheEntries);
-  const session = new Session({
+  const session: Session = new Session({
     ...{ masters, clock, logger, clientName: name, operationTimeoutMs },
     onOpened: options.onSession,
     onPostOpAttributes: (postOpAttributes, options) =>
       cache.putPostOpAttributes(postOpAttributes, options),
   });
+  const capacity = leasedPerCacheEntry * config.client.cacheEntries;
+  const leaseHolder =
+    options.leases === true ? new LeaseHolder({ masters, session, clock, capacity }) : undefined;
+  if (leaseHolder !== undefined) {
+    session.observe(leaseHolder);
+    session.whenExpired(() => leaseHolder.onExpired());
+    cache.onStatus = (status, index) => leaseHolder.onStatus(status, index);
+  }
   const security = masters.credentials && {
     credentials: masters.credentials,
     login: (signal: AbortSignal) =>
@@ -87,6 +102,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     masters,
     session,
     cache,
+    leaseHolder,
     blocks,
     clock,
     logger,
@@ -98,7 +114,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
       options.onRecoveryWait?.(wait);
     },
   });
-  const listener = toBoth(cache, inodes);
+  const listener = toAll(leaseHolder ? [cache, leaseHolder] : [cache], inodes);
   const feed = new ChangeFeed({ masters: masters.each, listener, clock, logger });
   const traffic = TrafficReporter.to(masters, () => {
     const { local, remote } = inodes.readBytes;
@@ -106,6 +122,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   });
   const close = async () => {
     await inodes.close();
+    leaseHolder?.table.close();
     await Promise.all([session.close(), traffic.close()]);
     await feed.close();
     await blocks.close();
@@ -126,23 +143,23 @@ export function connectionAs(wanted: Caller | undefined, connection: Connection)
   return { ...connection, masters, session, inodes: connection.inodes.as(caller), caller };
 }
 
-/** Forwards change feed events to the cache and then to the open files, which read the cache. */
-function toBoth(cache: MetadataCache, inodes: InodeClient): ChangeListener {
+/** Forwards change feed events to the caches and then to the open files, which read them. */
+function toAll(caches: readonly ChangeListener[], inodes: InodeClient): ChangeListener {
   return {
     onChange: (change) => {
-      cache.onChange(change);
+      for (const cache of caches) cache.onChange(change);
       inodes.onChange(change);
     },
     onGap: (index) => {
-      cache.onGap(index);
+      for (const cache of caches) cache.onGap(index);
       inodes.onGap();
     },
     onLive: (live, index) => {
-      cache.onLive(live, index);
+      for (const cache of caches) cache.onLive(live, index);
       inodes.onLive(live);
     },
     onConfirmed: (atMs) => {
-      cache.onConfirmed(atMs);
+      for (const cache of caches) cache.onConfirmed(atMs);
     },
   };
 }

@@ -159,6 +159,10 @@ export abstract class DerivedFiles implements FileSystem {
     this.below.wasRead(status);
   }
 
+  keepUnchanged(status: FileStatus, wantedMs: number): number {
+    return this.below.keepUnchanged(status, wantedMs);
+  }
+
   isOwn(inode: InodeId, from: number, to: number): boolean {
     return this.below.isOwn(inode, from, to);
   }

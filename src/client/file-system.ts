@@ -311,6 +311,11 @@ export interface FileSystem {
    * this client.
    */
   isOwn(inode: InodeId, from: number, to: number): boolean;
+  /**
+   * Keeps other clients from changing a file for up to `wantedMs`, so that the kernel may cache
+   * `status`. Returns the time granted: 0 without a lease, or if `status` is outdated.
+   */
+  keepUnchanged(status: FileStatus, wantedMs: number): number;
   /** Returns capacity and usage, limited by the quotas that apply to `inode` if given. */
   statFs(inode?: InodeId): Promise<Capacity>;
 }

@@ -26,6 +26,7 @@ import type {
 import { FileLocks } from "./files/file-locks.ts";
 import { type ExpectedFile, InodeCommands, type Published } from "./metadata/inode-commands.ts";
 import { InodeMetadata } from "./metadata/inode-metadata.ts";
+import type { DirectoryLeases } from "./leases/directory-leases.ts";
 import type { Layouts } from "./read/layouts.ts";
 import { OpenFiles } from "./files/open-files.ts";
 import type { PathPlace } from "./path-names.ts";
@@ -72,6 +73,11 @@ export class InodeClient implements FileSystem {
     const masters = this.#options.masters.as(caller);
     const session = this.#options.session.through(masters);
     return new InodeClient({ ...this.#options, masters, session, caller }, this.#shared);
+  }
+
+  /** Undefined if this client takes no directory leases. */
+  get leases(): DirectoryLeases | undefined {
+    return this.#metadata.leases;
   }
 
   /** Files that are open in this client. */
@@ -204,6 +210,11 @@ export class InodeClient implements FileSystem {
   wasRead(status: FileStatus): void {
     const { atime } = this.#options.config.client;
     if (atime === "relatime") this.#shared.atimes.read(status);
+  }
+
+  keepUnchanged(status: FileStatus, wantedMs: number): number {
+    if (this.#shared.files.get(status.inode)?.writer !== undefined) return 0;
+    return this.leases?.keepUnchanged(status, wantedMs) ?? 0;
   }
 
   isOwn(inode: InodeId, from: number, to: number): boolean {

@@ -14,6 +14,7 @@ import { type InodeId, indexOfPosition, type Position, type SessionId } from "..
 import type { Logger } from "../lib/logger.ts";
 import type { ClientCommand } from "../rpc/protocol/client-commands.ts";
 import { type CommandResult, unwrap } from "../rpc/protocol/command-result.ts";
+import type { LeaseGrant } from "../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import type { ResponseFreshness, PostOpAttributesListener } from "./metadata/cache.ts";
@@ -51,6 +52,21 @@ interface OpenSession {
 export interface Mutated extends ResponseFreshness {
   readonly position: Position;
   readonly results: readonly CommandResult[];
+  readonly leases?: readonly LeaseGrant[] | undefined;
+}
+
+export interface SentRequest {
+  readonly session: SessionId;
+  readonly sequence: number;
+  readonly acknowledgedBelow: number;
+  readonly commands: readonly ClientCommand[];
+}
+
+/** Learns the outcome of every request before its caller does. */
+export interface SessionObserver {
+  onResponse(request: SentRequest, response: Mutated): void;
+  /** The request failed, but it may have been applied or may still be. */
+  onUnknownOutcome(request: SentRequest): void;
 }
 
 interface SessionOptions {
@@ -76,6 +92,7 @@ interface SharedSession {
   waiters: (() => void)[];
   closed: boolean;
   resumed?: SessionId;
+  observer?: SessionObserver;
   readonly onExpired: ((session: SessionId) => void)[];
 }
 
@@ -128,6 +145,10 @@ export class Session {
     } catch (error) {
       if (!hasCode(error, "SessionExpired")) throw error;
     }
+  }
+
+  observe(observer: SessionObserver): void {
+    this.#shared.observer = observer;
   }
 
   /** Calls `listener` when a session expires, before the next session is used. */
@@ -224,7 +245,7 @@ export class Session {
       };
       const deadlineMs = Math.max(1, endMs - this.#clock.monotonicMs());
       try {
-        const { position, results, postOpAttributes, writeTokens } =
+        const { position, results, postOpAttributes, writeTokens, leases } =
           await this.#options.masters.call(masterApi.mutate, request, {
             deadlineMs,
             idempotent: mayBeApplied,
@@ -233,6 +254,15 @@ export class Session {
         const [first] = results;
         if (first?.ok === false && first.code === "SessionExpired") throw expired(open.id);
         open.lastHeardMs = this.#clock.monotonicMs();
+        const withTokens = writeTokens?.map((token, place) => ({ ...results[place]!, token }));
+        const response = {
+          index: indexOfPosition(position),
+          requestedAtMs,
+          position,
+          results: withTokens ?? results,
+          ...(leases && { leases }),
+        };
+        this.#shared.observer?.onResponse(request, response);
         if (postOpAttributes !== undefined) {
           this.#options.onPostOpAttributes?.(postOpAttributes, {
             commands,
@@ -240,13 +270,7 @@ export class Session {
             requestedAtMs,
           });
         }
-        const withTokens = writeTokens?.map((token, place) => ({ ...results[place]!, token }));
-        return {
-          index: indexOfPosition(position),
-          requestedAtMs,
-          position,
-          results: withTokens ?? results,
-        };
+        return response;
       } catch (error) {
         if (!(error instanceof WeirError)) throw error;
         const retry =
@@ -255,6 +279,9 @@ export class Session {
           hasCode(error, "Unavailable", "NotLeader", "Busy") &&
           this.#clock.monotonicMs() < endMs;
         if (!retry) {
+          if (mayBeApplied || error.outcome === "unknown") {
+            this.#shared.observer?.onUnknownOutcome(request);
+          }
           if (!mayBeApplied || error.outcome === "unknown") throw error;
           throw withOutcomeUnknown(error);
         }

@@ -12,6 +12,7 @@ import { AwakeClock } from "./awake-clock.ts";
 import { ReplicaChoice, distanceTo } from "./read/replica-choice.ts";
 import { Layouts, type RecoveryWait } from "./read/layouts.ts";
 import { LocalStorage } from "./short-circuit/local-storage.ts";
+import type { LeaseHolder } from "./leases/holder.ts";
 import type { MetadataCache } from "./metadata/cache.ts";
 import type { SharedFile } from "./files/open-file.ts";
 import { LockOwners } from "./files/lock-owners.ts";
@@ -32,6 +33,8 @@ export interface InodeClientOptions {
   readonly masters: MasterConnection;
   readonly session: Session;
   readonly cache: MetadataCache;
+  /** Absent if the client takes no directory leases. */
+  readonly leaseHolder?: LeaseHolder | undefined;
   readonly blocks: BlockClient;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -100,6 +103,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     layouts: new Layouts({
       ...{ masters, clock, cache, operationTimeoutMs, recoveryWaitMs, readType },
       onRecoveryWait: options.onRecoveryWait,
+      onFetched: (layout) => options.leaseHolder?.onLayout(layout),
     }),
     reservations,
     smallWrites: new SmallWrites({ ...options, config: config.client, reservations, workers }),

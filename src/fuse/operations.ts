@@ -250,6 +250,11 @@ export class PosixOperations {
     return this.#handle(handle).prepareRead();
   }
 
+  /** See `FileSystem.keepUnchanged`. */
+  keepUnchanged(status: FileStatus, wantedMs: number): number {
+    return this.#fileSystem.keepUnchanged(status, wantedMs);
+  }
+
   /** Returns whether this mount wrote all versions of the file in (from, to]. */
   isOwn(inode: InodeId, from: number, to: number): boolean {
     return this.#fileSystem.isOwn(inode, from, to);

@@ -61,6 +61,7 @@ async function main(): Promise<void> {
     logger,
     name,
     role: "mount",
+    leases: config.fuse.leases,
     onSession: (ticket) => onSession(ticket),
   });
   // Mount only after the cluster has responded.

@@ -53,6 +53,7 @@ export function makeFileHost(
     writes: writeTargets(parts),
     defaultWriteType: writeType,
     freshStatus: (inode) => metadata.freshStatus(inode),
+    currentStatus: (inode) => metadata.currentStatus(inode),
     // Fetch the file's layout with the client's own credentials. That needs read permission, which
     // the user who calls fsync may lack.
     syncDirtyData: (inode) =>

@@ -33,6 +33,8 @@ export interface FileHost {
   readonly defaultWriteType: WriteType;
   /** Fetches the status from the masters, bypassing the cache. */
   freshStatus(inode: InodeId): Promise<FileStatus>;
+  /** Like `freshStatus`, but a directory lease may answer. Persistence may then be outdated. */
+  currentStatus(inode: InodeId): Promise<FileStatus>;
   truncate(inode: InodeId, size: number, holder: object): Promise<FileStatus>;
   /** Waits until the UFS has this version or a later one. */
   waitPersisted(inode: InodeId, version: number): Promise<void>;
@@ -435,7 +437,7 @@ export class OpenFile implements FileHandle {
   /** At end of file, checks whether other clients have appended. */
   async #followAtEnd(offset: number): Promise<void> {
     if (offset < this.#reader.status.size) return;
-    const fresh = await this.#host.freshStatus(this.#file.inode);
+    const fresh = await this.#host.currentStatus(this.#file.inode);
     if (fresh.version > this.#reader.status.version) this.#reader.adopt(fresh);
   }
 

@@ -2,7 +2,8 @@
  * Creates, opens and truncates files for one caller, and passes remote changes to open files.
  *
  * Invariants
- * 1. Every open contacts the masters, for close-to-open consistency and the permission check.
+ * 1. An open contacts the masters, for close-to-open consistency and the permission check, unless
+ *    it only reads a small file in a leased directory.
  * 2. An inode has one `SharedFile`, from the first call that needs it until the last close.
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -217,6 +218,11 @@ export class OpenFiles {
       // Prefer the masters' status if it is newer. The local writer may not know yet that its lease
       // was revoked and that another client has changed the file.
       return fresh.version > own.version ? fresh : { ...own, nlink: fresh.nlink };
+    }
+    const { leases } = this.#metadata;
+    if (leases !== undefined && needed === permission.read && !options.write) {
+      const leased = await leases.open(inode, this.#layouts);
+      if (leased !== undefined) return leased;
     }
     if (!options.read || options.truncate === true) return this.#metadata.freshStatus(inode, asks);
     try {

@@ -2,6 +2,7 @@
  * The client's cache of file attributes and name lookups. The masters send invalidations over the
  * change feed. While the feed is connected, entries live for up to `feedLifetimeMs`. Otherwise they
  * live for `blindLifetimeMs`, and "not found" results (negative entries) are not cached.
+ * Directories under a lease are cached in ../leases/ instead, without these lifetimes.
  *
  * Invariants
  * 1. A cache hit is at most `blindLifetimeMs` out of date: within that time, either the value was
@@ -21,7 +22,7 @@ import { type ChangeListener, feedSilenceMs } from "./change-feed.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 
-/** Maximum age of an entry while the change feed is connected, in case a change is ever missed. */
+/** Maximum age of an entry while the feed is connected. Only a request starts a due UFS sync. */
 const feedLifetimeMs = 10_000;
 const blindLifetimeMs = feedSilenceMs;
 
@@ -62,6 +63,8 @@ export interface Mark {
 }
 
 export class MetadataCache implements ChangeListener {
+  /** Receives every status that was read from the masters, with its log index. */
+  onStatus: ((status: FileStatus, index: number) => void) | undefined;
   readonly #clock: Clock;
   readonly #statuses: Lru<InodeId, CacheEntry<FileStatus>>;
   /** `parent/name` → inode, or undefined for a name that is known to be absent. */
@@ -142,6 +145,7 @@ export class MetadataCache implements ChangeListener {
   /** Caches the status returned by a read. */
   putStatus(status: FileStatus, { index, requestedAtMs }: ResponseFreshness): void {
     if (status.attributesPending === true) return;
+    this.onStatus?.(status, index);
     if (index < this.#changed.get(status.inode).index) return;
     if (index < (this.#statuses.get(status.inode)?.index ?? 0)) return;
     this.#statuses.set(status.inode, { value: status, index, requestedAtMs });

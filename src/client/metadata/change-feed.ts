@@ -13,6 +13,7 @@
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { type InodeId, type Position, rootInodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
+import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcClient } from "../../rpc/transport/client.ts";
 
@@ -30,6 +31,7 @@ export interface ChangeListener {
      * Raft log.
      */
     endedWaits?: readonly Position[] | undefined;
+    leaseRecalls?: readonly LeaseRecall[] | undefined;
   }): void;
   /** Some changes up to `index` were missed. */
   onGap(index: number): void;

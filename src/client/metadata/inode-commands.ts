@@ -78,10 +78,12 @@ export class InodeCommands {
     const { writeType = own, unnamed } = options;
     const draft = (lease && unnamed !== true) || undefined;
     const byDefault = options.writeType === undefined && own !== undefined ? true : undefined;
+    const wantsLease = this.#metadata.leases?.wantsNewDirectories === true;
     const created = this.#session.execute(
       {
         ...{ kind: "create", parent, name, fileKind, mode, uid, gid, target },
         ...{ lease, exclusive, writeType, rdev, umask, byDefault, draft, unnamed },
+        ...(fileKind === "directory" && wantsLease && { leaseDirectory: true }),
       },
       `Cannot create "${name}" in directory ${parent}`,
     );

@@ -1,5 +1,5 @@
 /**
- * Reads names and attributes from the cache or the masters, for one caller.
+ * Reads names and attributes from leased directories, the cache or the masters, for one caller.
  *
  * Invariant: all callers share the cache, so a cached lookup also requires search permission.
  */
@@ -13,6 +13,7 @@ import type { Method } from "../../rpc/transport/method.ts";
 import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { callerToMasters } from "../caller.ts";
 import type { DirectoryEntry } from "../file-system.ts";
+import { DirectoryLeases } from "../leases/directory-leases.ts";
 import type { MetadataCache } from "./cache.ts";
 import type { SharedFile } from "../files/open-file.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
@@ -26,17 +27,17 @@ export class InodeMetadata {
    * the client cannot tell. See `callerToMasters`.
    */
   readonly caller: Caller | undefined | "unknown";
+  readonly leases: DirectoryLeases | undefined;
   readonly #masters: MasterConnection;
   readonly #cache: MetadataCache;
   readonly #config: Config;
   readonly #files: ReadonlyMap<InodeId, SharedFile>;
 
   /** `files` are the files open in this client. */
-  constructor(
-    { masters, cache, config, caller }: InodeClientOptions,
-    files: ReadonlyMap<InodeId, SharedFile>,
-  ) {
+  constructor(options: InodeClientOptions, files: ReadonlyMap<InodeId, SharedFile>) {
+    const { masters, cache, config, caller, leaseHolder } = options;
     this.caller = callerToMasters(caller, config.security, masters.credentials?.user);
+    this.leases = leaseHolder && new DirectoryLeases(options, leaseHolder, this.caller);
     this.#masters = masters;
     this.#cache = cache;
     this.#config = config;
@@ -45,13 +46,20 @@ export class InodeMetadata {
 
   /** @throws WeirError `NotFound`, `NotDirectory` */
   async lookup(parent: InodeId, name: string): Promise<FileStatus> {
-    const known = this.#cache.name(parent, name);
-    if (known !== undefined && (this.caller === undefined || (await this.#maySearch(parent)))) {
+    const { leases } = this;
+    let leased = leases?.child(parent, name);
+    const isMiss = (leased ?? this.#cache.name(parent, name)) === undefined;
+    if (isMiss && leases !== undefined && (await leases.onMiss(parent))) {
+      leased = leases.child(parent, name);
+    }
+    const known = leased ?? this.#cache.name(parent, name);
+    const isAllowed = leased !== undefined || this.caller === undefined;
+    if (known !== undefined && (isAllowed || (await this.#maySearch(parent)))) {
       if (known === "absent") {
         const text = `Cannot find "${name}" in directory ${parent}: there is no such name`;
         throw new WeirError("NotFound", text);
       }
-      const cached = this.#cache.status(known);
+      const cached = this.#recentStatus(known);
       // A link count of 0 means that the file was deleted, so ignore the cached name even if its
       // invalidation has not arrived yet.
       if (cached !== undefined && cached.nlink > 0) return this.overlaid(cached);
@@ -66,6 +74,7 @@ export class InodeMetadata {
       const at = { index: appliedIndex, requestedAtMs: mark.requestedAtMs };
       this.#cache.putName(parent, name, status.inode, at);
       this.#cache.putStatus(status, at);
+      leases?.onFound(parent, status);
       return this.overlaid(status);
     } catch (error) {
       if (hasCode(error, "NotFound")) this.#cache.putAbsence(parent, name, mark);
@@ -88,6 +97,8 @@ export class InodeMetadata {
 
   /** Returns a cached child if the cache also shows that the caller may search `parent`. */
   #knownChild(parent: InodeId, name: string): InodeId | undefined {
+    const leased = this.leases?.child(parent, name);
+    if (leased !== undefined) return leased === "absent" ? undefined : leased;
     const known = this.#cache.name(parent, name);
     if (known === undefined || known === "absent") return undefined;
     if (this.caller === undefined) return known;
@@ -101,12 +112,21 @@ export class InodeMetadata {
 
   /** Returns the committed status, without this client's pending writes. */
   async knownStatus(inode: InodeId): Promise<FileStatus> {
-    return this.cachedStatus(inode) ?? (await this.freshStatus(inode));
+    return this.#recentStatus(inode) ?? (await this.freshStatus(inode));
   }
 
   /** Like `knownStatus`, but only from the cache. */
   cachedStatus(inode: InodeId): FileStatus | undefined {
-    return this.#cache.status(inode);
+    return this.leases?.status(inode) ?? this.#cache.status(inode);
+  }
+
+  #recentStatus(inode: InodeId): FileStatus | undefined {
+    return this.leases?.shouldRefresh(inode) === true ? undefined : this.cachedStatus(inode);
+  }
+
+  /** Returns a status with the latest content version, from the masters unless a lease has it. */
+  async currentStatus(inode: InodeId): Promise<FileStatus> {
+    return this.leases?.status(inode) ?? this.freshStatus(inode);
   }
 
   /** Evicts an inode that the masters reported missing, so its names are looked up again. */
@@ -137,6 +157,17 @@ export class InodeMetadata {
   /** Yields a directory's entries in byte order, starting after `from`. */
   async *list(directory: InodeId, from?: string, namesOnly = true): AsyncGenerator<DirectoryEntry> {
     let after = from;
+    const leased = namesOnly ? this.leases?.list(directory, from) : undefined;
+    while (leased !== undefined) {
+      const { done, value } = await leased.next();
+      if (value === true) return;
+      if (done === true) break;
+      const isNamed = this.leases!.table.remainingMs(directory) > 0;
+      const present = isNamed ? this.cachedStatus(value.inode) : undefined;
+      after = value.name;
+      const status = this.overlaid(present ?? value.status);
+      yield { name: after, status, isDated: present === undefined };
+    }
     for (;;) {
       const { requestedAtMs } = this.#cache.mark();
       const page = await this.read(masterApi.list, {

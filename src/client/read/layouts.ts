@@ -46,6 +46,7 @@ interface LayoutsOptions {
   readonly operationTimeoutMs: number;
   readonly recoveryWaitMs: number;
   readonly onRecoveryWait?: ((wait: RecoveryWait) => void) | undefined;
+  readonly onFetched?: (layout: FileLayout) => void;
   /** Default for files whose path policy sets no read type. */
   readonly readType: ReadType;
 }
@@ -126,6 +127,7 @@ export class Layouts {
           this.#request({ inode, opened: !opening, changed, access, attemptTimeoutMs, ...page }),
         );
         this.#keep(inode, window, layout);
+        this.#options.onFetched?.(layout);
         return layout;
       } catch (error) {
         // Recomputing a lost file may take longer than one request. After a timeout, ask again
@@ -191,6 +193,11 @@ export class Layouts {
       }
     }
     return { status, blockFiles };
+  }
+
+  /** Caches the whole layout of a small file that came with a listing. */
+  adopt(layout: FileLayout): void {
+    this.#keep(layout.status.inode, 0, readAs(layout, this.#options.readType));
   }
 
   /** Evicts the file's layout, unless it belongs to `version`. */

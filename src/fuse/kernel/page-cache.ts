@@ -18,7 +18,7 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { openFlag } from "./protocol/structures.ts";
 
 /** Maximum number of tracked files. Opening an untracked file drops its pages. */
-const maxFiles = 100_000;
+const maxFiles = 400_000;
 
 interface OpenFile {
   readonly inode: InodeId;

@@ -14,6 +14,7 @@ import { isControlFile } from "../control-files.ts";
 import { ReadOrder } from "../read-order.ts";
 import { SavedState } from "../saved-state.ts";
 import type { Buffers } from "./buffers.ts";
+import { CachedAttributes } from "./cached-attributes.ts";
 import { Callers } from "./callers.ts";
 import { isLastClose } from "./last-close.ts";
 import { KernelLocks } from "./locks.ts";
@@ -100,6 +101,7 @@ export class Service {
   readonly #lifetimes: Lifetimes;
   readonly #callers: Callers;
   readonly #pages: PageCache;
+  readonly #cachedAttributes: CachedAttributes;
   readonly #order = new ReadOrder();
   /**
    * Files whose cached pages are being invalidated. The value is true if another invalidation was
@@ -137,7 +139,9 @@ export class Service {
       passing && new Passthrough({ ...passing, clock, nameMs: lifetimes.nameMs, onNewNode }, state);
     this.#passthrough = passthrough;
     const generationOf = passthrough && ((inode: InodeId) => passthrough.generationOf(inode));
-    this.#lifetimes = { ...lifetimes, generationOf };
+    this.#cachedAttributes = new CachedAttributes(operations, lifetimes.attributesMs);
+    const fileMsOf = (status: FileStatus) => this.#cachedAttributes.grant(status);
+    this.#lifetimes = { ...lifetimes, generationOf, fileMsOf };
     const onLocked = async (handle: number, status: FileStatus) => {
       passthrough?.onLocked(handle, status);
       if (passthrough?.has(handle) === true) return;
@@ -419,6 +423,9 @@ export class Service {
     const handle = await this.#openNamed(header, flags);
     let reply: Buffer;
     try {
+      if ((flags & truncates) === 0 && !this.#openRetries.isRetry(header.pid, header.node)) {
+        this.#cachedAttributes.check(header.node, handle);
+      }
       if (killsSetId) await this.#privileges.drop(header.node);
       reply = await this.#opened(header, handle, flags);
       this.#save(header, handle, flags);

@@ -350,7 +350,10 @@ export const configSchema = z
         reads: z.enum(["leader", "any"]).default("leader"),
         /** Whether reads update access times, as with the mount(8) options of these names. */
         atime: z.enum(["relatime", "noatime"]).default("relatime"),
-        /** Maximum number of names, and of inodes, in the client's metadata cache. */
+        /**
+         * Maximum number of names, and of inodes, in the client's metadata cache. A mount caches
+         * up to four times as many more in leased directories.
+         */
         cacheEntries: z.number().int().min(1000).max(5_000_000).default(100_000),
         /** Total read-ahead memory for all open files. */
         readAheadBytes: bytes.default(128 * 1024 ** 2),
@@ -436,7 +439,10 @@ export const configSchema = z
         allowOther: z.boolean().default(false),
         /** Mounts read-only. */
         readOnly: z.boolean().default(false),
-        /** How long the kernel caches names and directory attributes. */
+        /**
+         * How long the kernel caches names and directory attributes. It caches file attributes
+         * only under a lease, and for at most a second.
+         */
         kernelCacheMs: z.number().int().min(0).max(3_600_000).default(1000),
         /**
          * Scope of flock and fcntl locks: all mounts (`cluster`), or only this one (`mount`), which
@@ -462,6 +468,8 @@ export const configSchema = z
          * mount loses the newest changes that were not synced.
          */
         writeback: z.boolean().default(false),
+        /** Leases directories, so that most calls on small files need no request to a master. */
+        leases: z.boolean().default(true),
         /** Forbids executing programs from the mount. */
         noExec: z.boolean().default(false),
         /** Source name shown by df(1) and mount(8). */

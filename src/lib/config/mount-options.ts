@@ -10,6 +10,7 @@ const flags: Readonly<Record<string, Settings>> = {
   allow_other: { "fuse.allowOther": true },
   root_squash: { "fuse.rootSquash": true },
   writeback: { "fuse.writeback": true },
+  noleases: { "fuse.leases": false },
   noexec: { "fuse.noExec": true },
   exec: { "fuse.noExec": false },
   insecure: { "security.insecure": true },

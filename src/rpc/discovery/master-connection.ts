@@ -10,6 +10,7 @@ import { sleep, type Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { RpcClient } from "../transport/client.ts";
+import type { SessionId } from "../../lib/ids.ts";
 import type { Method } from "../transport/method.ts";
 import type { Caller } from "../protocol/namespace.ts";
 import { otherLeader } from "./leader-probe.ts";
@@ -43,6 +44,8 @@ export interface MasterConnectionOptions {
   readonly masters: readonly { host: string; port: number }[];
   readonly logger: Logger;
   readonly clock: Clock;
+  /** Returns the session that holds this client's directory leases, which its reads must name. */
+  readonly holder?: (() => SessionId | undefined) | undefined;
   /** Index of the master for `from: "any"` reads. Default: derived from the process id. */
   readonly reader?: number | undefined;
   /** Absent for a cluster that runs without security. */
@@ -121,7 +124,9 @@ export class MasterConnection {
    */
   call<Q, S>(method: Method<Q, S>, request: Q, options: CallOptions): Promise<S> {
     const startMs = this.#clock.monotonicMs();
-    const asked = this.#caller === undefined ? request : { ...request, caller: this.#caller };
+    const holder = this.#options.holder?.();
+    const own = holder === undefined ? request : { ...request, holder };
+    const asked = this.#caller === undefined ? own : { ...own, caller: this.#caller };
     const tried = options.from === "any" ? this.#targets.reader : this.#targets.current;
     // Fast path: retry state is allocated only after a failure.
     const { deadlineMs, signal } = options;

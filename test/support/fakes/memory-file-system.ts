@@ -244,6 +244,10 @@ export class MemoryFileSystem implements FileSystem {
 
   wasRead(): void {}
 
+  keepUnchanged(): number {
+    return 0;
+  }
+
   isOwn(): boolean {
     return true;
   }

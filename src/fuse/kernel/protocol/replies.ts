@@ -31,6 +31,8 @@ export interface KernelResponse {
 export interface Lifetimes {
   readonly nameMs: number;
   readonly attributesMs: number;
+  /** Returns the TTL of a regular file's attributes, which are about to be sent. Default: 0. */
+  readonly fileMsOf?: ((status: FileStatus) => number) | undefined;
   /** Returns the generation number that goes into the inode's FUSE node id. Default: 0. */
   readonly generationOf?: ((inode: InodeId) => number) | undefined;
 }
@@ -66,11 +68,11 @@ export function bytesReply(bytes: Uint8Array): Buffer {
 }
 
 /**
- * Returns how long the kernel may cache attributes. For regular files this is 0, because OPEN
+ * Returns how long the kernel may cache attributes. A regular file needs a lease, because OPEN
  * cannot refresh the size and a stale size would truncate reads.
  */
-function attributesMsOf({ kind }: FileStatus, { attributesMs }: Lifetimes): number {
-  return kind === "file" ? 0 : attributesMs;
+function attributesMsOf(status: FileStatus, { attributesMs, fileMsOf }: Lifetimes): number {
+  return status.kind === "file" ? (fileMsOf?.(status) ?? 0) : attributesMs;
 }
 
 export function attrReply(status: FileStatus, lifetimes: Lifetimes): Buffer {

@@ -1,0 +1,191 @@
+/**
+ * The cached entries of leased directories. Attributes and layouts are kept in their wire format,
+ * which takes less than half the memory of objects. Callers check that the lease is trusted.
+ *
+ * Invariants
+ * 1. A listing has exactly the directory's names up to `upTo`, or all of them if it is complete.
+ * 2. `covered` returns only entries whose attributes the lease protects: those of the directory
+ *    itself and of its non-directory children with one link.
+ * 3. Attributes are never replaced by older ones, as ordered by log position.
+ */
+import { decodeSpan, encode, type Schema } from "../../lib/codec/schema.ts";
+import { type InodeId, positionOf } from "../../lib/ids.ts";
+import {
+  type FileLayout,
+  fileLayout,
+  type FileStatus,
+  fileStatus,
+} from "../../rpc/protocol/namespace.ts";
+import type { BlockToken } from "../../security/block-tokens.ts";
+
+/** Returns the position of a read at a log index, which follows all commands of that entry. */
+export function positionOfRead(index: number): number {
+  return positionOf(index + 1, 0) - 0.5;
+}
+
+export class Entry {
+  readonly listing: Listing;
+  readonly name: string;
+  readonly inode: InodeId;
+  /** The log position of the attributes, or of the change that made them unknown. */
+  position = 0;
+  /** With `lagging`, only fields that leases do not cover, such as atime, may have changed. */
+  state: "current" | "lagging" | "unknown" = "unknown";
+  /** Whether a layout was ever fetched or asked for. */
+  isLocated = false;
+  #status = "";
+  #statusPosition = 0;
+  #layout: string | undefined;
+  #token: BlockToken | undefined;
+
+  constructor(listing: Listing, name: string, status: FileStatus, position: number) {
+    this.listing = listing;
+    this.name = name;
+    this.inode = status.inode;
+    this.update(status, position);
+  }
+
+  /** The last known attributes. */
+  get status(): FileStatus {
+    return unpack(fileStatus, this.#status);
+  }
+
+  /** The last known layout, which may be of an earlier version. */
+  get layout(): FileLayout | undefined {
+    if (this.#layout === undefined) return undefined;
+    return fileLayout.with(unpack(fileLayout, this.#layout), {
+      tokens: this.#token && [this.#token],
+    });
+  }
+
+  setLayout(layout: FileLayout, token: BlockToken | undefined): void {
+    this.#layout = pack(fileLayout, layout.tokens ? { ...layout, tokens: undefined } : layout);
+    this.#token = token;
+    this.isLocated = true;
+  }
+
+  /** Records the attributes at `position`, or with undefined that they changed there. */
+  update(status: FileStatus | undefined, position: number): void {
+    // Keep even a status that a later change has outdated: a directory's mode is still used.
+    if (status !== undefined && position >= this.#statusPosition) {
+      this.#status = pack(fileStatus, status);
+      this.#statusPosition = position;
+    }
+    if (position < this.position) return;
+    this.position = position;
+    this.state = status === undefined || status.attributesPending === true ? "unknown" : "current";
+  }
+}
+
+export class Listing {
+  readonly directory: InodeId;
+  /** All entries reflect the changes up to this log position. */
+  readonly since: number;
+  readonly self: Entry;
+  readonly entries = new Map<string, Entry>();
+  upTo = "";
+  isComplete = false;
+  /** Caches `names`. It is replaced, never changed, so it can be iterated slowly. */
+  sorted: readonly string[] | undefined;
+
+  constructor(status: FileStatus, since: number) {
+    this.directory = status.inode;
+    this.since = since;
+    this.self = new Entry(this, ".", status, since);
+  }
+
+  /** The names in byte order. */
+  get names(): readonly string[] {
+    return (this.sorted ??= [...this.entries.keys()].sort());
+  }
+
+  /** Returns whether the listing tells if this name exists. */
+  decides(name: string): boolean {
+    return this.isComplete || name <= this.upTo;
+  }
+}
+
+export class Listings {
+  readonly #listings = new Map<InodeId, Listing>();
+  readonly #covered = new Map<InodeId, Entry>();
+  #size = 0;
+
+  /** The number of names in all listings. */
+  get size(): number {
+    return this.#size;
+  }
+
+  of(directory: InodeId): Listing | undefined {
+    return this.#listings.get(directory);
+  }
+
+  covered(inode: InodeId): Entry | undefined {
+    return this.#covered.get(inode);
+  }
+
+  /** Starts a directory's listing, without entries. */
+  begin(status: FileStatus, position: number): Listing {
+    this.drop(status.inode);
+    const listing = new Listing(status, position);
+    this.#listings.set(status.inode, listing);
+    this.#covered.set(status.inode, listing.self);
+    return listing;
+  }
+
+  set(listing: Listing, name: string, status: FileStatus, position: number): void {
+    const known = listing.entries.get(name);
+    if (known?.inode === status.inode && this.#covered.get(known.inode) === known) {
+      this.update(status.inode, status, position);
+      return;
+    }
+    if (known?.inode === status.inode && position < known.position) return;
+    this.remove(listing, name);
+    const entry = new Entry(listing, name, status, position);
+    listing.entries.set(name, entry);
+    listing.sorted = undefined;
+    this.#size++;
+    if (status.kind !== "directory" && status.nlink === 1) this.#covered.set(entry.inode, entry);
+  }
+
+  remove(listing: Listing, name: string): void {
+    const entry = listing.entries.get(name);
+    if (entry === undefined) return;
+    listing.entries.delete(name);
+    listing.sorted = undefined;
+    this.#size--;
+    if (this.#covered.get(entry.inode) === entry) this.#covered.delete(entry.inode);
+  }
+
+  /** Updates an inode if it is covered; see `Entry.update`. */
+  update(inode: InodeId, status: FileStatus | undefined, position: number): void {
+    const entry = this.#covered.get(inode);
+    if (entry === undefined) return;
+    entry.update(status, position);
+    if (status && status.kind !== "directory" && status.nlink !== 1) this.#covered.delete(inode);
+  }
+
+  drop(directory: InodeId): void {
+    const listing = this.#listings.get(directory);
+    if (listing === undefined) return;
+    for (const name of listing.entries.keys()) this.remove(listing, name);
+    this.#listings.delete(directory);
+    this.#covered.delete(directory);
+  }
+
+  clear(): void {
+    for (const directory of this.#listings.keys()) this.drop(directory);
+  }
+}
+
+/** Encodes a value as a latin1 string, which has far less overhead than a `Buffer`. */
+function pack<T>(schema: Schema<T>, value: T): string {
+  return encode(schema, value).toString("latin1");
+}
+
+let scratch = Buffer.allocUnsafeSlow(1024);
+
+function unpack<T>(schema: Schema<T>, packed: string): T {
+  if (packed.length > scratch.length) scratch = Buffer.allocUnsafeSlow(packed.length);
+  const end = scratch.write(packed, "latin1");
+  return decodeSpan(schema, { chunk: scratch, start: 0, end }, "a cached entry");
+}

@@ -61,6 +61,7 @@ import { TokenKeys } from "./auth/token-keys.ts";
 import type { Monitor } from "../metrics/monitor.ts";
 import { rpcObserver } from "../metrics/requests.ts";
 import { monitorMaster } from "./monitoring/metrics.ts";
+import { serveDirectoryLeases } from "./handlers/directory-leases.ts";
 
 /**
  * At shutdown, how long to wait for the next leader to commit or replace the log entries in flight.
@@ -221,6 +222,7 @@ async function start(
       return late.raft.propose(payload);
     },
     contentOf: (command) => contentOf(command, metastore),
+    untilAnswered: (recalls) => late.services?.leases.untilAnswered(recalls),
     onCommitted: commits && ((durationMs) => commits.observe(durationMs)),
     isMetastoreFull: () => metastore.full,
     isHandingOver: () => late.raft?.isHandingOver ?? false,
@@ -325,6 +327,7 @@ async function start(
   serveFlush(server, parts);
   serveProblems(server, parts);
   serveSessions(server, parts);
+  serveDirectoryLeases(server, parts);
   serveUsers(server, parts);
   serveNamespace(server, parts);
   serveBlockTokens(server, parts);

@@ -14,7 +14,7 @@ import {
   isVisible,
   mayTraverse,
 } from "../state/access/visibility.ts";
-import { ancestorsOf, inodeOf, linksOf } from "../state/core/queries.ts";
+import { ancestorsOf, inodeOf, linksOf, sessionOf } from "../state/core/queries.ts";
 
 const maxAddressedInodes = 1000;
 /**
@@ -112,6 +112,10 @@ export async function* visibleChanges(
       closed.clear();
       yield { kind: "gap", index: item.index };
     }
-    yield { ...item, inodes, links, recalled };
+    // A holder must get its recalls even if the directory is hidden or its session has ended.
+    const leaseRecalls = item.leaseRecalls?.filter(
+      ({ session }) => sessionOf(reader, session)?.owner?.endsWith(`:${user.uid}`) ?? true,
+    );
+    yield { ...item, inodes, links, recalled, ...(leaseRecalls && { leaseRecalls }) };
   }
 }

@@ -38,6 +38,7 @@ import { type OnRead, rowsOfBackup, type VerifiedBackup, verifyBackup } from "./
 import { isSealed } from "../../lib/encrypted-text.ts";
 import { decryptedOptions } from "../../rpc/protocol/credentials.ts";
 import { certsLayout, loadSecret } from "../../security/credentials.ts";
+import { leaseSummaryOf } from "../state/directory-leases/table.ts";
 
 /**
  * Number of log indexes skipped by a restore. Ids derive from log indexes, so the gap prevents
@@ -222,6 +223,10 @@ async function endSessions(
   machine: MachineHost,
   term: number,
 ): Promise<number> {
+  // No leader is running that could revoke a directory lease that blocks a command.
+  for (const session of leaseSummaryOf(metastore).sessions) {
+    await machine.apply([commandEntry(metastore, term, [{ kind: "endDirectoryLeases", session }])]);
+  }
   const ended = new Set<SessionId>();
   for (;;) {
     const page = await sessionsPage(metastore, { after: undefined, limit: maxCommandsPerEntry });

@@ -21,6 +21,7 @@ import { SessionRows, sessionTables } from "./session-rows.ts";
 import { TableRows } from "./table-rows.ts";
 import { TreeOpRows, treeOpTables } from "./tree-op-rows.ts";
 import type { FsckProgress } from "../../rpc/protocol/fsck-items.ts";
+import { DirectoryLeaseRows, directoryLeaseTables } from "./directory-lease-rows.ts";
 
 /**
  * One scan over several key ranges. `row` receives their rows merged by the first id in the key, so
@@ -56,6 +57,8 @@ const keyPrefixes = [
   "compact/",
   "conflict/",
   "datapolicy/",
+  "dirholder/",
+  "dirlease/",
   "draft/",
   "edge/",
   "extent/",
@@ -162,6 +165,9 @@ export class StateCheck {
     yield passOver(["user/"], (_, key, value) => tables.user(key, value));
     yield passOver(["sessions/"], (_, key, value) => this.#sessions.countRow(key, value));
     yield passOver(["reserved/"], (_, key, value) => this.#sessions.reservationRow(key, value));
+    const leases = new DirectoryLeaseRows(this.#context);
+    yield passOver(directoryLeaseTables, (table, key, value) => leases.row(table, key, value));
+    leases.end();
     yield* this.#inodePasses();
     yield* this.#others();
     this.#sessions.checkCounts();

@@ -27,12 +27,16 @@ import {
   writebackOpKey,
   workerKey,
   workerUuidKey,
+  contentionKey,
+  leaseSummaryKey,
 } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import { baseVersion } from "../../rpc/protocol/conflicts.ts";
 import { type CheckContext, facts, recordOf, formatKey } from "./check-context.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 import { isMove } from "../state/core/queries.ts";
+import { contention } from "../state/directory-leases/claims.ts";
+import { leaseSummary } from "../state/directory-leases/table.ts";
 
 const counterNames: readonly CounterName[] = [
   "Inode",
@@ -52,6 +56,8 @@ const metaSchemas: ReadonlyMap<string, Schema<unknown>> = new Map<string, Schema
   [mountIdsKey, model.mountIds],
   [inodeCountKey, model.count],
   [treeKey, model.tree],
+  [leaseSummaryKey, leaseSummary],
+  [contentionKey, contention],
   [syncIntervalsKey, model.count],
   [ttlClockKey, model.stateClock],
   [treeOpIdsKey, model.treeOpIds],

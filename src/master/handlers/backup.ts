@@ -14,6 +14,8 @@ import type { KeyValue } from "../metastore/types.ts";
 import type { MasterParts } from "./context.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { treeBarrier } from "./lease-barrier.ts";
+import { rootInodeId } from "../../lib/ids.ts";
 
 /**
  * Target size of one message in the backup stream. It is small enough that all unacknowledged
@@ -26,14 +28,20 @@ const maxPieceBytes = 2 * itemBytes;
 const longestRowBytes = maxMessageBytes - 1024;
 
 export function serveBackup(server: RpcServer, parts: MasterParts): void {
-  server.handleStream(masterApi.backup, ({ caller }) => {
+  server.handleStream(masterApi.backup, ({ caller }, { signal }) => {
     requireSuperuser(caller, "Cannot back up");
-    return backupOf(parts);
+    return backupOf(parts, signal);
   });
 }
 
-async function* backupOf(parts: MasterParts): AsyncGenerator<BackupItem, void, undefined> {
+async function* backupOf(
+  parts: MasterParts,
+  signal: AbortSignal,
+): AsyncGenerator<BackupItem, void, undefined> {
   const { metastore, clock, name, version } = parts;
+  // Best effort: a backup must also work on a follower, without a quorum and with a full disk.
+  if (parts.leading() !== undefined)
+    await treeBarrier(parts, rootInodeId, signal).catch(() => undefined);
   const snapshot = await metastore.snapshot();
   try {
     const cluster = clusterOf(metastore);

@@ -2,7 +2,7 @@
  * RPC handlers that persist dirty data before a clean shutdown. See `rpc/flush.ts` for the client.
  */
 import { sleep } from "../../lib/clock.ts";
-import type { InodeId, SessionId, WorkerId } from "../../lib/ids.ts";
+import { type InodeId, type SessionId, type WorkerId, rootInodeId } from "../../lib/ids.ts";
 import {
   type DirtyFiles,
   type FlushProgress,
@@ -23,6 +23,7 @@ import {
 } from "../reads/listings.ts";
 import { type MasterParts, confirmedLeader } from "./context.ts";
 import { partsOf } from "../replication/target-replicas.ts";
+import { treeBarrier } from "./lease-barrier.ts";
 
 const filesPerEntry = 64;
 /** Maximum write-back operations scanned per mount for a progress report, to keep polling cheap. */
@@ -35,6 +36,7 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.beginFlush, async ({ worker }, { signal }) => {
     const leader = await confirmedLeader(parts, signal);
+    await treeBarrier(parts, rootInodeId, signal);
     await untilSessionsClosed(metastore, signal);
     const batch: { kind: "persist"; inode: InodeId }[] = [];
     for await (const file of dirtyFilesOf(metastore, worker, signal)) {

@@ -1,7 +1,7 @@
 /** RPC handlers for namespace reads. */
 import { sleepOn } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import { type InodeId, rootInodeId } from "../../lib/ids.ts";
+import { type InodeId, rootInodeId, type Position } from "../../lib/ids.ts";
 import { quoted } from "../../lib/truncate-text.ts";
 import { permission } from "../../rpc/posix/access.ts";
 import { isHeld, firstConflictingLock } from "../../rpc/posix/locks.ts";
@@ -72,6 +72,8 @@ import { isKnownOwner } from "../auth/session-owners.ts";
 import { listedLayouts, withReadTokens } from "./block-tokens.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
 import { isHidden, mayTraverse } from "../state/access/visibility.ts";
+import { acquireForListing, listedLease } from "./directory-leases.ts";
+import { leaseBarrier, treeBarrier, withBarriers } from "./lease-barrier.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
 const maxPageSize = 500;
@@ -86,7 +88,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   const { metastore, config, clock } = parts;
   const appliedIndex = () => metastore.appliedIndex;
 
-  server.handle(masterApi.lookup, ({ parent, name, consistency, caller }, call) => {
+  server.handle(masterApi.lookup, ({ parent, name, consistency, caller, holder }, call) => {
     const respond = (found: Found) => {
       if (!found.found) throw missing(found.code, `Cannot look up ${quoted(name)}`, caller);
       return { appliedIndex: appliedIndex(), status: statusOf(found.inode) };
@@ -94,14 +96,14 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     checkLength(name);
     const find = () => lookup(metastore, parent, name, caller);
     const read = () => whenLoaded(parts, find, call, respond);
-    return withReadBarrier(parts, consistency, call, () =>
+    return withBarriers(parts, { consistency, holder, target: parent }, call, () =>
       consistency === "stale" || isFresh(parts, parent)
         ? read()
         : freshen(parts, parent, name, call.signal).then(read),
     );
   });
 
-  server.handle(masterApi.resolve, ({ path, consistency, caller, follow }, call) => {
+  server.handle(masterApi.resolve, ({ path, consistency, caller, follow, holder }, call) => {
     const respond = (found: Found) => {
       if (!found.found) throw missing(found.code, `Cannot find ${quoted(path)}`, caller);
       const { inode, parent } = found;
@@ -111,14 +113,16 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     checkLength(path);
     const find = () => resolvePath(metastore, path, { caller, follow });
     const read = () => whenLoaded(parts, find, call, respond);
-    return withReadBarrier(parts, consistency, call, () =>
+    const target = () =>
+      Array.from(pathSteps(metastore, path, { caller, follow }), ({ directory }) => directory);
+    return withBarriers(parts, { consistency, holder, target }, call, () =>
       isNeverSynced(parts) || consistency === "stale"
         ? read()
         : freshenAlong(parts, path, { caller, follow }, call.signal).then(read),
     );
   });
 
-  server.handle(masterApi.getStatus, ({ inode, consistency, caller, access }, call) => {
+  server.handle(masterApi.getStatus, ({ inode, consistency, caller, access, holder }, call) => {
     const read = () =>
       hasPendingAttributes(metastore, inode)
         ? loadAttributes(parts, [inode], call.signal).then(respond)
@@ -129,7 +133,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       const status = statusForOpen(metastore, node);
       return { appliedIndex: appliedIndex(), status, feedIndex: parts.feed.lastPublished };
     };
-    return withReadBarrier(parts, consistency, call, () => {
+    return withBarriers(parts, { consistency, holder, target: inode }, call, () => {
       if (isForWriting(access)) return revalidateOpened(parts, inode, call.signal).then(read);
       if (isNeverSynced(parts) || consistency === "stale") return read();
       const link = primaryLinkOf(metastore, inode);
@@ -138,9 +142,9 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     });
   });
 
-  server.handle(masterApi.getXattr, ({ inode, name, consistency, caller }, call) => {
+  server.handle(masterApi.getXattr, ({ inode, name, consistency, caller, holder }, call) => {
     checkLength(name);
-    return withReadBarrier(parts, consistency, call, () => {
+    return withBarriers(parts, { consistency, holder, target: inode }, call, () => {
       const node = existingInode(metastore, inode);
       const operation = `Cannot read attribute ${quoted(name)} of inode ${inode}`;
       const refusal = xattrRefusal(metastore, caller, node, { name, isWrite: false });
@@ -178,8 +182,9 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     }),
   );
 
-  server.handle(masterApi.listXattrs, async ({ inode, consistency, caller }, { signal }) => {
-    await readBarrier(parts, consistency, { signal });
+  server.handle(masterApi.listXattrs, async ({ inode, consistency, caller, holder }, call) => {
+    await readBarrier(parts, consistency, call);
+    await leaseBarrier(parts, { consistency, holder }, inode, call);
     const node = existingInode(metastore, inode);
     const readAtIndex = appliedIndex();
     const names = node.xattrCount === undefined ? [] : await xattrNames(metastore, inode);
@@ -189,7 +194,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.list, async (request, { signal, principal }) => {
     const { directory, after, consistency, caller } = request;
     await readBarrier(parts, consistency, { signal });
-    if (caller !== undefined) await loadAttributes(parts, [directory], signal);
+    await leaseBarrier(parts, request, directory, { signal });
+    if ((caller ?? request.lease) !== undefined) await loadAttributes(parts, [directory], signal);
     const found = existingInode(metastore, directory);
     if (found.kind !== "directory") {
       throw new WeirError("NotDirectory", `Cannot list inode ${directory}: it is a ${found.kind}`);
@@ -203,12 +209,13 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       await freshen(parts, directory, undefined, signal);
     }
     const limit = Math.min(Math.max(request.limit, 1), maxPageSize);
-    for (;;) {
+    for (let leaseId: Position | undefined; ; ) {
       // While the directory is loading, return the entries that have arrived so far.
       const upTo =
         inodeOf(metastore, directory)?.loaded === false
           ? await (await parts.leader(signal)).loader.loadPast(directory, after, signal)
           : undefined;
+      leaseId ??= await acquireForListing(parts, request, { signal, principal });
       await yieldBeforeListing(metastore, directory, limit);
       const readAtIndex = appliedIndex();
       const { entries, more } = await listDirectory(metastore, directory, { after, limit, upTo });
@@ -224,7 +231,12 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       // The directory is still loading, and the entries loaded so far have been deleted. Wait for
       // more, because clients treat an empty page as the end of the listing.
       if (entries.length === 0 && upTo !== undefined) continue;
-      const page = { appliedIndex: readAtIndex, entries, more: more || upTo !== undefined };
+      const page = {
+        appliedIndex: readAtIndex,
+        entries,
+        more: more || upTo !== undefined,
+        ...listedLease(parts, request, leaseId),
+      };
       if (request.withLayouts !== true) return page;
       return { ...page, ...(await listedLayouts(parts, entries, caller, { signal, principal })) };
     }
@@ -238,6 +250,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
         ? request.max
         : Math.max(1, Math.min(request.max ?? maxUserExtents, maxUserExtents));
     await readBarrier(parts, consistency, { signal });
+    // Only an open waits. Workers fetch layouts on behalf of the holder itself.
+    if (access !== undefined) await leaseBarrier(parts, request, inode, { signal });
     if (isForWriting(access)) await revalidateOpened(parts, inode, signal);
     await loadAttributes(parts, [inode], signal);
     const node = access === undefined ? undefined : inodeOf(metastore, inode);
@@ -323,6 +337,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.pendingWritebackOps, async ({ inode }, { signal }) => {
     await readBarrier(parts, "linearizable", { signal });
+    if (inode !== undefined) await treeBarrier(parts, inode, signal);
     // The caller is waiting for write-back to finish, so start the delayed uploads now.
     parts.leading()?.writebackDelay.flush();
     if (inode === undefined) {

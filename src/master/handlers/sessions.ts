@@ -24,6 +24,8 @@ import { checkDescendantKeys, lengthenedDirectories } from "./rename-check.ts";
 import { hasRole } from "../../security/principal.ts";
 import { isKnownOwner, ownsSession, sessionOwnerOf } from "../auth/session-owners.ts";
 import { writeTokensOf } from "./block-tokens.ts";
+import { grantsOfRequest } from "./directory-leases.ts";
+import { holdingsOf } from "../state/directory-leases/table.ts";
 
 /**
  * Loading the directories that a request needs from the UFS can reveal more to load. After this
@@ -69,6 +71,11 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
       await readBarrier(parts, "linearizable", { signal });
       if (sessionOf(metastore, session)?.clientName !== clientName) return {};
     }
+    // A client closes its own session, or names one whose process has exited.
+    const hasStopped = clientName !== undefined || isKnownOwner(parts, principal, session);
+    if (hasStopped && holdingsOf(metastore, session).all.length > 0) {
+      await proposer.propose([{ kind: "endDirectoryLeases", session }], signal);
+    }
     for (;;) {
       const [result] = await proposer.propose([{ kind: "closeSession", session }], signal);
       if (unwrap(result!, "Cannot close a session").id === 0) return {};
@@ -109,6 +116,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
         position,
         results,
         postOpAttributes: isCacheable === true ? postOpAttributes : undefined,
+        leases: grantsOfRequest(parts, request, position, results),
         writeTokens: writeTokensOf(parts, results, request.session, call.principal),
       };
     });

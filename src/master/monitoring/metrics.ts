@@ -8,6 +8,7 @@ import { type MasterParts, readBarrier } from "../handlers/context.ts";
 import { leaderProblems } from "../handlers/problems.ts";
 import { clusterOf, inodeCount, mountsOf, workersOf } from "../state/core/queries.ts";
 import type { Statistics } from "./statistics.ts";
+import { leaseSummaryOf } from "../state/directory-leases/table.ts";
 
 /** Shorter than one second, the default timeout of a Kubernetes probe. */
 const readinessTimeoutMs = 800;
@@ -79,6 +80,10 @@ function collectCluster(metrics: Metrics, parts: MasterParts): void {
     return countEach(["live", "lost"], states);
   });
   collect("weir_cluster_inodes", () => inodeCount(metastore));
+  collect("weir_cluster_directory_leases", () => leaseSummaryOf(metastore).count);
+  collect("weir_cluster_lease_waiting_requests", () => parts.leading()!.leases.waitingCount);
+  collect("weir_cluster_lease_recalls_total", () => parts.leading()!.leases.counts.recalled);
+  collect("weir_cluster_lease_revocations_total", () => parts.leading()!.leases.counts.revoked);
   collect("weir_cluster_writeback_operations", () =>
     mountsOf(metastore).reduce((sum, { pendingOps }) => sum + pendingOps, 0),
   );

@@ -14,6 +14,7 @@ import { bisect } from "../../lib/collections/sorted-ids.ts";
 import type { InodeId, Position } from "../../lib/ids.ts";
 import { RateLimitedCalls } from "../../lib/event-loop.ts";
 import type { Changes } from "../state/core/context.ts";
+import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
 
 export interface Change {
   readonly index: number;
@@ -21,6 +22,7 @@ export interface Change {
   readonly links: readonly (readonly [InodeId, InodeId])[];
   readonly recalled?: readonly InodeId[] | undefined;
   readonly endedWaits?: readonly Position[] | undefined;
+  readonly leaseRecalls?: readonly LeaseRecall[] | undefined;
 }
 
 export type FeedItem = ({ readonly kind: "change" } & Change) | { kind: "gap"; index: number };
@@ -121,6 +123,7 @@ export class ChangeFeed {
     const links = [...changes.links];
     const recalled = [...(changes.recalled ?? [])];
     const endedWaits = [...(changes.endedWaits ?? [])];
+    const leaseRecalls = [...(changes.leaseRecalls ?? [])];
     let records = changes.size;
     while (++position < this.#length) {
       const next = this.#at(position);
@@ -130,12 +133,14 @@ export class ChangeFeed {
       inodes.push(...changes.inodes);
       links.push(...changes.links);
       recalled.push(...(changes.recalled ?? []));
+      leaseRecalls.push(...(changes.leaseRecalls ?? []));
       endedWaits.push(...(changes.endedWaits ?? []));
     }
     return {
       ...{ index, inodes, links },
       ...(recalled.length === 0 ? {} : { recalled }),
       ...(endedWaits.length === 0 ? {} : { endedWaits }),
+      ...(leaseRecalls.length === 0 ? {} : { leaseRecalls }),
     };
   }
 

@@ -43,6 +43,7 @@ import type { WorkerRegistry } from "../workers/registry.ts";
 import { WritebackDelay } from "../writeback/coalescing.ts";
 import { UfsChecks } from "../problems/ufs-checks.ts";
 import { UfsFreeSpace } from "../workers/ufs-free-space.ts";
+import { LeaseRecalls } from "../leases/recalls.ts";
 
 /** Polling interval while waiting for a worker's first heartbeat. */
 const heartbeatPollMs = 200;
@@ -79,6 +80,7 @@ export class LeaderServices {
   readonly attributes: AttributeLoader;
   readonly loader: DirectoryLoader;
   readonly revalidation: Revalidation;
+  readonly leases: LeaseRecalls;
   readonly layouts: Layouts;
   readonly checkpoints: Checkpoints;
   readonly recovery: RecoveryService;
@@ -114,6 +116,7 @@ export class LeaderServices {
       clusterTimeMs: () => leadership.clusterTimeMs(),
       workerTimeoutMs: config.master.workerTimeoutMs,
     };
+    this.leases = new LeaseRecalls(shared);
     this.loader = new DirectoryLoader({
       ...shared,
       moveOf: (mount, path) => moves.moveOf(mount, path),
@@ -298,6 +301,7 @@ export class LeaderServices {
   }
 
   applied({ applied, index }: AppliedEvent): void {
+    this.leases.applied(applied?.changes.leaseRecalls);
     const events = applied?.events ?? [];
     if (events.length === 0) return;
     this.loader.changedNames.applied(events, index);

@@ -8,6 +8,7 @@
  * 2. An entry that another term has overwritten was not applied.
  * 3. The cluster time of proposed entries never decreases.
  * 4. Requests that touch the extents of the same file go into different entries.
+ * 5. A request that a directory lease blocks is proposed again, but only in the same leader term.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -19,6 +20,7 @@ import type { AppliedEvent } from "./machine-host.ts";
 import type { Leadership } from "./leadership.ts";
 import { abortError } from "./signals.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
+import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
 
 /** Maximum entry size. Larger entries would delay heartbeats and other entries. */
 const maxEntryBytes = 1024 * 1024;
@@ -67,6 +69,8 @@ interface ProposerOptions {
   isHandingOver: () => boolean;
   /** Schedules a callback after pending input is read and before the next Raft iteration. */
   beforeTurn: (callback: () => void) => void;
+  /** Resolves when recalled directory leases have ended, or the leader term has. */
+  untilAnswered?: (recalls: readonly LeaseRecall[]) => Promise<void> | undefined;
   /** Called with the time from the proposal of an entry until it was applied. */
   onCommitted?: ((durationMs: number) => void) | undefined;
 }
@@ -180,8 +184,28 @@ export class Proposer {
     }
     this.#options.onCommitted?.(this.#clock.monotonicMs() - entry.proposedMs);
     entry.requests.forEach((waiting, i) => {
-      waiting.resolve({ position: applied.positions[i]!, results: applied.results[i]! });
+      const recalls = applied.blockedBy?.[i];
+      if (recalls !== undefined) void this.#repeatAfter(recalls, waiting, term);
+      else waiting.resolve({ position: applied.positions[i]!, results: applied.results[i]! });
     });
+  }
+
+  async #repeatAfter(
+    recalls: readonly LeaseRecall[],
+    waiting: Waiting,
+    term: number,
+  ): Promise<void> {
+    await this.#options.untilAnswered?.(recalls);
+    if (this.#leadership.leaderTerm?.term !== term) {
+      waiting.reject(this.#leadership.error());
+      return;
+    }
+    // Write-back went on during the wait, so a listing may no longer omit all that it changed.
+    const commands = waiting.request.commands.map((command) =>
+      command.kind === "loadPage" ? { ...command, omitsChanged: undefined } : command,
+    );
+    this.#arrived.push({ ...waiting, request: { ...waiting.request, commands } });
+    if (this.#arrived.length === 1) this.#options.beforeTurn(this.#flushArrived);
   }
 
   /** Fails the pending entries covered by an installed snapshot. Their outcome is unknown. */
@@ -308,6 +332,7 @@ export class Proposer {
   }
 }
 
-function ownRequest(commands: readonly Command[]): Request {
+/** Wraps commands of the leader, which need no session. */
+export function ownRequest(commands: readonly Command[]): Request {
   return { session: 0 as SessionId, sequence: 0, acknowledgedBelow: 0, atomic: false, commands };
 }

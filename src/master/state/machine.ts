@@ -7,6 +7,8 @@
  * 2. A rejected command is rolled back, along with the rest of an atomic request. A command that
  *    must fail but still change state returns its error, or uses `Refusal.afterwards`.
  * 3. Cluster time and wall time never decrease.
+ * 4. A request that conflicts with another session's directory lease only records the recall. Its
+ *    response is not cached, so that it can be proposed again.
  */
 import { maxCommandsPerEntry, type Position, positionOf } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -94,6 +96,20 @@ export type { StateEvent, TransactionalState } from "./core/context.ts";
 export { rangesOf } from "./ranges.ts";
 import { finishStaging, forgetStaging, startStaging } from "./writeback/staging.ts";
 import { addressedInodes, hiddenReason, isHidden } from "./access/visibility.ts";
+import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
+import { markContended, recallsFor } from "./directory-leases/claims.ts";
+import {
+  acquireDirectories,
+  endDirectoryLeases,
+  grantDirectory,
+  recallDirectories,
+  recordRecalls,
+  releaseDirectories,
+  revokeDirectories,
+  updateOwnLeases,
+} from "./directory-leases/commands.ts";
+import { ClaimTracker } from "./directory-leases/conflicts.ts";
+import { hasOtherHolders } from "./directory-leases/table.ts";
 
 /** The outcome of a log entry. The lists follow the order of its requests. */
 export interface AppliedEntry {
@@ -103,6 +119,8 @@ export interface AppliedEntry {
   readonly positions: readonly Position[];
   /** Per request, whether it was a duplicate served from the response cache. */
   readonly replayed: readonly boolean[];
+  /** Per request that directory leases have blocked, the recalls to await before it is repeated. */
+  readonly blockedBy?: readonly (readonly LeaseRecall[] | undefined)[];
   /** The inodes and directory entries that changed, to be published on the change feed. */
   readonly changes: Changes;
   readonly events: readonly StateEvent[];
@@ -132,6 +150,7 @@ export function applyEntry(
     results: outcomes.map((outcome) => outcome.results),
     positions: outcomes.map((outcome) => outcome.position),
     replayed: outcomes.map((outcome) => outcome.replayed),
+    blockedBy: outcomes.map((outcome) => outcome.blockedBy),
     changes: notes.changes,
     events: notes.events,
   };
@@ -151,6 +170,7 @@ interface Outcome {
   readonly results: readonly CommandResult[];
   readonly position: Position;
   readonly replayed: boolean;
+  readonly blockedBy?: readonly LeaseRecall[];
 }
 
 /** The per-entry context in which a request is applied. */
@@ -185,7 +205,12 @@ function serve(scope: RequestScope, request: Request): Outcome {
     case "replay":
       return { results: admission.results, position: admission.position, replayed: true };
     case "execute": {
-      const results = request.atomic ? executeAtomic(scope, request) : executeEach(scope, request);
+      const results = hasOtherHolders(scope.state, request.session)
+        ? executeUnlessLeased(scope, request)
+        : executeAll(scope, request);
+      if (!Array.isArray(results)) {
+        return { ...results, results: forAll(commands, leased), position, replayed: false };
+      }
       cacheResponse(scope.state, request, { position, results });
       return { results, position, replayed: false };
     }
@@ -194,6 +219,50 @@ function serve(scope: RequestScope, request: Request): Outcome {
 
 function forAll(commands: readonly Command[], result: CommandResult): CommandResult[] {
   return commands.map(() => result);
+}
+
+const leased: CommandResult = {
+  ok: false,
+  code: "Busy",
+  detail: "a directory lease is being recalled",
+};
+
+/** Executes a request, or rolls all of it back and recalls the leases that it conflicts with. */
+function executeUnlessLeased(
+  scope: RequestScope,
+  request: Request,
+): CommandResult[] | { blockedBy: LeaseRecall[] } {
+  const savepoint = scope.state.savepoint();
+  const undo = markOf(scope);
+  const tracker = new ClaimTracker(scope.state, request);
+  const results = executeAll({ ...scope, state: tracker }, request);
+  const claims = tracker.finish(results);
+  const recalls = recallsFor(scope.state, claims, request.session);
+  if (recalls.length === 0) {
+    savepoint.commit();
+    return results;
+  }
+  savepoint.rollback();
+  undo();
+  const context = contextOf(scope, request, 0);
+  markContended(context, claims);
+  return { blockedBy: recordRecalls(context, recalls) };
+}
+
+function executeAll(scope: RequestScope, request: Request): CommandResult[] {
+  return request.atomic ? executeAtomic(scope, request) : executeEach(scope, request);
+}
+
+/** Returns a function that restores the entry's bookkeeping after the state was rolled back. */
+function markOf({ notes, usage, depths }: RequestScope): () => void {
+  const [noted, charged, moved] = [notes.mark(), usage.mark(), depths.mark()];
+  return () => {
+    notes.undo(noted);
+    usage.undo(charged);
+    depths.undo(moved);
+    usage.invalidateAncestors();
+    depths.invalidateAncestors();
+  };
 }
 
 /** Executes commands independently, so that a failure does not affect the others. */
@@ -221,20 +290,14 @@ function executeEach(scope: RequestScope, request: Request): CommandResult[] {
 /** Executes all commands, or rolls all of them back if one fails. */
 function executeAtomic(scope: RequestScope, request: Request): CommandResult[] {
   const savepoint = scope.state.savepoint();
-  const mark = scope.notes.mark();
-  const charged = scope.usage.mark();
-  const moved = scope.depths.mark();
+  const undo = markOf(scope);
   const results: CommandResult[] = [];
   for (const [i, command] of request.commands.entries()) {
     const context = contextOf(scope, request, i);
     const { result, afterwards } = execute(context, command);
     if (!result.ok) {
       savepoint.rollback();
-      scope.notes.undo(mark);
-      scope.usage.undo(charged);
-      scope.depths.undo(moved);
-      scope.usage.invalidateAncestors();
-      scope.depths.invalidateAncestors();
+      undo();
       afterwards?.(context);
       const detail = `command ${i} of the same request was refused: ${result.detail}`;
       const cancelled = forAll(request.commands, { ok: false, code: "Cancelled", detail });
@@ -284,6 +347,7 @@ function execute(
     const before = isLimited ? context.usage.mark() : undefined;
     const result = dispatch(context, command.kind, command);
     if (before !== undefined) requireQuotas(context, before);
+    if (result.ok) updateOwnLeases(context, command, result.status?.inode);
     return { result: result.ok ? result : refused(result), undo: false };
   } catch (thrown) {
     if (!(thrown instanceof Refusal)) throw thrown;
@@ -300,6 +364,8 @@ const releasingCommands = new Set<Command["kind"]>([
   "releaseLease",
   "unlock",
   "endLockWait",
+  // It skips hidden directories instead of failing.
+  "acquireDirectories",
 ]);
 
 function requireVisible({ state, caller }: Context, command: Command): void {
@@ -322,6 +388,10 @@ const leaderHandlers = {
   openSession,
   touchSessions,
   closeSession,
+  grantDirectory,
+  recallDirectories,
+  revokeDirectories,
+  endDirectoryLeases,
   registerWorker,
   workerLost,
   holderGone,
@@ -411,8 +481,8 @@ const handlers: Handlers = {
   deleteLineage,
   invalidateLineage,
   resumeSession,
-  acquireDirectories: () => ({ ok: true }),
-  releaseDirectories: () => ({ ok: true }),
+  acquireDirectories,
+  releaseDirectories,
   addUser,
   removeUser,
   revokeToken,

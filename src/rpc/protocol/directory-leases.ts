@@ -9,7 +9,8 @@
  * 3. A recall can overtake its grant. It applies to all grants of the directory up to its `id`.
  * 4. After a gap or a new subscription, confirmations extend only the leases that a later call of
  *    `directoryLeases` reports.
- * 5. Its own commands never recall its leases, so it must apply them to its cache itself.
+ * 5. Its own commands never wait for its leases, so it must apply them to its cache itself.
+ * 6. A lease does not cover a status with `attributesPending`.
  */
 import type { Position } from "../../lib/ids.ts";
 import { boolean, type Infer, optional, struct, unsigned, word } from "../../lib/codec/schema.ts";

@@ -17,6 +17,7 @@ import { objectVersion, ufsObstacle } from "./conflicts.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
 import { extent, fileKind, medium, timestamp } from "./namespace.ts";
 import { storedToken } from "./users.ts";
+import { leaseMode, leaseRecall } from "./directory-leases.ts";
 
 /** One entry of a UFS directory listing. */
 export const ufsEntry = struct({
@@ -94,6 +95,19 @@ export const leaderCommands = {
   touchSessions: { sessions: list(unsigned<SessionId>()) },
   /** Cleans up a closed or expired session in steps. The leader repeats it until `id` is 0. */
   closeSession: { session: unsigned<SessionId>() },
+
+  // Directory leases
+  /** Acts as the session's `acquireDirectories`, for a listing that asks for a lease. */
+  grantDirectory: { session: unsigned<SessionId>(), directory: inode, mode: leaseMode },
+  /**
+   * Recalls leases, even if they were acquired again since. `isContended` refuses new exclusive
+   * leases on the directories for a while. The leader repeats it until `id` is 0.
+   */
+  recallDirectories: { recalls: list(leaseRecall), isContended: boolean },
+  /** Enforces recalls that have been unanswered for `revokeAfterMs`. */
+  revokeDirectories: { recalls: list(leaseRecall) },
+  /** Ends all directory leases of a client that is known to have stopped using them. */
+  endDirectoryLeases: { session: unsigned<SessionId>() },
 
   // Workers
   /**

@@ -34,6 +34,7 @@ import { count, type Inode, inode, type Mount, mount, storedId, type Link } from
 import { countsOf, ownPolicy, type PolicyCounts } from "../policies/path-policies.ts";
 import { inodeCount, inodeOf, mountOf, nextId } from "./queries.ts";
 import type { UsageLedger } from "../quotas/usage-ledger.ts";
+import type { LeaseRecall } from "../../../rpc/protocol/directory-leases.ts";
 
 /** Writable state that supports rollback. */
 export interface TransactionalState extends StateWriter {
@@ -91,6 +92,7 @@ interface NotesMark {
   readonly events: number;
   readonly recalled: number;
   readonly endedWaits: number;
+  readonly leaseRecalls: number;
   readonly inodes: number;
   readonly links: number;
 }
@@ -107,6 +109,7 @@ export interface Changes {
   readonly recalled?: readonly InodeId[] | undefined;
   /** Blocked lock requests that are no longer waiting, each identified by its log position. */
   readonly endedWaits?: readonly Position[] | undefined;
+  readonly leaseRecalls?: readonly LeaseRecall[] | undefined;
 }
 
 /** Collects changes. The lists are built lazily, because followers rarely need them. */
@@ -116,6 +119,7 @@ class NotedChanges implements Changes {
   readonly #children: InodeId[] = [];
   readonly recalled: InodeId[] = [];
   readonly endedWaits: Position[] = [];
+  readonly leaseRecalls: LeaseRecall[] = [];
 
   /** Records that an inode's status changed. */
   inode(id: InodeId): void {
@@ -129,8 +133,8 @@ class NotedChanges implements Changes {
   }
 
   get size(): number {
-    const { recalled, endedWaits } = this;
-    return this.#inodes.length + this.#children.length + recalled.length + endedWaits.length;
+    const notices = this.recalled.length + this.endedWaits.length + this.leaseRecalls.length;
+    return this.#inodes.length + this.#children.length + notices;
   }
 
   /** Returns a savepoint for `undo`. `events` is the current number of events. */
@@ -138,16 +142,17 @@ class NotedChanges implements Changes {
     const { length: recalled } = this.recalled;
     const { length: endedWaits } = this.endedWaits;
     const [inodes, links] = [this.#inodes.length, this.#children.length];
-    return { events, recalled, endedWaits, inodes, links };
+    return { events, recalled, endedWaits, inodes, links, leaseRecalls: this.leaseRecalls.length };
   }
 
   /** Discards everything recorded since the mark. */
-  undo({ inodes, links, recalled, endedWaits }: NotesMark): void {
+  undo({ inodes, links, recalled, endedWaits, leaseRecalls }: NotesMark): void {
     this.#inodes.length = inodes;
     this.#parents.length = links;
     this.#children.length = links;
     this.recalled.length = recalled;
     this.endedWaits.length = endedWaits;
+    this.leaseRecalls.length = leaseRecalls;
   }
 
   get inodes(): readonly InodeId[] {

@@ -408,6 +408,20 @@ export function recallKey(inode: InodeId): string {
 }
 export const recallRange = prefixRange("recall/");
 
+/** Key of all sessions' leases on a directory. */
+export const directoryLeasesKey: (directory: InodeId) => string = idKeys(
+  (directory) => `dirlease/${id(directory)}`,
+);
+export const directoryLeasesRange = prefixRange("dirlease/");
+/** Index from a session to its directory leases. */
+export function holdingsKey(session: SessionId): string {
+  return `dirholder/${id(session)}`;
+}
+/** The sessions that have directory leases. Absent if there are none. */
+export const leaseSummaryKey = "meta/directoryLeases";
+/** The directories whose leases were recently in the way of an operation. */
+export const contentionKey = "meta/contention";
+
 /** Locks on a file. */
 export function lockKey(inode: InodeId): string {
   return `lock/${id(inode)}`;

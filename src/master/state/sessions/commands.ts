@@ -26,6 +26,7 @@ import { sessionOf } from "../core/queries.ts";
 import { expiryOf } from "./session-table.ts";
 import { isEntryFull } from "../writeback/queue.ts";
 import { endReservations } from "./reservations.ts";
+import { endDirectoryLeases, recallSession } from "../directory-leases/commands.ts";
 
 /** Maximum number of resources (leases, locks, cached responses, etc.) freed per `closeSession`. */
 export const closeStepLimit = 1000;
@@ -113,6 +114,7 @@ export function closeSession(context: Context, command: CommandOf<"closeSession"
   take(retainedRange(id), (key) => releaseHold(context, id, inodeAtEnd(key)));
   take(responsesRange(id), (key) => context.state.delete(key));
   take(resultRange(id), (key) => context.state.delete(key));
+  if (!recallSession(context, id)) left = 0;
   if (left === 0) {
     // Read the session record again, because releasing its locks may have updated it.
     putSession(context, id, { ...sessionOf(context.state, id)!, closing: true });
@@ -135,6 +137,7 @@ export function resumeSession(
 ): CommandResult {
   const { state, session } = context;
   endReservations(context, session);
+  endDirectoryLeases(context, { session });
   const kept = new Set(command.keptDrafts);
   const leased = state.scan({ ...leaseRange(session), limit: closeStepLimit });
   const drafts = state.scan({ ...draftRange(session), limit: closeStepLimit + kept.size });

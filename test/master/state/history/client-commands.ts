@@ -100,6 +100,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       target: fileKind === "symlink" ? "target" : undefined,
       lease: isPlain && present.session !== 0 && !present.once(3),
       draft: present.once(2),
+      leaseDirectory: present.once(4),
       exclusive: !isPlain || present.once(2),
       writeType: present.one(writeTypes),
       ...(fileKind === "charDevice" ? { rdev: 5 } : {}),
@@ -315,8 +316,12 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     ...{ owner: present.one(["p", "q"]), from: present.once(2) ? 0 : present.below(20) },
     to: present.once(2) ? endless : 30,
   }),
-  acquireDirectories: () => ({ kind: "acquireDirectories", inodes: [], mode: "shared" }),
-  releaseDirectories: () => ({ kind: "releaseDirectories", leases: [] }),
+  acquireDirectories: (present) => ({
+    kind: "acquireDirectories",
+    inodes: [present.directory(), present.directory()],
+    mode: present.one(["shared", "exclusive"] as const),
+  }),
+  releaseDirectories: (present) => ({ kind: "releaseDirectories", leases: present.recalls() }),
   resumeSession: () => ({ kind: "resumeSession", keptDrafts: [] }),
   endLockWait: (present) => {
     const inode = present.locked();

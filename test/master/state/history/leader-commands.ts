@@ -80,6 +80,22 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     sessions: present.some(present.sessions(), 5),
   }),
   closeSession: (present) => ({ kind: "closeSession", session: present.id(present.sessions()) }),
+  grantDirectory: (present) => ({
+    kind: "grantDirectory",
+    session: present.id(present.sessions()),
+    directory: present.directory(),
+    mode: present.one(["shared", "exclusive"] as const),
+  }),
+  recallDirectories: (present) => ({
+    kind: "recallDirectories",
+    recalls: present.recalls(),
+    isContended: present.once(2),
+  }),
+  revokeDirectories: (present) => ({ kind: "revokeDirectories", recalls: present.recalls() }),
+  endDirectoryLeases: (present) => ({
+    kind: "endDirectoryLeases",
+    session: present.id(present.sessions()),
+  }),
   registerWorker: (present) => ({
     kind: "registerWorker",
     uuid: present.one(["one", "two", "three", ""]),

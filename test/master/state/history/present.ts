@@ -19,6 +19,8 @@ import * as model from "../../../../src/master/state/core/model.ts";
 import { inodeOf, isReachable } from "../../../../src/master/state/core/queries.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Machine } from "../machine-fixture.ts";
+import { directoryLeases, recallOf } from "../../../../src/master/state/directory-leases/table.ts";
+import type { LeaseRecall } from "../../../../src/rpc/protocol/directory-leases.ts";
 
 export type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
@@ -144,6 +146,12 @@ export class Present {
       const parent = firstIdOf(key) as InodeId;
       return { parent, name: nameOfEdge(key), child: decode(model.edge, value, key).child };
     });
+  }
+
+  /** Picks recalls for some of the directory leases. */
+  recalls(): LeaseRecall[] {
+    const leases = this.some(this.records("dirlease/", directoryLeases).flat(), 8);
+    return leases.map((lease) => recallOf(lease, this.once(4)));
   }
 
   sessions(): readonly SessionId[] {

@@ -1,0 +1,136 @@
+/**
+ * Reports directory leases to their holders. Grants are built from the current state, so the
+ * response to a retry never revives a lease that has ended.
+ */
+import { undefinedOn } from "../../lib/errors.ts";
+import type { InodeId, Position, SessionId } from "../../lib/ids.ts";
+import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import type { Request } from "../../rpc/protocol/commands.ts";
+import type { LeaseGrant, LeaseMode } from "../../rpc/protocol/directory-leases.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
+import { ordinaryUserOf } from "../../security/principal.ts";
+import { isKnownOwner } from "../auth/session-owners.ts";
+import { ownRequest } from "../runtime/proposer.ts";
+import type { Inode } from "../state/core/model.ts";
+import { inodeOf, inodeStatus } from "../state/core/queries.ts";
+import { grantableMode, leasesLeft } from "../state/directory-leases/eligibility.ts";
+import {
+  type DirectoryLease,
+  leaseOf,
+  leasesHeldBy,
+  openRecalls,
+} from "../state/directory-leases/table.ts";
+import { freshSinceMs, syncIntervalOf } from "../state/mounts/sync-interval.ts";
+import { type MasterParts, readBarrier } from "./context.ts";
+
+export function serveDirectoryLeases(server: RpcServer, parts: MasterParts): void {
+  const { metastore } = parts;
+  server.handle(masterApi.directoryLeases, async ({ session }, call) => {
+    await readBarrier(parts, "linearizable", call);
+    const held = isKnownOwner(parts, call.principal, session)
+      ? leasesHeldBy(metastore, session)
+      : [];
+    const leases = held.flatMap((lease) => grantOf(parts, lease) ?? []);
+    return { appliedIndex: metastore.appliedIndex, leases, recalls: openRecalls(held) };
+  });
+}
+
+/** Returns the leases that a request at `position` acquired, if it asked for any. */
+export function grantsOfRequest(
+  parts: MasterParts,
+  { session, commands }: Request,
+  position: Position,
+  results: readonly CommandResult[],
+): LeaseGrant[] | undefined {
+  const directories: InodeId[] = [];
+  for (const [i, command] of commands.entries()) {
+    const result = results[i];
+    if (result?.ok !== true) continue;
+    if (command.kind === "acquireDirectories") directories.push(...command.inodes);
+    else if (command.kind === "create" && command.leaseDirectory === true && result.status) {
+      directories.push(result.status.inode);
+    }
+  }
+  if (directories.length === 0) return undefined;
+  return [...new Set(directories)].flatMap((directory) => {
+    const lease = leaseOf(parts.metastore, { directory, session });
+    // The release of an older lease may be in flight, and a newer one may follow an interruption.
+    if (lease === undefined || lease.id < position || lease.id >= position + commands.length)
+      return [];
+    return grantOf(parts, lease) ?? [];
+  });
+}
+
+interface Listing {
+  readonly directory: InodeId;
+  readonly caller?: Caller | undefined;
+  readonly holder?: SessionId | undefined;
+  readonly lease?: LeaseMode | undefined;
+}
+
+/** Tries to acquire the lease that a listing asks for. Returns the id that it has if granted. */
+export async function acquireForListing(
+  parts: MasterParts,
+  { directory, caller, holder: session, lease }: Listing,
+  { principal, signal }: Pick<CallContext, "principal" | "signal">,
+): Promise<Position | undefined> {
+  const { metastore, leadership, proposer } = parts;
+  if (lease === undefined || session === undefined || !isKnownOwner(parts, principal, session))
+    return undefined;
+  const mode = principal.role === "read-only" ? "shared" : lease;
+  const isUntrusted = ordinaryUserOf(principal) !== undefined;
+  const applicant = { session, caller, isUntrusted, clusterTimeMs: leadership.clusterTimeMs() };
+  // Spend no log entry on a lease that would be refused or useless.
+  if (grantableMode(metastore, applicant, directory, mode) === undefined) return undefined;
+  if (lifetimesOf(parts, inodeOf(metastore, directory)!).freshForMs === 0) return undefined;
+  const isNew = leaseOf(metastore, { directory, session }) === undefined;
+  if (isNew && leasesLeft(metastore, applicant) <= 0) return undefined;
+  const request = ownRequest([{ kind: "grantDirectory", session, directory, mode }]);
+  const outcome = await proposer
+    .submit({ ...request, caller, isUntrusted }, signal)
+    .catch(undefinedOn("Busy", "DiskFull"));
+  return outcome?.position;
+}
+
+/** Returns the lease fields of a page, if lease `id` has lasted while the page was read. */
+export function listedLease(
+  parts: MasterParts,
+  { directory, holder }: Listing,
+  id: Position | undefined,
+): { lease: LeaseGrant; status: FileStatus | undefined } | undefined {
+  if (id === undefined) return undefined;
+  const held = leaseOf(parts.metastore, { directory, session: holder! });
+  const lease = held?.id === id ? grantOf(parts, held) : undefined;
+  return lease && { lease, status: inodeStatus(parts.metastore, directory) };
+}
+
+function grantOf(
+  parts: MasterParts,
+  { directory, id, isExclusive, recall }: DirectoryLease,
+): LeaseGrant | undefined {
+  const inode = inodeOf(parts.metastore, directory);
+  if (recall !== undefined || inode === undefined) return undefined;
+  const mode = isExclusive ? "exclusive" : "shared";
+  return { directory, id, mode, index: parts.metastore.appliedIndex, ...lifetimesOf(parts, inode) };
+}
+
+function lifetimesOf(
+  { metastore, config, leadership }: MasterParts,
+  directory: Inode,
+): Pick<LeaseGrant, "freshForMs" | "createsForMs"> {
+  const nowMs = leadership.clusterTimeMs();
+  const { intervalMs } = syncIntervalOf(metastore, directory.id, config.master.syncIntervalMs);
+  const sinceMs = freshSinceMs(metastore, directory, config.master.syncIntervalMs, nowMs);
+  const leftAfter = (atMs: number | undefined) => {
+    if (atMs === undefined || atMs < sinceMs) return 0;
+    return intervalMs < 0 ? undefined : Math.floor(intervalMs - Math.max(0, nowMs - atMs));
+  };
+  const { mountPoint, persistence, syncedAtMs, createdAtMs } = directory;
+  const isInUfs = mountPoint || persistence === "persisted";
+  return {
+    freshForMs: leftAfter(isInUfs ? (syncedAtMs ?? createdAtMs ?? -1) : nowMs),
+    createsForMs: leftAfter(createdAtMs),
+  };
+}

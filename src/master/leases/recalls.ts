@@ -1,0 +1,150 @@
+/** The leader's service that waits for recalled directory leases and revokes overdue ones. */
+import { batchesOf } from "../../lib/collections/batches.ts";
+import { unwrap } from "../../rpc/protocol/command-result.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import { type LeaseRecall, maxLeaseBatch } from "../../rpc/protocol/directory-leases.ts";
+import { decode } from "../../lib/codec/schema.ts";
+import { keysOf } from "../reads/listings.ts";
+import { type LeaderContext, repeatWhileLeading } from "../runtime/leader-loop.ts";
+import { directoryLeasesRange } from "../state/core/keys.ts";
+import {
+  directoryLeases,
+  isAnswered,
+  leaseOf,
+  leasesHeldBy,
+  openRecalls,
+  recallOf,
+} from "../state/directory-leases/table.ts";
+import { RecallTimers } from "./recall-timers.ts";
+
+const checkIntervalMs = 100;
+
+export class LeaseRecalls {
+  /** Totals of this leader term. */
+  readonly counts = { recalled: 0, revoked: 0 };
+  readonly #context: LeaderContext;
+  readonly #timers = new RecallTimers();
+  readonly #waiting = new Set<{ readonly open: LeaseRecall[]; readonly resolve: () => void }>();
+  #hasTakenOver = false;
+  #isRunning = false;
+
+  constructor(context: LeaderContext) {
+    this.#context = context;
+    context.leaderTerm.signal.addEventListener("abort", () => this.#wake());
+    this.#run();
+  }
+
+  /** Number of requests that wait for a lease to end. */
+  get waitingCount(): number {
+    return this.#waiting.size;
+  }
+
+  /** Must be called after each log entry, with the recalls that it recorded. */
+  applied(recalls: readonly LeaseRecall[] = []): void {
+    if (this.#waiting.size > 0) this.#wake();
+    if (recalls.length === 0) return;
+    this.counts.recalled += recalls.length;
+    this.#startTimers(recalls);
+    this.#run();
+  }
+
+  /** Resolves when these recorded recalls are answered or enforced, or the leader term ends. */
+  untilAnswered(recalls: readonly LeaseRecall[]): Promise<void> {
+    const open = [...recalls];
+    if (this.#isOver(open)) return Promise.resolve();
+    return new Promise((resolve) => this.#waiting.add({ open, resolve }));
+  }
+
+  /** Records recalls and then waits like `untilAnswered`. @throws WeirError as `propose` */
+  async recall(recalls: readonly LeaseRecall[], isContended: boolean): Promise<void> {
+    const { reader } = this.#context;
+    await this.#record(
+      recalls.filter((each) => leaseOf(reader, each)?.recall === undefined),
+      isContended,
+    );
+    // A lease that was acquired again in the meantime was recalled under its new id.
+    await this.untilAnswered(
+      recalls.flatMap((each) => {
+        const lease = leaseOf(reader, each);
+        return lease?.recall === undefined ? [] : [recallOf(lease, each.keepsShared)];
+      }),
+    );
+  }
+
+  async #record(all: readonly LeaseRecall[], isContended: boolean): Promise<void> {
+    for (const recalls of batchesOf(all, maxLeaseBatch)) {
+      for (let isDone = false; !isDone; ) {
+        isDone = (await this.#propose({ kind: "recallDirectories", recalls, isContended })) === 0;
+      }
+    }
+  }
+
+  async #propose(command: Command): Promise<number | undefined> {
+    const { propose, leaderTerm } = this.#context;
+    const [result] = await propose([command], leaderTerm.signal);
+    return unwrap(result!, "Cannot recall a directory lease").id;
+  }
+
+  #wake(): void {
+    for (const waiter of this.#waiting) {
+      if (!this.#isOver(waiter.open)) continue;
+      this.#waiting.delete(waiter);
+      waiter.resolve();
+    }
+  }
+
+  /** Removes answered recalls from the end of `open`, so that each is examined about once. */
+  #isOver(open: LeaseRecall[]): boolean {
+    const { reader, leaderTerm } = this.#context;
+    if (leaderTerm.signal.aborted) return true;
+    while (open.length > 0 && isAnswered(reader, open.at(-1)!)) open.pop();
+    return open.length === 0;
+  }
+
+  #startTimers(recalls: readonly LeaseRecall[]): void {
+    for (const recall of recalls) this.#timers.seen(recall, this.#context.clock.monotonicMs());
+  }
+
+  /** Runs the periodic check for as long as any recall is open. */
+  #run(): void {
+    if (this.#isRunning) return;
+    this.#isRunning = true;
+    void repeatWhileLeading(this.#context, {
+      operation: "Cannot revoke directory leases",
+      pauseMs: checkIntervalMs,
+      step: () => this.#step(),
+      isDone: () => {
+        this.#isRunning = !this.#hasTakenOver || this.#timers.size > 0;
+        return !this.#isRunning;
+      },
+    });
+  }
+
+  async #step(): Promise<void> {
+    const { reader, clock, logger } = this.#context;
+    if (!this.#hasTakenOver) {
+      for await (const [key, value] of keysOf(reader, directoryLeasesRange)) {
+        this.#startTimers(openRecalls(decode(directoryLeases, value, key)));
+      }
+      this.#hasTakenOver = true;
+    }
+    this.#timers.prune((recall) => isAnswered(reader, recall));
+    const others = this.#timers
+      .unresponsive(clock.monotonicMs())
+      .flatMap((session) => leasesHeldBy(reader, session))
+      .filter(({ recall }) => recall !== "release");
+    await this.#record(
+      others.map((lease) => recallOf(lease, false)),
+      false,
+    );
+    for (const recalls of batchesOf(this.#timers.due(clock.monotonicMs()), maxLeaseBatch)) {
+      const sessions = [...new Set(recalls.map(({ session }) => session))];
+      logger.info(
+        { sessions, leases: recalls.length },
+        "revoking directory leases that were not released",
+      );
+      await this.#propose({ kind: "revokeDirectories", recalls });
+      this.counts.revoked += recalls.length;
+    }
+  }
+}

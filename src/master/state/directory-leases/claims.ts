@@ -1,0 +1,121 @@
+/**
+ * A claim names the leases that an operation cannot coexist with. The claims of a blocked operation
+ * stay in force for `contendedMs`, so that new leases cannot starve it.
+ */
+import type { InodeId, SessionId } from "../../../lib/ids.ts";
+import { boolean, type Infer, list, struct, unsigned, word } from "../../../lib/codec/schema.ts";
+import { contendedMs, type LeaseRecall } from "../../../rpc/protocol/directory-leases.ts";
+import { inodeId } from "../../../rpc/protocol/ids.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import type { Context } from "../core/context.ts";
+import { contentionKey } from "../core/keys.ts";
+import type { Inode } from "../core/model.ts";
+import { ancestorsOf, inodeOf } from "../core/queries.ts";
+import {
+  type DirectoryLease,
+  holdingsOf,
+  isInClass,
+  type LeaseClass,
+  leaseOf,
+  leasesOn,
+  leaseSummaryOf,
+  recallOf,
+} from "./table.ts";
+
+const claim = struct({
+  directory: inodeId,
+  /** Includes all directories below. */
+  isTree: boolean,
+  against: word("all", "exclusive", "untrusted"),
+});
+export type Claim = Infer<typeof claim>;
+
+/** `meta/contention`: recent claims, oldest first, with their expiry in cluster time. */
+export const contention = list(struct({ claim, untilMs: unsigned() }));
+const maxContended = 2048;
+
+/** Returns the directory whose leases cover an inode's attributes, if there is one. */
+export function coveringDirectory(inode: Inode | undefined): InodeId | undefined {
+  return inode?.kind === "directory" ? inode.id : inode?.link?.parent;
+}
+
+/** Returns the claims of reading these inodes, whose latest state only a holder may know. */
+export function readClaims(reader: PointReader, inodes: readonly InodeId[]): Claim[] {
+  return inodes
+    .flatMap((id) => coveringDirectory(inodeOf(reader, id)) ?? [])
+    .map((directory) => ({ directory, isTree: false, against: "exclusive" }));
+}
+
+/** Returns the recalls that the claims of session `own` require. Full recalls come first. */
+export function recallsFor(
+  reader: PointReader,
+  claims: readonly Claim[],
+  own: SessionId | undefined,
+): LeaseRecall[] {
+  if (claims.length === 0) return [];
+  return (["all", "untrusted", "exclusive"] as const).flatMap((which) => {
+    const directories = new Set<InodeId>();
+    const roots = new Set<InodeId>();
+    for (const { directory, isTree, against } of claims) {
+      if (against !== which) continue;
+      const hasSubdirectories = isTree && (inodeOf(reader, directory)?.nlink ?? 0) > 2;
+      (hasSubdirectories ? roots : directories).add(directory);
+    }
+    return [...directories]
+      .flatMap((directory) => leasesOn(reader, directory))
+      .filter((lease) => lease.session !== own && isInClass(lease, which))
+      .concat(leasesBelow(reader, roots, which, own))
+      .map((lease) => recallOf(lease, which === "exclusive"));
+  });
+}
+
+function leasesBelow(
+  reader: PointReader,
+  roots: ReadonlySet<InodeId>,
+  which: LeaseClass,
+  own: SessionId | undefined,
+): DirectoryLease[] {
+  if (roots.size === 0) return [];
+  const known = new Map([...roots].map((root) => [root, true]));
+  const isBelow = (directory: InodeId) => {
+    const path: InodeId[] = [];
+    let answer: boolean | undefined;
+    for (const id of ancestorsOf(reader, directory)) {
+      answer = known.get(id);
+      if (answer !== undefined) break;
+      path.push(id);
+    }
+    for (const id of path) known.set(id, answer === true);
+    return answer === true;
+  };
+  return leaseSummaryOf(reader).sessions.flatMap((session) => {
+    const held = session === own ? [] : holdingsOf(reader, session)[which];
+    return held.filter(isBelow).map((directory) => leaseOf(reader, { directory, session })!);
+  });
+}
+
+export function markContended({ state, clusterTimeMs }: Context, claims: readonly Claim[]): void {
+  const nameOf = ({ directory, isTree, against }: Claim) => `${directory} ${isTree} ${against}`;
+  const untilMs = Math.min(clusterTimeMs + contendedMs, Number.MAX_SAFE_INTEGER);
+  const added = new Map(claims.map((claim) => [nameOf(claim), { claim, untilMs }]));
+  const kept = (state.read(contention, contentionKey) ?? []).filter(
+    (each) => each.untilMs > clusterTimeMs && !added.has(nameOf(each.claim)),
+  );
+  state.write(contention, contentionKey, [...kept, ...added.values()].slice(-maxContended));
+}
+
+/** Returns the classes of leases that recent claims rule out on a directory. */
+export function contendedClasses(
+  reader: PointReader,
+  directory: InodeId,
+  nowMs: number,
+): LeaseClass[] {
+  const recent = reader.read(contention, contentionKey) ?? [];
+  if ((recent.at(-1)?.untilMs ?? 0) <= nowMs) return [];
+  const ancestors = new Set(ancestorsOf(reader, directory));
+  const covers = (claim: Claim) =>
+    claim.isTree ? ancestors.has(claim.directory) : claim.directory === directory;
+  return recent
+    .filter(({ claim, untilMs }) => untilMs > nowMs && covers(claim))
+    .map(({ claim }) => claim.against);
+}

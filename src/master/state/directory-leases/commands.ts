@@ -1,0 +1,184 @@
+/**
+ * Commands that grant, recall and end directory leases.
+ *
+ * Invariant: a lease ends only if its holder gives it up, has exited, or has left a recall
+ * unanswered. The end of a session therefore only recalls its leases.
+ */
+import type { InodeId, SessionId } from "../../../lib/ids.ts";
+import { defaultAclName } from "../../../rpc/posix/acl.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { Command, CommandOf } from "../../../rpc/protocol/commands.ts";
+import {
+  type LeaseRecall,
+  type LeaseRelease,
+  maxLeaseBatch,
+} from "../../../rpc/protocol/directory-leases.ts";
+import { type Context, requireAtMost } from "../core/context.ts";
+import { markContended, readClaims } from "./claims.ts";
+import { allowsLocalCreates, grantableMode, leasesLeft } from "./eligibility.ts";
+import {
+  type DirectoryLease,
+  holdingsOf,
+  isAnswered,
+  leaseOf,
+  leasesHeldBy,
+  putLeaseRow,
+  putLeases,
+  recallOf,
+} from "./table.ts";
+
+/** Bounds the time to apply an entry, and the size of its item on the change feed. */
+const maxRecallsPerEntry = 4096;
+
+export function acquireDirectories(
+  context: Context,
+  { inodes, mode }: Omit<CommandOf<"acquireDirectories">, "kind">,
+): CommandResult {
+  requireAtMost(inodes.length, maxLeaseBatch, "directories");
+  const { state, session, position: id, isUntrusted = false } = context;
+  const granted = new Map<InodeId, DirectoryLease>();
+  let left = leasesLeft(state, context);
+  for (const directory of new Set(inodes)) {
+    const possible = grantableMode(state, context, directory, mode);
+    if (possible === undefined) continue;
+    if (leaseOf(state, { directory, session }) === undefined && left-- <= 0) continue;
+    const isExclusive = possible === "exclusive";
+    granted.set(directory, { directory, session, id, isExclusive, isUntrusted, recall: undefined });
+  }
+  putLeases(state, session, granted);
+  return { ok: true };
+}
+
+export function grantDirectory(
+  context: Context,
+  { session, directory, mode }: CommandOf<"grantDirectory">,
+): CommandResult {
+  return acquireDirectories({ ...context, session }, { inodes: [directory], mode });
+}
+
+export function releaseDirectories(
+  context: Context,
+  { leases }: CommandOf<"releaseDirectories">,
+): CommandResult {
+  requireAtMost(leases.length, maxLeaseBatch, "leases");
+  release(context, context.session, leases);
+  return { ok: true };
+}
+
+export function revokeDirectories(
+  context: Context,
+  { recalls }: CommandOf<"revokeDirectories">,
+): CommandResult {
+  requireAtMost(recalls.length, maxLeaseBatch, "recalls");
+  const open = recalls.filter((each) => isRecalled(leaseOf(context.state, each), each));
+  for (const session of new Set(open.map((each) => each.session))) {
+    release(
+      context,
+      session,
+      open.filter((each) => each.session === session),
+    );
+  }
+  return { ok: true };
+}
+
+export function endDirectoryLeases(
+  { state }: Context,
+  { session }: { readonly session: SessionId },
+): CommandResult {
+  const { all } = holdingsOf(state, session);
+  putLeases(state, session, new Map(all.map((directory) => [directory, undefined])));
+  return { ok: true };
+}
+
+function release({ state }: Context, session: SessionId, releases: readonly LeaseRelease[]): void {
+  const changes = new Map<InodeId, DirectoryLease | undefined>();
+  for (const { directory, id, keepsShared } of releases) {
+    const lease = leaseOf(state, { directory, session });
+    if (lease === undefined || lease.id > id) continue;
+    if (!keepsShared) changes.set(directory, undefined);
+    else if (!changes.has(directory)) {
+      const recall = lease.recall === "release" ? "release" : undefined;
+      changes.set(directory, { ...lease, isExclusive: false, recall });
+    }
+  }
+  putLeases(state, session, changes);
+}
+
+export function recallDirectories(
+  context: Context,
+  { recalls, isContended }: CommandOf<"recallDirectories">,
+): CommandResult {
+  requireAtMost(recalls.length, maxLeaseBatch, "recalls");
+  const { state } = context;
+  const current = recalls.flatMap((each) => {
+    const lease = leaseOf(state, each);
+    return lease === undefined ? [] : [recallOf(lease, each.keepsShared)];
+  });
+  if (isContended)
+    markContended(
+      context,
+      readClaims(
+        state,
+        recalls.map(({ directory }) => directory),
+      ),
+    );
+  return { ok: true, id: current.length - recordRecalls(context, current).length };
+}
+
+/** Recalls all leases of a session. Returns false if the rest needs another log entry. */
+export function recallSession(context: Context, session: SessionId): boolean {
+  const recalls = leasesHeldBy(context.state, session).map((lease) => recallOf(lease, false));
+  return recordRecalls(context, recalls).length === recalls.length;
+}
+
+/** Records and publishes recalls. Returns them, except those that did not fit in this entry. */
+export function recordRecalls(
+  { state, notes }: Context,
+  recalls: readonly LeaseRecall[],
+): LeaseRecall[] {
+  const { leaseRecalls } = notes.changes;
+  return recalls.filter((each) => {
+    const lease = leaseOf(state, each);
+    if (isAnswered(state, each) || isRecalled(lease, each)) return true;
+    if (leaseRecalls.length >= maxRecallsPerEntry) return false;
+    putLeaseRow(state, each, { ...lease!, recall: each.keepsShared ? "downgrade" : "release" });
+    leaseRecalls.push(each);
+    return true;
+  });
+}
+
+function isRecalled(lease: DirectoryLease | undefined, { keepsShared }: LeaseRecall): boolean {
+  return lease?.recall === "release" || (keepsShared && lease?.recall === "downgrade");
+}
+
+/**
+ * Updates a session's own leases after its command succeeded: grants the lease on a new directory,
+ * or asks for a downgrade where the command has made creates unpredictable.
+ */
+export function updateOwnLeases(
+  context: Context,
+  command: Command,
+  created: InodeId | undefined,
+): void {
+  const { state, session } = context;
+  if (command.kind === "create" && command.leaseDirectory === true) {
+    acquireDirectories(context, { inodes: [created!], mode: "exclusive" });
+  } else if (changesCreates(context, command)) {
+    const unfit = leasesHeldBy(state, session, "exclusive").filter(
+      ({ directory }) => !allowsLocalCreates(state, directory),
+    );
+    recordRecalls(
+      context,
+      unfit.map((lease) => recallOf(lease, true)),
+    );
+  }
+}
+
+function changesCreates({ usage }: Context, command: Command): boolean {
+  if (command.kind === "setXattr") return command.name === defaultAclName;
+  if (command.kind !== "rename")
+    return command.kind === "setPathPolicy" || command.kind === "updateMount";
+  return (
+    command.sourceParent !== command.targetParent && usage.tree.quotas + usage.tree.defaults > 0
+  );
+}

@@ -1,0 +1,188 @@
+/**
+ * Derives a request's claims from the rows that it writes, so that no command needs to know about
+ * directory leases.
+ */
+import { type InodeId, rootInodeId } from "../../../lib/ids.ts";
+import type { Schema } from "../../../lib/codec/schema.ts";
+import { accessAclName } from "../../../rpc/posix/acl.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { Command, Request } from "../../../rpc/protocol/commands.ts";
+import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
+import type { KeyValue, PointReader, ScanRange } from "../../metastore/types.ts";
+import { addressedInodes, isHidden } from "../access/visibility.ts";
+import type { TransactionalState } from "../core/context.ts";
+import { firstIdOf, isInodeKey, nameOfXattr } from "../core/keys.ts";
+import type { Inode } from "../core/model.ts";
+import { edgeOf, inodeOf, mountOf } from "../core/queries.ts";
+import { type Claim, coveringDirectory, readClaims } from "./claims.ts";
+import type { LeaseClass } from "./table.ts";
+
+/** Commands whose outcome does not depend on what an exclusive holder has yet to commit. */
+const independent = new Set<Command["kind"]>([
+  "acquireDirectories",
+  "retain",
+  "release",
+  "releaseLease",
+  "unlock",
+  "endLockWait",
+]);
+
+/** A view of the state through which one request is executed. */
+export class ClaimTracker implements TransactionalState {
+  readonly #state: TransactionalState;
+  readonly #request: Request;
+  readonly #claims: Claim[];
+  /** The inodes that were written, as they were before the request. */
+  readonly #before = new Map<InodeId, Inode | undefined>();
+
+  constructor(state: TransactionalState, request: Request) {
+    this.#state = state;
+    this.#request = request;
+    this.#claims = readClaims(state, inodesReadBy(state, request));
+  }
+
+  get(key: string): Uint8Array | undefined {
+    return this.#state.get(key);
+  }
+
+  read<T>(schema: Schema<T>, key: string): T | undefined {
+    return this.#state.read(schema, key);
+  }
+
+  scan(range: ScanRange): readonly KeyValue[] {
+    return this.#state.scan(range);
+  }
+
+  savepoint(): ReturnType<TransactionalState["savepoint"]> {
+    return this.#state.savepoint();
+  }
+
+  put(key: string, value: Uint8Array): void {
+    this.#willChange(key);
+    this.#state.put(key, value);
+  }
+
+  write<T>(schema: Schema<T>, key: string, value: T): void {
+    this.#willChange(key);
+    this.#state.write(schema, key, value);
+  }
+
+  add<T>(schema: Schema<T>, key: string, value: T): void {
+    if (isInodeKey(key)) this.#before.set(firstIdOf(key) as InodeId, undefined);
+    else this.#willChange(key);
+    this.#state.add(schema, key, value);
+  }
+
+  delete(key: string): void {
+    this.#willChange(key);
+    this.#state.delete(key);
+  }
+
+  /** Returns the claims. Call it once, after the request was executed. */
+  finish(results: readonly CommandResult[]): readonly Claim[] {
+    for (const before of this.#before.values()) if (before !== undefined) this.#compare(before);
+    for (const [i, command] of this.#request.commands.entries()) {
+      if (results[i]!.ok) this.#succeeded(command);
+    }
+    return this.#claims;
+  }
+
+  #willChange(key: string): void {
+    if (isInodeKey(key)) {
+      const id = firstIdOf(key) as InodeId;
+      if (!this.#before.has(id)) this.#before.set(id, inodeOf(this.#state, id));
+    } else if (key.startsWith("edge/")) {
+      this.#claims.push({ directory: firstIdOf(key) as InodeId, isTree: false, against: "all" });
+    } else if (key.startsWith("xattr/")) {
+      const inode = inodeOf(this.#state, firstIdOf(key) as InodeId);
+      this.#claim(inode);
+      if (nameOfXattr(key) === accessAclName) this.#claimTree(inode, "untrusted");
+    } else if (key.startsWith("policy/")) {
+      const inode = inodeOf(this.#state, firstIdOf(key) as InodeId);
+      this.#claim(inode);
+      this.#claimTree(inode, "all");
+    }
+  }
+
+  #compare(before: Inode): void {
+    const after = inodeOf(this.#state, before.id);
+    if (after === undefined) {
+      this.#claim(before);
+      return;
+    }
+    const isMoved =
+      before.link?.parent !== after.link?.parent || before.link?.name !== after.link?.name;
+    if (isMoved || !hasSameContent(before, after) || !hasSameAttributes(before, after))
+      this.#claim(before);
+    if (isMoved || !hasSameRights(before, after)) this.#claimTree(before, "untrusted");
+    if (isMoved) this.#claimTree(before, "exclusive");
+  }
+
+  /** Claims the subtrees that a command affects without writing to them. */
+  #succeeded(command: Command): void {
+    const state = this.#state;
+    if (command.kind === "startTreeOp" || command.kind === "startDataJob") {
+      this.#claimTree(inodeOf(state, command.inode), "exclusive");
+    } else if (command.kind === "updateMount") {
+      const mount = mountOf(state, command.mount);
+      this.#claimTree(mount && inodeOf(state, mount.root), "all");
+    } else if (command.kind === "expireUfsMetadata") {
+      this.#claimTree(inodeOf(state, rootInodeId), "all");
+    }
+  }
+
+  #claim(inode: Inode | undefined): void {
+    const directory = coveringDirectory(inode);
+    if (directory !== undefined) this.#claims.push({ directory, isTree: false, against: "all" });
+  }
+
+  #claimTree(inode: Inode | undefined, against: LeaseClass): void {
+    if (inode?.kind === "directory")
+      this.#claims.push({ directory: inode.id, isTree: true, against });
+  }
+}
+
+/** Returns the inodes that decide a client's request, even if it fails and writes nothing. */
+function inodesReadBy(
+  reader: PointReader,
+  { session, commands, caller, isUntrusted }: Request,
+): InodeId[] {
+  if (session === 0) return [];
+  const ids = commands.flatMap((command) =>
+    independent.has(command.kind)
+      ? []
+      : addressedInodes(command).concat(removedBy(reader, command) ?? []),
+  );
+  if (isUntrusted !== true || caller === undefined) return ids;
+  return ids.filter((id) => !isHidden(reader, caller, id));
+}
+
+/** Returns the inode that a command would remove, if that can be a directory. */
+function removedBy(reader: PointReader, command: Command): InodeId | undefined {
+  if (command.kind === "rename")
+    return edgeOf(reader, command.targetParent, command.targetName)?.child;
+  if (command.kind !== "rmdir" && command.kind !== "deleteTree") return undefined;
+  return edgeOf(reader, command.parent, command.name)?.child;
+}
+
+function hasSameContent(a: Inode, b: Inode): boolean {
+  return a.version === b.version && a.size === b.size && a.nlink === b.nlink;
+}
+
+function hasSameAttributes(before: Inode, after: Inode): boolean {
+  // Clients do not use placeholders, so loading the real attributes invalidates nothing.
+  if (before.attributesPending === true) return true;
+  return (
+    hasSameRights(before, after) &&
+    isSameTime(before.mtime, after.mtime) &&
+    isSameTime(before.ctime, after.ctime)
+  );
+}
+
+function hasSameRights(a: Inode, b: Inode): boolean {
+  return a.mode === b.mode && a.uid === b.uid && a.gid === b.gid;
+}
+
+function isSameTime(a: Timestamp, b: Timestamp): boolean {
+  return a.sec === b.sec && a.nsec === b.nsec;
+}

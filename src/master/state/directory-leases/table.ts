@@ -1,0 +1,160 @@
+/**
+ * The rows of directory leases; see docs/internals/leases.md. All are found by point reads.
+ *
+ * Invariants
+ * 1. An exclusive lease is the only lease on its directory.
+ * 2. A session's holdings list exactly its leases, and the summary lists exactly the sessions with
+ *    holdings. Empty rows are deleted.
+ * 3. A recalled lease keeps its id until the recall is answered.
+ */
+import type { InodeId, Position, SessionId } from "../../../lib/ids.ts";
+import {
+  boolean,
+  type Infer,
+  list,
+  optional,
+  struct,
+  unsigned,
+  word,
+} from "../../../lib/codec/schema.ts";
+import type { LeaseRecall } from "../../../rpc/protocol/directory-leases.ts";
+import { inodeId, sessionId } from "../../../rpc/protocol/ids.ts";
+import type { PointReader, StateWriter } from "../../metastore/types.ts";
+import { directoryLeasesKey, holdingsKey, leaseSummaryKey } from "../core/keys.ts";
+
+const directoryLease = struct({
+  directory: inodeId,
+  session: sessionId,
+  id: unsigned<Position>(),
+  isExclusive: boolean,
+  /** The holder is an ordinary user, whose access also depends on the directory's ancestors. */
+  isUntrusted: boolean,
+  recall: optional(word("downgrade", "release")),
+});
+export type DirectoryLease = Infer<typeof directoryLease>;
+
+/** `dirlease/<directory>`. */
+export const directoryLeases = list(directoryLease);
+
+/** `dirholder/<session>`: the directories that a session has leased, and two subsets of them. */
+export const holdings = struct({
+  all: list(inodeId),
+  exclusive: list(inodeId),
+  untrusted: list(inodeId),
+});
+export type Holdings = Infer<typeof holdings>;
+export type LeaseClass = keyof Holdings;
+
+/** `meta/directoryLeases`. */
+export const leaseSummary = struct({ sessions: list(sessionId), count: unsigned() });
+export type LeaseSummary = Infer<typeof leaseSummary>;
+
+const noHoldings: Holdings = { all: [], exclusive: [], untrusted: [] };
+const noLeases: LeaseSummary = { sessions: [], count: 0 };
+
+export function leaseSummaryOf(reader: PointReader): LeaseSummary {
+  return reader.read(leaseSummary, leaseSummaryKey) ?? noLeases;
+}
+
+/** Returns whether any session other than `session` has a lease. */
+export function hasOtherHolders(reader: PointReader, session: SessionId | undefined): boolean {
+  const { sessions } = leaseSummaryOf(reader);
+  return sessions.length > 1 || (sessions.length === 1 && sessions[0] !== session);
+}
+
+export function holdingsOf(reader: PointReader, session: SessionId): Holdings {
+  return reader.read(holdings, holdingsKey(session)) ?? noHoldings;
+}
+
+export function leasesOn(reader: PointReader, directory: InodeId): readonly DirectoryLease[] {
+  return reader.read(directoryLeases, directoryLeasesKey(directory)) ?? [];
+}
+
+type LeaseName = Pick<DirectoryLease, "directory" | "session">;
+
+export function leaseOf(
+  reader: PointReader,
+  { directory, session }: LeaseName,
+): DirectoryLease | undefined {
+  return leasesOn(reader, directory).find((lease) => lease.session === session);
+}
+
+export function leasesHeldBy(
+  reader: PointReader,
+  session: SessionId,
+  which: LeaseClass = "all",
+): DirectoryLease[] {
+  return holdingsOf(reader, session)[which].map(
+    (directory) => leaseOf(reader, { directory, session })!,
+  );
+}
+
+export function isInClass(
+  lease: Pick<DirectoryLease, "isExclusive" | "isUntrusted">,
+  which: LeaseClass,
+): boolean {
+  return which === "all" || (which === "exclusive" ? lease.isExclusive : lease.isUntrusted);
+}
+
+export function recallOf(
+  { session, directory, id }: DirectoryLease,
+  keepsShared: boolean,
+): LeaseRecall {
+  return { session, directory, id, keepsShared };
+}
+
+/** Returns the unanswered recalls of these leases. */
+export function openRecalls(leases: readonly DirectoryLease[]): LeaseRecall[] {
+  return leases
+    .filter(({ recall }) => recall !== undefined)
+    .map((lease) => recallOf(lease, lease.recall === "downgrade"));
+}
+
+/** Returns whether the holder no longer has what the recall asks for. */
+export function isAnswered(reader: PointReader, recall: LeaseRecall): boolean {
+  const lease = leaseOf(reader, recall);
+  return lease?.id !== recall.id || (recall.keepsShared && !lease.isExclusive);
+}
+
+/** Adds, replaces or (with undefined) deletes leases of one session, and updates the indexes. */
+export function putLeases(
+  state: StateWriter,
+  session: SessionId,
+  changes: ReadonlyMap<InodeId, DirectoryLease | undefined>,
+): void {
+  if (changes.size === 0) return;
+  for (const [directory, lease] of changes) putLeaseRow(state, { directory, session }, lease);
+  const before = holdingsOf(state, session);
+  const kept = [...changes.values()].filter((lease) => lease !== undefined);
+  const updated = (which: LeaseClass) =>
+    before[which]
+      .filter((directory) => !changes.has(directory))
+      .concat(kept.filter((lease) => isInClass(lease, which)).map(({ directory }) => directory));
+  const after = {
+    all: updated("all"),
+    exclusive: updated("exclusive"),
+    untrusted: updated("untrusted"),
+  };
+  const summary = leaseSummaryOf(state);
+  const sessions = summary.sessions.filter((each) => each !== session);
+  if (after.all.length === 0) state.delete(holdingsKey(session));
+  else {
+    state.write(holdings, holdingsKey(session), after);
+    sessions.push(session);
+  }
+  const count = summary.count + after.all.length - before.all.length;
+  if (count === 0) state.delete(leaseSummaryKey);
+  else state.write(leaseSummary, leaseSummaryKey, { sessions, count });
+}
+
+/** Like `putLeases`, for a change that does not affect the indexes. */
+export function putLeaseRow(
+  state: StateWriter,
+  { directory, session }: LeaseName,
+  lease: DirectoryLease | undefined,
+): void {
+  const leases = leasesOn(state, directory).filter((each) => each.session !== session);
+  if (lease !== undefined) leases.push(lease);
+  if (leases.length === 0) state.delete(directoryLeasesKey(directory));
+  else state.write(directoryLeases, directoryLeasesKey(directory), leases);
+}

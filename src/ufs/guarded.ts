@@ -112,6 +112,10 @@ export class GuardedUfs implements UnderFileSystem {
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
     const operation = cannot(this, "read", path);
+    if (options.buffered === true) {
+      yield* await this.#readBuffered(operation, path, options);
+      return;
+    }
     const controller = new AbortController();
     const signal = joined(options.signal, controller.signal);
     let source: AsyncIterator<Uint8Array> | undefined;
@@ -140,6 +144,17 @@ export class GuardedUfs implements UnderFileSystem {
       if (!hangs) await closing;
       this.#ended();
     }
+  }
+
+  #readBuffered(operation: string, path: string, options: ReadOptions): Promise<Uint8Array[]> {
+    return this.#withSlot(operation, options.signal, () =>
+      this.#step(operation, this.#limits.stepMs, options.signal, async (signal) => {
+        const ufs = await this.#opened();
+        const chunks: Uint8Array[] = [];
+        for await (const chunk of ufs.read(path, { ...options, signal })) chunks.push(chunk);
+        return chunks;
+      }),
+    );
   }
 
   async write(

@@ -182,7 +182,13 @@ export interface ReadOptions {
   /** Read the file only if it has this fingerprint. */
   readonly fingerprint?: string | undefined;
   readonly signal?: AbortSignal | undefined;
+  /** Allows buffering the whole range under one timeout, which is cheaper for a small one. */
+  readonly buffered?: boolean | undefined;
+  /** Receives the file's attributes if the UFS sends them with the content, as S3 does. */
+  readonly onAttributes?: ((attributes: ReadAttributes) => void) | undefined;
 }
+
+export type ReadAttributes = Pick<UfsStat, "mode" | "uid" | "gid" | "mtime">;
 
 export interface WriteOptions extends Conditional {
   /** Exact length of the source, in bytes. */

@@ -13,11 +13,13 @@ import { httpStatusOf, isNoSuchObject, requirePermit, s3Error, ignoreCodes } fro
 import {
   conditionOf,
   fingerprintOf,
+  headOf,
   objectMatchesFingerprint,
   isUsableEtag,
   type ListedObject,
   type ListedPage,
   objectFingerprint,
+  statOf,
   toPage,
   overwriteDelayMs,
   withMtime,
@@ -119,7 +121,7 @@ export class Bucket {
   /** Starts a ranged GET. Returns undefined past the end of the object. Throws raw SDK errors. */
   async get(
     key: string,
-    { offset, length, fingerprint, signal }: ReadOptions,
+    { offset, length, fingerprint, signal, onAttributes }: ReadOptions,
   ): Promise<
     { chunks: AsyncIterable<Uint8Array>; length: number; fingerprint: string } | undefined
   > {
@@ -134,6 +136,7 @@ export class Bucket {
         ? await (this.#quick ??= new QuickGet(this.#client)).get({ key, range, ifMatch }, signal)
         : undefined;
       if (found !== undefined) {
+        onAttributes?.(statOf(headOf(found.body.headers), this.options.attributes));
         return { chunks: found.body, length: found.length, fingerprint: fingerprintOf(found.etag) };
       }
       const response = await this.#client.send(
@@ -155,6 +158,7 @@ export class Bucket {
           `Cannot read "${key}": it has fingerprint ${print}, expected ${fingerprint}`,
         );
       }
+      onAttributes?.(statOf(response, this.options.attributes));
       return { chunks: body, length: response.ContentLength ?? 0, fingerprint: print };
     } catch (thrown) {
       if (httpStatusOf(thrown) === 416) return undefined;

@@ -1,4 +1,5 @@
 /** Converts S3 responses to UFS types and fingerprints. */
+import type { IncomingHttpHeaders } from "node:http";
 import type { HeadObjectCommandOutput, ListObjectsV2CommandOutput } from "@aws-sdk/client-s3";
 import {
   decodeListed,
@@ -142,6 +143,17 @@ export function withMtime(
   metadata = head.Metadata,
 ): Record<string, string> {
   return { ...toMetadata({ mtime: timestampOf(head.LastModified) }), ...metadata };
+}
+
+/** Extracts the user metadata and the modification time from raw response headers. */
+export function headOf(headers: IncomingHttpHeaders): HeadObjectCommandOutput {
+  const prefix = "x-amz-meta-";
+  const Metadata: Record<string, string> = {};
+  for (const [name, value] of Object.entries(headers)) {
+    if (name.startsWith(prefix)) Metadata[name.slice(prefix.length)] = String(value);
+  }
+  const LastModified = new Date(Date.parse(headers["last-modified"] ?? "") || 0);
+  return { Metadata, LastModified, $metadata: {} };
 }
 
 /** Converts a HEAD response. If `attributes` is false, ignores the stored mode and owner. */

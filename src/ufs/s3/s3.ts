@@ -234,7 +234,11 @@ class S3FileSystem implements UnderFileSystem {
       refuseIfAborted(signal, operation);
       let received = 0;
       try {
-        const body = await this.#bucket.get(key, { offset, length, fingerprint, signal });
+        // A copy that stands in for the object may have other attributes.
+        const isOriginal = key !== replaced && fingerprint === options.fingerprint;
+        const onAttributes = isOriginal ? options.onAttributes : undefined;
+        const wanted = { offset, length, fingerprint, signal, onAttributes };
+        const body = await this.#bucket.get(key, wanted);
         if (body === undefined) return;
         // Pin the version, so that a resumed download reads the same content.
         fingerprint = body.fingerprint;

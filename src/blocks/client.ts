@@ -2,6 +2,7 @@
 import { setMaxListeners } from "node:events";
 import type { Logger } from "../lib/logger.ts";
 import type { BlockConnection } from "./connection.ts";
+import { readBatch } from "./read-batch.ts";
 import { readBlock } from "./read-stream.ts";
 import type { BlockClient } from "./types.ts";
 import { openWriter } from "./write-stream.ts";
@@ -24,6 +25,8 @@ export function createBlockClient(
   const closing = new AbortController();
   setMaxListeners(0, closing.signal);
   return {
+    readBatch: (worker, request) =>
+      readBatch({ connection, clusterName, worker, deadlineMs }, request),
     read: (worker, request, { signal }) =>
       readBlock({
         connection,

@@ -85,6 +85,15 @@ export const header = union({
   close: { id: unsigned(), keep: boolean },
   /** Acknowledges a `flush` or `close`. The other fields are as in `opened`. */
   done: { id: unsigned(), holders: list(worker), trouble: optional(text) },
+  /** Asks for the first `length` bytes of each block file. It uses the subject of reads. */
+  readBatch: {
+    files: list(
+      struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>(), length: unsigned() }),
+    ),
+    token: optional(blockToken),
+  },
+  /** Answers `readBatch`. The payload is the concatenation of the files that were found. */
+  batch: { found: list(boolean), crc: unsigned() },
   error: { code: text, message: text },
   cancel: {},
   alive: {},
@@ -97,6 +106,7 @@ export const header = union({
   stored: {},
 });
 export type Header = Infer<typeof header>;
+export type ReadBatchHeader = Extract<Header, { kind: "readBatch" }>;
 export type ReadHeader = Extract<Header, { kind: "read" }>;
 export type OpenHeader = Extract<Header, { kind: "open" }>;
 

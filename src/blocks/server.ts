@@ -16,10 +16,12 @@ import {
   encodeMessage,
   inboxRoot,
   type OpenHeader,
+  type ReadBatchHeader,
   type ReadHeader,
   streamOfInbox,
   workerSubject,
 } from "./messages.ts";
+import { batchReadServer } from "./read-batch.ts";
 import { serveRead } from "./serve-read.ts";
 import { serveWrite } from "./serve-write.ts";
 import { ServerStream } from "./server-stream.ts";
@@ -57,6 +59,7 @@ export function serveBlocks(
   const logger = rateLimited(options.logger);
   const users = new UserStreams();
   const puts = new PutServer(service);
+  const serveBatch = batchReadServer(service);
   const root = workerSubject(options.clusterName, worker);
   const client = createBlockClient(connection, options);
   const streams = new Map<string, { stream: ServerStream; done: Promise<void> }>();
@@ -79,7 +82,7 @@ export function serveBlocks(
     }
   };
 
-  const start = (inbox: string, header: ReadHeader | OpenHeader): void => {
+  const start = (inbox: string, header: ReadHeader | ReadBatchHeader | OpenHeader): void => {
     const key = streamOfInbox(inbox);
     if (streams.has(key)) return;
     const user = options.userOf?.(header.token);
@@ -87,10 +90,11 @@ export function serveBlocks(
     // Register the stream first, so that follow-up messages find it.
     const entry = { stream, done: Promise.resolve() };
     streams.set(key, entry);
-    const run = (slots?: CreditPool) =>
-      header.kind === "read"
-        ? serveRead(service, header, stream, fairBytes)
-        : write(header, stream, slots);
+    const run = (slots?: CreditPool) => {
+      if (header.kind === "read") return serveRead(service, header, stream, fairBytes);
+      if (header.kind === "readBatch") return serveBatch(header, stream);
+      return write(header, stream, slots);
+    };
     entry.done = (user === undefined ? run() : users.run(user, run)).catch((error: unknown) => {
       stream.fail(toWeirError(error, "Cannot serve a block stream"));
     });
@@ -119,7 +123,10 @@ export function serveBlocks(
         .serve(header, message.payload, options.userOf?.(header.token))
         .then((response) => connection.send(reply, encodeMessage(response)))
         .catch((err: unknown) => logger.warn({ err }, "cannot answer a small write"));
-    } else if (reply !== undefined && (header.kind === "read" || header.kind === "open")) {
+    } else if (
+      reply !== undefined &&
+      (header.kind === "read" || header.kind === "readBatch" || header.kind === "open")
+    ) {
       start(reply, header);
     }
   };

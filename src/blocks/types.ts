@@ -42,6 +42,15 @@ export interface BlockRead {
   readonly token?: BlockToken | undefined;
 }
 
+/** Asks for the first `length` bytes of several small block files. One token covers them all. */
+export interface BatchRead {
+  readonly files: readonly (BlockFileId & { readonly length: number })[];
+  readonly token: BlockToken | undefined;
+}
+
+/** The bytes of each file of a batch; undefined if the worker did not send that file. */
+export type BatchContents = readonly (Uint8Array | undefined)[];
+
 /**
  * Waits until the reader can accept more data, and returns how many bytes. The previous chunk's
  * buffer may be reused once the reader asks for the next chunk.
@@ -61,6 +70,8 @@ export interface BlockPut {
 
 /** The worker's storage operations, called by the block server. */
 export interface BlockService {
+  /** Reads those block files of a batch that are cached and intact. */
+  readBatch?(request: BatchRead, signal: AbortSignal): Promise<BatchContents>;
   /**
    * Reads a block. With `demand` there is no read-ahead and buffers are reused; otherwise the
    * caller may keep the chunks.
@@ -114,6 +125,8 @@ export interface BlockFileWriter {
 }
 
 export interface BlockClient {
+  /** Reads small cached block files with one message; see read-batch.ts for the limits. */
+  readBatch?(worker: WorkerId, request: BatchRead): Promise<BatchContents>;
   read(
     worker: WorkerId,
     request: BlockRead,

@@ -28,6 +28,13 @@ export function withTokenRenewal(
   }
 
   return {
+    async readBatch(worker, { files, token }) {
+      const read = async (token: BlockToken | undefined) =>
+        (await client.readBatch?.(worker, { files, token })) ?? [];
+      return read(latest(token)).catch(async (error: unknown) =>
+        read(await renewAfter(error, token)),
+      );
+    },
     async *read(worker, request, options) {
       let hasData = false;
       try {

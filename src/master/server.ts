@@ -40,6 +40,7 @@ import { serveProblems } from "./handlers/problems.ts";
 import { serveWriteback } from "./handlers/writeback.ts";
 import { serveLineage } from "./handlers/lineage.ts";
 import { serveNamespace } from "./handlers/namespace.ts";
+import { servePrefetch } from "./handlers/prefetch.ts";
 import { servePaths } from "./handlers/paths.ts";
 import { serveProcesses } from "./monitoring/processes.ts";
 import { metadataOpsOf, Statistics } from "./monitoring/statistics.ts";
@@ -332,6 +333,7 @@ async function start(
   serveNamespace(server, parts);
   serveBlockTokens(server, parts);
   servePaths(server, parts);
+  servePrefetch(server, parts);
   serveSync(server, parts);
   serveWorkers(server, parts);
   serveLineage(server, parts);

@@ -9,6 +9,8 @@
  */
 import { allowsRead, readGrant } from "../blocks/access.ts";
 import {
+  type BatchContents,
+  type BatchRead,
   type BlockClient,
   type BlockFileId,
   blockFileName,
@@ -71,6 +73,22 @@ export class BlockGuard implements BlockService {
   userOf(token: BlockToken | undefined): string | undefined {
     if (token === undefined || !this.#options.tokens.isAuthentic(token)) return "unknown";
     return /\/\d+$/.test(token.owner) ? token.owner : undefined;
+  }
+
+  async readBatch(request: BatchRead, signal: AbortSignal): Promise<BatchContents> {
+    const { service, tokens } = this.#options;
+    let [current] = request.files;
+    try {
+      const token = tokens.verify(request.token);
+      for (current of request.files) {
+        const grant = token.mode === "read" ? grantFor(token, current) : undefined;
+        if (grant === undefined || current.length > grant.size) throw notCovered();
+      }
+    } catch (error) {
+      if (current !== undefined) this.#audit("readBlock", current, request.token, error);
+      throw error;
+    }
+    return (await service.readBatch?.(request, signal)) ?? [];
   }
 
   async *read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array> {

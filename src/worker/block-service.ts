@@ -3,6 +3,8 @@
  * and otherwise fail. Corrupt data is never returned.
  */
 import {
+  type BatchContents,
+  type BatchRead,
   type BlockRead,
   type BlockService,
   type BlockFileId,
@@ -48,6 +50,25 @@ export class WorkerBlockService implements BlockService {
   /** Bytes that were sent to readers since the start. */
   get streamedBytes(): number {
     return this.#streamedBytes;
+  }
+
+  async readBatch({ files }: BatchRead, signal: AbortSignal): Promise<BatchContents> {
+    const contents: (Uint8Array | undefined)[] = [];
+    for (const file of files) {
+      signal.throwIfAborted();
+      // The client reads a missing or damaged file again by itself, and gets the error then.
+      contents.push(await this.#readStart(file, file.length).catch(() => undefined));
+    }
+    return contents;
+  }
+
+  async #readStart(id: BlockFileId, length: number): Promise<Uint8Array> {
+    const pieces: Uint8Array[] = [];
+    for await (const piece of this.#blockStore.read(id, 0, { offset: 0, length }))
+      pieces.push(piece);
+    this.#streamedBytes += length;
+    // Copy, because a short piece may keep a much larger buffer in memory.
+    return Buffer.concat(pieces);
   }
 
   async *read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array> {

@@ -32,6 +32,8 @@ const rules: Record<keyof typeof workerApi, (principal: Principal) => boolean> =
   leaseBlockFile: maySeeTiers,
   leaseBlock: maySeeTiers,
   releaseBlockFiles: maySeeTiers,
+  locateBlockFiles: maySeeTiers,
+  touchBlockFiles: maySeeTiers,
   renewLeases: maySeeTiers,
   beginBlockFile: maySeeTiers,
   growBlockFile: maySeeTiers,

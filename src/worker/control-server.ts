@@ -16,6 +16,7 @@ import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
 import { readReplicas } from "./read/layout-source.ts";
 import type { BlockLeases } from "./leases.ts";
+import { serveLocations } from "./read/locations.ts";
 import { serveLocalWrites } from "./local-writes.ts";
 import type { TierDirectory } from "./tiers/directory.ts";
 import type { BlockTokens } from "../security/block-tokens.ts";
@@ -115,6 +116,8 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     const offset = block.blockIndex * blockStore.blockSizeBytes;
     return { address: { path, offset, length, leaseMs: leases.leaseMs, fileId: file.ino } };
   });
+
+  serveLocations(server, blockStore, (id) => (isKnown() ? proved.get(id) : undefined));
 
   serveLocalWrites(server, {
     writers: options.writers,

@@ -21,6 +21,11 @@ export function chunkChecksumsOf(bytes: Uint8Array): Uint32Array {
   return checksums;
 }
 
+/** Condenses chunk checksums into one. The result depends on this machine's byte order. */
+export function checksumOfChecksums({ buffer, byteOffset, byteLength }: Uint32Array): number {
+  return crc32(new Uint8Array(buffer, byteOffset, byteLength));
+}
+
 /** Caches the checksums of a buffer, which must not change afterwards. */
 export function rememberChunkChecksums(bytes: Uint8Array, checksums: Uint32Array): void {
   known.set(bytes, checksums);

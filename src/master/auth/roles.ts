@@ -46,6 +46,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   directoryLeases: readers,
   list: readers,
   pathOf: readers,
+  prefetch: readers,
   renewBlockToken: readers,
   workers: readers,
   mounts: readers,

@@ -68,7 +68,7 @@ export class Layouts {
     const { blockSizeBytes } = clusterOf(this.#reader)!;
     const from = Math.min(offset, file.size);
     const asked = Math.min(file.size, from + Math.min(length, file.size - from));
-    const ufs = this.#objectOf(file);
+    const ufs = this.objectOf(file);
     // The file may change while its extents are read. `isSameContent` below detects that.
     const reach =
       max === undefined ? asked : Math.min(asked, from + Math.max(1, max) * blockSizeBytes);
@@ -87,7 +87,7 @@ export class Layouts {
       blockSizeBytes,
       segments: this.#segmentsOf(file, extents, { from, to }),
       ufs,
-      ...this.#cacheFlagsOf(inode),
+      ...this.cacheFlagsOf(inode),
       end: to < asked ? to : undefined,
     };
   }
@@ -135,7 +135,7 @@ export class Layouts {
         return { fileOffset, length, block: { writeId, blockIndex, offset: 0, length }, locations };
       }),
       ufs: { mountId: file.mountId, path, fingerprint, writeId },
-      ...this.#cacheFlagsOf(inode),
+      ...this.cacheFlagsOf(inode),
       end: undefined,
     };
   }
@@ -170,7 +170,7 @@ export class Layouts {
   }
 
   /** Returns the caching flags set by the read type policy. Without one, the reader decides. */
-  #cacheFlagsOf(inode: InodeId): Pick<FileLayout, "cache" | "promote"> {
+  cacheFlagsOf(inode: InodeId): Pick<FileLayout, "cache" | "promote"> {
     const hasAny = (treeOf(this.#reader)?.transfers ?? 0) > 0;
     switch (hasAny ? nearestValue(this.#reader, inode, "readType") : undefined) {
       case "NO_CACHE":
@@ -273,7 +273,8 @@ export class Layouts {
     return extents;
   }
 
-  #objectOf(file: Inode): UfsObject | undefined {
+  /** Returns the file's UFS object, wherever pending renames have left it. */
+  objectOf(file: Inode): UfsObject | undefined {
     if (file.source === undefined) return undefined;
     const path = this.#locationInUfs(file);
     if (path === undefined) return undefined;

@@ -12,6 +12,7 @@ import { type CachedReplica, dropReplicas } from "../replication/cached-replicas
 import { Checkpoints } from "../lineage/checkpoints.ts";
 import { Compactor } from "../gc/compactor.ts";
 import { resync } from "../writeback/conflicts.ts";
+import { BulkLoader } from "../replication/bulk-loader.ts";
 import { Replicator } from "../replication/replicator.ts";
 import { runDataJob } from "../tree-ops/data-job.ts";
 import { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
@@ -77,6 +78,7 @@ export interface LeaderServicesOptions {
 export class LeaderServices {
   readonly leaderTerm: LeaderTerm;
   readonly dispatcher: TaskDispatcher;
+  readonly bulkLoader: BulkLoader;
   readonly attributes: AttributeLoader;
   readonly loader: DirectoryLoader;
   readonly revalidation: Revalidation;
@@ -236,6 +238,16 @@ export class LeaderServices {
     };
     const isBacklogStuck = (mount: MountId) => this.writeback.isBacklogStuck(mount);
     new TtlExpiry({ ...shared, isBacklogStuck, drop, now });
+    const targets = () =>
+      staying().map(({ id, host, tiers }) => ({
+        id,
+        host,
+        freeBytes: quotaOf(tiers) - registry.dirtyBytes(id),
+        media: tiers.map(({ medium }) => medium),
+        arriving: registry.arriving(id),
+      }));
+    const loadAttributes = this.attributes.load;
+    this.bulkLoader = new BulkLoader({ ...shared, layouts, loadAttributes, targets });
     this.replicas = new Replicator({
       ...shared,
       objectOf: async (inode) => (await layouts.layoutOf(inode, 0, 0)).ufs,
@@ -243,14 +255,7 @@ export class LeaderServices {
       load,
       wallTime: () => now().wallTime,
       isInformed,
-      targets: () =>
-        staying().map(({ id, host, tiers }) => ({
-          id,
-          host,
-          freeBytes: quotaOf(tiers) - registry.dirtyBytes(id),
-          media: tiers.map(({ medium }) => medium),
-          arriving: registry.arriving(id),
-        })),
+      targets,
     });
     const { copier } = this.replicas;
     this.#treeOps = new TreeOps({
@@ -263,6 +268,7 @@ export class LeaderServices {
           ...{ ...shared, drop, load, isInformed },
           loadAttributes: this.attributes.load,
           copier,
+          bulkLoader: this.bulkLoader,
           workers: () => staying().length,
         }),
     });

@@ -222,7 +222,10 @@ class Run {
       while (!open.isWhole && this.#ahead < maxAhead && !this.#signal.aborted) {
         const after = open.entries.at(-1)?.name ?? open.after;
         const page = await namesBelow(reader, directory, namesPerPage, after);
-        await this.#loadAttributes(page.filter(({ name }) => matches(`${above}${name}`)));
+        const selected = page.filter(({ name }) => matches(`${above}${name}`));
+        const loadedBytes = await this.#actions.loadSmall(selected.map(({ child }) => child));
+        open.movedBytes = saturatingAdd(open.movedBytes, loadedBytes);
+        await this.#loadAttributes(selected);
         open.isWhole = page.length < namesPerPage;
         this.#enqueue(open, page, (name) => matches(`${above}${name}`));
       }

@@ -9,6 +9,7 @@ import type { Inode } from "../state/core/model.ts";
 import { isUnfinished } from "../state/writeback/superseded.ts";
 import { inodeOf, may } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
+import type { BulkLoader } from "../replication/bulk-loader.ts";
 import type { CachedReplica } from "../replication/cached-replicas.ts";
 import {
   copyFile,
@@ -34,6 +35,7 @@ const pollIntervalMs = 100;
 export interface FileActionsOptions extends FileReplicasOptions {
   readonly reader: StateReader;
   readonly propose: Propose;
+  readonly bulkLoader: Pick<BulkLoader, "spread">;
   /** Asks workers to drop replicas. */
   readonly drop: (replicas: readonly CachedReplica[], signal: AbortSignal) => Promise<number>;
   /** Returns the number of workers available for loading. */
@@ -74,6 +76,15 @@ export class FileActions {
   /** Whether the concurrency budget allows starting another file. */
   get hasFreeSlot(): boolean {
     return this.#share < 1;
+  }
+
+  /** Caches small files in batches, ahead of `settle`. Returns the bytes read from the UFS. */
+  async loadSmall(inodes: readonly InodeId[]): Promise<number> {
+    const { what, bytesPerSecond } = this.#job;
+    if (what !== "load" || bytesPerSecond !== undefined) return 0;
+    const load = { caller: this.#caller, signal: this.#signal };
+    const files = await this.#options.bulkLoader.spread(inodes, load);
+    return files.reduce((sum, { size }) => sum + size, 0);
   }
 
   /**

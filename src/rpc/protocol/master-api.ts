@@ -492,6 +492,20 @@ export const masterApi = {
     struct({ inodes: list(inode), consistency, caller: optionalCaller }),
     struct({ appliedIndex, usages: list(inodeUsage) }),
   ),
+  /**
+   * Caches up to `maxBulkLoadFiles` small files of a directory, preferably on a worker in `near`.
+   * Returns those that were read from the UFS. Skips files that fail or have `NO_CACHE`.
+   */
+  prefetch: method(
+    "prefetch",
+    struct({
+      directory: inode,
+      inodes: list(inode),
+      near: list(unsigned<WorkerId>()),
+      caller: optionalCaller,
+    }),
+    struct({ loaded: list(inode) }),
+  ),
   /** Returns the cache state of up to 500 inodes, omitting those that do not exist. */
   cacheStates: method(
     "cacheStates",

@@ -36,6 +36,13 @@ import { formatMark } from "../../lib/codec/format-version.ts";
 import { toDisk } from "./durability.ts";
 import { blockFileId, inodeId, lineageId, mountId, workerId, writeId } from "./ids.ts";
 
+const loadedObject = struct({
+  /** Present if the UFS sent them with the content. */
+  attributes: optional(
+    struct({ mode: unsigned(), uid: unsigned(), gid: unsigned(), mtime: timestamp }),
+  ),
+});
+
 /** A mount with the credentials that a worker needs to open its UFS. Never display or log it. */
 export const mountTarget = struct({
   id: mountId,
@@ -235,6 +242,11 @@ export const task = union({
     blocks: appended(struct({ from: unsigned(), to: unsigned() })),
     toDisk: appended(toDisk),
   },
+  /** Caches small objects, each of which is one block. */
+  loadObjects: {
+    taskId: unsigned(),
+    objects: list(struct({ inode: inodeId, size: unsigned(), ufs: ufsObject })),
+  },
 });
 export type Task = Infer<typeof task>;
 
@@ -311,6 +323,8 @@ export const taskResult = union({
      */
     isStillRunning: appended(boolean),
   },
+  /** One outcome per object of `loadObjects`; absent if the task did not load that object. */
+  objectsLoaded: { taskId: unsigned(), objects: list(optional(loadedObject)) },
 });
 export type TaskResult = Infer<typeof taskResult>;
 

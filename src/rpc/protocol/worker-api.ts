@@ -91,6 +91,24 @@ export const workerApi = {
     }),
     struct({ address: optional(localFile) }),
   ),
+  /**
+   * Returns where up to `maxLocatedFiles` small block files are, without leasing them. They can
+   * move at any time, so the client must verify `crc` on each read. `file` is an index in `paths`.
+   */
+  locateBlockFiles: method(
+    "locateBlockFiles",
+    struct({ blockFiles: list(blockFile) }),
+    struct({
+      paths: list(text),
+      places: list(
+        optional(
+          struct({ file: unsigned(), offset: unsigned(), length: unsigned(), crc: unsigned() }),
+        ),
+      ),
+    }),
+  ),
+  /** Reports reads of located block files, for eviction and promotion. */
+  touchBlockFiles: method("touchBlockFiles", struct({ blockFiles: list(blockFile) }), struct({})),
   releaseBlockFiles: method(
     "releaseBlockFiles",
     struct({ blockFiles: list(blockFile) }),

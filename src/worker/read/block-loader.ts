@@ -13,7 +13,7 @@ import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { unlinkedPath } from "../../lib/reserved-names.ts";
-import type { UnderFileSystem } from "../../ufs/types.ts";
+import type { ReadOptions, UnderFileSystem } from "../../ufs/types.ts";
 import { BlockDemand } from "./block-demand.ts";
 import { Load, smallBlockBytes } from "./block-load.ts";
 import type { BlockStore } from "../storage/block-store.ts";
@@ -43,7 +43,8 @@ const followBytes = 4 * 1024 * 1024;
 const leadMs = 1000;
 
 /** `isPreload` marks a load that no reader asked for, which is not a cache miss. */
-type Source = NonNullable<BlockRead["ufs"]> & { readonly isPreload?: true };
+type Source = NonNullable<BlockRead["ufs"]> &
+  Pick<ReadOptions, "onAttributes"> & { readonly isPreload?: true };
 type Block = Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength">;
 /** Reads a block from other workers. The stream may end early. */
 type Others = (signal: AbortSignal) => AsyncIterable<Uint8Array>;
@@ -369,14 +370,16 @@ export class BlockLoader {
   ): AsyncIterable<Uint8Array> {
     if (range.length === 0) return;
     const ufs = await this.#options.mounts.get(source.mountId);
-    const { fingerprint } = source;
+    const { fingerprint, onAttributes } = source;
+    const buffered = range.length <= smallBlockBytes;
+    const options = { fingerprint, signal, buffered, onAttributes, ...range };
     let got = 0;
     const count = (bytes: number) => {
       this.#ufsBytes += bytes;
       if (source.isPreload !== true) this.#missBytes += bytes;
     };
     const readAt = async function* (path: string) {
-      for await (const chunk of ufs.read(path, { ...range, fingerprint, signal })) {
+      for await (const chunk of ufs.read(path, options)) {
         got += chunk.length;
         count(chunk.length);
         yield chunk;

@@ -8,6 +8,7 @@ import { type Task, type TaskResult, unmountedId } from "../../rpc/protocol/task
 import { requestConcurrency } from "../../ufs/retries.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
+import { loadObjects } from "./load-task.ts";
 import { compact, type CompactOptions } from "./rewrite-task.ts";
 import { copyBlockFile, type CopyOptions } from "./replicate-task.ts";
 import { type JobOptions, runJob, type RunJobTask } from "../jobs/attempt.ts";
@@ -97,6 +98,8 @@ export class TaskExecutor {
         }
         return { kind: "dropped", taskId };
       }
+      case "loadObjects":
+        return loadObjects(task, this.#options, signal);
       case "compact":
         return compact(task, this.#options, signal);
       case "copyBlockFile":

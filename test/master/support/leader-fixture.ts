@@ -145,6 +145,7 @@ export function obey(task: Task): TaskResult {
     case "copyBlockFile":
       return { kind: "copied", taskId };
     case "freeSpace":
+    case "loadObjects":
     case "compact":
     case "runJob":
       return { kind: "failed", taskId, code: "NotSupported", message: "no jobs here" };

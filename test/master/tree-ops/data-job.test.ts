@@ -76,6 +76,7 @@ describe("data jobs", () => {
           drop: (some, ending) => dropReplicas(dispatcher, locations, some, ending),
           load: (directory) => load(directory),
           copier,
+          bulkLoader: { spread: () => Promise.resolve([]) },
           isInformed: () => isInformed,
           workers: () => workers.length,
         }),

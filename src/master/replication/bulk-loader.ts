@@ -1,0 +1,152 @@
+/**
+ * Caches small files from the UFS in batches, for `weir fs load` and for prefetching. Each file
+ * costs one UFS request: an S3 GET also returns the attributes that a listing omits.
+ *
+ * Invariants
+ * 1. Loading is best effort. A file that is skipped or fails is left to the ordinary path, which
+ *    retries and reports errors.
+ * 2. A worker runs at most `tasksAtOnce` batches per mount, which leaves room for demand reads.
+ */
+import { timeoutSignal } from "../../lib/clock.ts";
+import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
+import { maxBulkFileBytes, maxBulkLoadFiles } from "../../rpc/protocol/bulk-reads.ts";
+import { permission } from "../../rpc/posix/access.ts";
+import type { Caller } from "../../rpc/protocol/namespace.ts";
+import type { StateReader } from "../metastore/types.ts";
+import type { Layouts } from "../reads/layouts.ts";
+import type { Propose } from "../runtime/leader-loop.ts";
+import type { Inode } from "../state/core/model.ts";
+import { clusterOf, inodeOf, may, primaryLinkOf } from "../state/core/queries.ts";
+import type { LoadAttributes } from "../ufs-sync/attribute-loader.ts";
+import type { Locations } from "../workers/locations.ts";
+import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+
+const tasksAtOnce = 2;
+const taskTimeoutMs = 60_000;
+
+export interface BulkLoaderOptions {
+  readonly reader: StateReader;
+  readonly locations: Locations;
+  readonly layouts: Pick<Layouts, "objectOf">;
+  readonly dispatcher: Pick<TaskDispatcher, "run">;
+  readonly propose: Propose;
+  readonly loadAttributes: LoadAttributes;
+  /** Returns the workers that may receive replicas. */
+  readonly targets: () => readonly { readonly id: WorkerId; readonly freeBytes: number }[];
+}
+
+export interface BulkLoad {
+  /** Files that this user may not read are skipped. */
+  readonly caller: Caller | undefined;
+  readonly signal: AbortSignal;
+}
+
+export class BulkLoader {
+  readonly #options: BulkLoaderOptions;
+  /** Bytes assigned to each worker, to spread the files in proportion to free space. */
+  readonly #assignedBytes = new Map<WorkerId, number>();
+  /** Per worker and mount: the ends of the latest batches. A new batch follows the oldest. */
+  readonly #queues = new Map<string, Promise<unknown>[]>();
+
+  constructor(options: BulkLoaderOptions) {
+    this.#options = options;
+  }
+
+  /** Caches the small, uncached files among `inodes` on all workers. Returns those now cached. */
+  async spread(inodes: readonly InodeId[], load: BulkLoad): Promise<Inode[]> {
+    const left = this.#uncached(inodes).map(({ id }) => id);
+    const perWorker = Math.ceil(left.length / this.#options.targets().length);
+    const batches: Promise<Inode[]>[] = [];
+    while (left.length > 0) {
+      batches.push(this.load(left.splice(0, Math.min(perWorker, maxBulkLoadFiles)), [], load));
+    }
+    return (await Promise.all(batches)).flat();
+  }
+
+  /** Like `spread` for one batch and one worker, from `near` if possible. Never rejects. */
+  async load(
+    inodes: readonly InodeId[],
+    near: readonly WorkerId[],
+    load: BulkLoad,
+  ): Promise<Inode[]> {
+    const files = this.#uncached(inodes);
+    const worker = this.#assign(files, near);
+    if (worker === undefined || files.length === 0) return [];
+    const run = () => this.#run(inodes, worker, load).catch(() => []);
+    return this.#enqueue(worker, files[0]!.mountId, run);
+  }
+
+  #uncached(inodes: readonly InodeId[]): Inode[] {
+    const { reader, locations } = this.#options;
+    const maxBytes = Math.min(maxBulkFileBytes, clusterOf(reader)!.blockSizeBytes);
+    return inodes
+      .flatMap((id) => inodeOf(reader, id) ?? [])
+      .filter(({ id: inode, form, source, size, nlink }) => {
+        if (form !== "source" || source?.size !== size || nlink === 0) return false;
+        const { writeId } = source;
+        return size > 0 && size <= maxBytes && locations.workersOf({ inode, writeId }).length === 0;
+      });
+  }
+
+  #assign(files: readonly Inode[], near: readonly WorkerId[]): WorkerId | undefined {
+    const assigned = (id: WorkerId) => this.#assignedBytes.get(id) ?? 0;
+    const [target] = this.#options
+      .targets()
+      .toSorted(
+        (a, b) =>
+          Number(near.includes(b.id)) - Number(near.includes(a.id)) ||
+          assigned(a.id) / Math.max(1, a.freeBytes) - assigned(b.id) / Math.max(1, b.freeBytes),
+      );
+    if (target === undefined) return undefined;
+    const bytes = files.reduce((sum, { size }) => sum + size, 0);
+    this.#assignedBytes.set(target.id, assigned(target.id) + bytes);
+    return target.id;
+  }
+
+  #enqueue(worker: WorkerId, mount: MountId, run: () => Promise<Inode[]>): Promise<Inode[]> {
+    const key = `${worker}.${mount}`;
+    const ends = this.#queues.get(key) ?? [];
+    const end = ends.length < tasksAtOnce ? run() : ends.shift()!.then(run);
+    ends.push(end);
+    this.#queues.set(key, ends);
+    return end.finally(() => {
+      if (ends.includes(end)) void ends.splice(ends.indexOf(end), 1);
+    });
+  }
+
+  async #run(
+    inodes: readonly InodeId[],
+    worker: WorkerId,
+    { caller, signal }: BulkLoad,
+  ): Promise<Inode[]> {
+    const { reader, locations, layouts, dispatcher, propose, loadAttributes } = this.#options;
+    signal.throwIfAborted();
+    // An inode's attributes are loaded only after those of its ancestors. A user's permission
+    // check needs the file's own too.
+    const parents = new Set(inodes.flatMap((id) => primaryLinkOf(reader, id)?.parent ?? []));
+    await loadAttributes(caller === undefined ? [...parents] : inodes, signal);
+    const objects = this.#uncached(inodes).flatMap((file) => {
+      const ufs = may(reader, caller, file, permission.read) ? layouts.objectOf(file) : undefined;
+      return ufs === undefined ? [] : [{ inode: file.id, size: file.size, ufs }];
+    });
+    if (objects.length === 0) return [];
+    const result = await dispatcher.run(
+      { kind: "loadObjects", objects },
+      { only: worker, urgent: false, cancel: signal },
+      timeoutSignal(taskTimeoutMs),
+    );
+    if (result.kind !== "objectsLoaded") return [];
+    const loaded = objects.flatMap(({ inode, ufs: { writeId } }, index) => {
+      const [file, outcome] = [inodeOf(reader, inode), result.objects[index]];
+      if (outcome === undefined || file?.source?.writeId !== writeId) return [];
+      // Record the replica without waiting for the worker's next block report.
+      locations.add(worker, inode, writeId, { from: 0, to: 1 });
+      return [{ file, attributes: outcome.attributes }];
+    });
+    const found = loaded.flatMap(({ file, attributes }) =>
+      file.attributesPending === true && attributes ? [{ inode: file.id, ...attributes }] : [],
+    );
+    if (found.length > 0) await propose([{ kind: "loadAttributes", inodes: found }], signal);
+    return loaded.map(({ file }) => file);
+  }
+}

@@ -1,0 +1,34 @@
+/** Caches a batch of small UFS objects, each with one request. */
+import pMap from "p-map";
+import { bulkLoadConcurrency } from "../../rpc/protocol/bulk-reads.ts";
+import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { ReadAttributes } from "../../ufs/types.ts";
+import type { CopyOptions } from "./replicate-task.ts";
+
+type LoadTask = Extract<Task, { kind: "loadObjects" }>;
+
+/** Loads the objects. One that fails is reported as not loaded, and does not stop the others. */
+export async function loadObjects(
+  { taskId, objects }: LoadTask,
+  { blockStore, loader }: Pick<CopyOptions, "blockStore" | "loader">,
+  signal: AbortSignal,
+): Promise<TaskResult> {
+  const load = async ({ inode, size, ufs }: LoadTask["objects"][number]) => {
+    signal.throwIfAborted();
+    const blockFile = { inode, writeId: ufs.writeId };
+    if ((await blockStore.lookUp(blockFile)) !== undefined) return undefined;
+    let attributes: ReadAttributes | undefined;
+    const onAttributes = ({ mode, uid, gid, mtime }: ReadAttributes) => {
+      attributes = { mode, uid, gid, mtime };
+    };
+    await loader.hold(
+      { blockFile, blockIndex: 0, blockLength: size, offset: 0, length: size, cache: true },
+      { blockOffset: 0, onAttributes, ...ufs },
+    );
+    return { attributes };
+  };
+  const outcomes = await pMap(objects, (object) => load(object).catch(() => undefined), {
+    concurrency: bulkLoadConcurrency,
+  });
+  return { kind: "objectsLoaded", taskId, objects: outcomes };
+}

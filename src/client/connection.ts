@@ -118,7 +118,8 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   const feed = new ChangeFeed({ masters: masters.each, listener, clock, logger });
   const traffic = TrafficReporter.to(masters, () => {
     const { local, remote } = inodes.readBytes;
-    return { readBytes: local + remote, shortCircuitBytes: local, writeBytes: inodes.writtenBytes };
+    const { writtenBytes: writeBytes, missBytes } = inodes;
+    return { readBytes: local + remote, shortCircuitBytes: local, writeBytes, missBytes };
   });
   const close = async () => {
     await inodes.close();

@@ -89,6 +89,11 @@ export class InodeClient implements FileSystem {
     return this.#shared.writtenBytes;
   }
 
+  /** The part of `readBytes` that prefetching had loaded from the UFS. */
+  get missBytes(): number {
+    return this.#shared.prefetcher?.missBytes ?? 0;
+  }
+
   get readBytes(): ReadBytes {
     return this.#shared.readBytes;
   }
@@ -284,6 +289,7 @@ export class InodeClient implements FileSystem {
    */
   async close(): Promise<void> {
     const { atimes, awakeClock, background, local } = this.#shared;
+    this.#shared.prefetcher?.close();
     await this.#files.close();
     // Send buffered access times only if a session is open. They are not worth opening one for.
     if (this.#options.session.current !== undefined) await atimes.flush();

@@ -17,6 +17,7 @@ import type { MetadataCache } from "./metadata/cache.ts";
 import type { SharedFile } from "./files/open-file.ts";
 import { LockOwners } from "./files/lock-owners.ts";
 import { OwnVersions } from "./files/own-versions.ts";
+import { Prefetcher } from "./prefetch/prefetcher.ts";
 import { ReadBudget } from "./read/read-ahead.ts";
 import type { Session } from "./session.ts";
 import { Workers } from "./workers.ts";
@@ -51,6 +52,8 @@ export interface SharedParts {
   readonly reservations: Reservations;
   readonly smallWrites: SmallWrites;
   readonly local: LocalStorage;
+  /** Undefined without directory leases, or if prefetching is off. */
+  readonly prefetcher: Prefetcher | undefined;
   /** Files that are open, being opened or being truncated. */
   readonly files: Map<InodeId, SharedFile>;
   /** Background tasks, awaited when the client closes. */
@@ -88,6 +91,11 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     distance: (id) => distanceTo(workers.get(id)?.address, local.sharesNow(id)),
     distrusts: (id) => workers.distrusts(id) || (workers.get(id)?.silentMs ?? 0) > silentMs,
   });
+  const { leaseHolder } = options;
+  const prefetcher =
+    leaseHolder !== undefined && config.client.prefetchBytes > 0
+      ? new Prefetcher({ ...options, leaseHolder, workers, replicas, sharing: local.sharing })
+      : undefined;
   const files = new Map<InodeId, SharedFile>();
   const reservations = new Reservations({ session, masters, clock, operationTimeoutMs });
   const lockOwners = new LockOwners();
@@ -108,6 +116,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     reservations,
     smallWrites: new SmallWrites({ ...options, config: config.client, reservations, workers }),
     local,
+    prefetcher,
     replicas,
     files,
     background: new Set(),

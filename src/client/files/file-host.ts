@@ -48,7 +48,7 @@ export function makeFileHost(
   return {
     reads: {
       ...{ layouts, local, workers, blocks, budget, replicas, clock },
-      ...{ operationTimeoutMs, recoveryWaitMs, readBytes },
+      ...{ operationTimeoutMs, recoveryWaitMs, readBytes, prefetcher: shared.prefetcher },
     },
     writes: writeTargets(parts),
     defaultWriteType: writeType,

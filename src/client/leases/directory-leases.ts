@@ -10,6 +10,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/posix/access.ts";
 import type { LeaseMode } from "../../rpc/protocol/directory-leases.ts";
 import { type Caller, type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
+import { isSmallSize } from "../prefetch/small-file.ts";
 import { isMoved, type Layouts } from "../read/layouts.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
 import { type LeaseHolder, maxLeasedOpenBytes } from "./holder.ts";
@@ -177,7 +178,7 @@ export class DirectoryLeases {
   }
 
   /** Fetches the missing attributes and layouts around an entry, if they are in demand. */
-  async #reloadPageOf({ listing, name }: Entry): Promise<void> {
+  async #reloadPageOf({ listing, name, status }: Entry): Promise<void> {
     const { demand, loading } = this.#holder;
     const { directory } = listing;
     if (!loading.has(directory) && !demand.miss(directory)) return;
@@ -189,7 +190,9 @@ export class DirectoryLeases {
     const untried = page.filter(({ isLocated }) => !isLocated);
     if (!loading.has(directory) && untried.length * 2 < page.length) return;
     for (const entry of untried) entry.isLocated = true;
-    const request = { after: names[start - 1], limit: pageSize, namesOnly: false };
+    // Prefetching gets the attributes of small objects with their content, at no extra cost.
+    const namesOnly = isSmallSize(status.size) && this.#options.config.client.prefetchBytes > 0;
+    const request = { after: names[start - 1], limit: pageSize, namesOnly };
     // The open must not fail because of another file in the page.
     await this.#loader.load(directory, request).catch(() => undefined);
   }

@@ -5,11 +5,15 @@
  * 1. A client fetches one page of a directory at a time.
  * 2. A page is cached only if the lease was held from before the page was read until it arrived.
  */
+import type { Clock } from "../../lib/clock.ts";
+import type { Config } from "../../lib/config/config.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import type { LeaseMode } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { InodeClientOptions } from "../shared-parts.ts";
+import type { MetadataCache } from "../metadata/cache.ts";
+import type { Session } from "../session.ts";
 import type { LeaseHolder } from "./holder.ts";
 import { positionOfRead } from "./listings.ts";
 import type { ChangeLog } from "./own-changes.ts";
@@ -23,11 +27,19 @@ interface PageRequest {
   readonly namesOnly: boolean;
 }
 
+export interface PageLoaderOptions {
+  readonly masters: MasterConnection;
+  readonly session: Session;
+  readonly cache: MetadataCache;
+  readonly clock: Clock;
+  readonly config: Config;
+}
+
 export class PageLoader {
-  readonly #options: InodeClientOptions;
+  readonly #options: PageLoaderOptions;
   readonly #holder: LeaseHolder;
 
-  constructor(options: InodeClientOptions, holder: LeaseHolder) {
+  constructor(options: PageLoaderOptions, holder: LeaseHolder) {
     this.#options = options;
     this.#holder = holder;
   }

@@ -28,6 +28,8 @@ import {
   segmentAt,
 } from "./layouts.ts";
 import type { LocalStorage, UfsBlock } from "../short-circuit/local-storage.ts";
+import type { Prefetcher } from "../prefetch/prefetcher.ts";
+import { isSmallSize } from "../prefetch/small-file.ts";
 import { ReadAhead, type ReadBudget, ReadRun } from "./read-ahead.ts";
 import type { Workers } from "../workers.ts";
 
@@ -55,6 +57,7 @@ const firstLeaseMs = 10;
 export interface ReadSources {
   readonly layouts: Layouts;
   readonly local: LocalStorage;
+  readonly prefetcher: Prefetcher | undefined;
   readonly workers: Workers;
   readonly blocks: BlockClient;
   readonly budget: ReadBudget;
@@ -72,7 +75,7 @@ export class FileReader {
   readonly #run = new ReadRun();
   /**
    * How many bytes from the start of the file have been read without a gap. Set to infinity once
-   * `#cacheLocally` has run, so that it runs only once.
+   * `#cacheLocally` has run or is known to be needless.
    */
   #readUpTo = 0;
   /** File offsets of the blocks being prefetched. */
@@ -87,6 +90,7 @@ export class FileReader {
   #locating: { readonly version: number; readonly done: Promise<void> } | undefined;
   #relocating: Promise<void> = Promise.resolve();
   #closed = false;
+  #hasToldPrefetcher = false;
   /**
    * Whether the caller has received data of this version. If so, a retry must not return different
    * data from a newer version.
@@ -193,7 +197,8 @@ export class FileReader {
     const layout = this.#known(0);
     const segment = layout && segmentAt(layout, 0);
     if (layout === undefined || segment?.block === undefined) return;
-    const { local, clock } = this.#sources;
+    const { local, clock, prefetcher } = this.#sources;
+    if (prefetcher?.has(layout) === true) return;
     const near = segment.locations.filter((worker) => local.sharesNow(worker));
     if (near.length === 0) return;
     const { writeId, blockIndex, offset } = segment.block;
@@ -312,6 +317,10 @@ export class FileReader {
       }
       const length = Math.min(left, segment.fileOffset + segment.length - position);
       const part = target.subarray(done, done + length);
+      if (isSmallSize(layout.status.size) && (await this.#readPrefetched(layout, part, position))) {
+        done += length;
+        continue;
+      }
       if (
         (await this.#readLocally(layout, segment, part, position)) ||
         (await this.#readLoaded(layout, segment, part, position))
@@ -327,6 +336,21 @@ export class FileReader {
       this.#sources.readBytes.remote += left;
       done += left;
     }
+  }
+
+  async #readPrefetched(
+    layout: FileLayout,
+    target: Uint8Array,
+    position: number,
+  ): Promise<boolean> {
+    const { prefetcher, readBytes } = this.#sources;
+    if (!this.#hasToldPrefetcher) prefetcher?.onRead(layout);
+    this.#hasToldPrefetcher = true;
+    const source = await prefetcher?.read(layout, target, position);
+    if (source === undefined) return false;
+    readBytes[source] += target.length;
+    if (source === "local") this.#readUpTo = Number.POSITIVE_INFINITY;
+    return true;
   }
 
   async #readLocally(

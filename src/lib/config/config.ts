@@ -357,6 +357,14 @@ export const configSchema = z
         cacheEntries: z.number().int().min(1000).max(5_000_000).default(100_000),
         /** Total read-ahead memory for all open files. */
         readAheadBytes: bytes.default(128 * 1024 ** 2),
+        /**
+         * Total size of the small files that a mount has prefetched and not yet read; 0 turns
+         * prefetching off. At most `readAheadBytes` of them are in the mount's own memory.
+         */
+        prefetchBytes: z
+          .literal(0)
+          .or(bytes)
+          .default(1024 ** 3),
       })
       .prefault({}),
     /** Authentication and access control. */

@@ -26,7 +26,12 @@ const namespaceReads = new Set<string>([
   "list",
   "layout",
 ] satisfies (keyof typeof masterApi)[]);
-const clientCounts = new Set<keyof Traffic>(["readBytes", "shortCircuitBytes", "writeBytes"]);
+const clientCounts = new Set<keyof Traffic>([
+  "readBytes",
+  "shortCircuitBytes",
+  "writeBytes",
+  "missBytes",
+]);
 const maxCount = 2 ** 40;
 /** A follower copies this much history again, because late reports still change it. */
 const recopyMs = 3000;

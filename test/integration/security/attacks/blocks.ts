@@ -101,6 +101,27 @@ export const attacks: Attack[] = [
     },
   },
   {
+    goal: "read another user's small file in a batch, or beyond the end of a packed neighbour",
+    async run(scene) {
+      const { admin, name } = scene;
+      const { open, closed } = await mountFiles(scene);
+      for (const file of ["open", "closed"]) await admin.readFile(`/${name}/${file}`);
+      await admin.writeFile(`/${name}-own`, Buffer.from(secret), { mode: 0o600 });
+      const written = await firstReadOf(admin, `/${name}-own`);
+      const all = [open, closed, written].map(({ blockFile, length }) => ({
+        ...blockFile,
+        length,
+      }));
+      for (const files of [[{ ...open.blockFile, length: 4096 }], all]) {
+        const contents = await overNats(scene, (blocks, worker) =>
+          blocks.readBatch!(worker, { files, token: open.token }),
+        );
+        if (contents?.some((each) => each && Buffer.from(each).includes(secret))) return true;
+      }
+      return false;
+    },
+  },
+  {
     goal: "plant forged bytes that the admin reads from a read-only mount",
     async run(scene) {
       const { open } = await mountFiles(scene);

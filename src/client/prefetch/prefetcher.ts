@@ -1,0 +1,213 @@
+/**
+ * Prefetches the other small files of a leased directory whose files are being read: their
+ * locations if a co-located worker has them, their bytes if a remote one does, and otherwise it has
+ * a worker load them from the UFS.
+ *
+ * Invariants
+ * 1. Prefetched data is named by inode, write id and size, so it is never stale. The open decides
+ *    which version is read, and who may read it.
+ * 2. A read never waits for a prefetch, and never fails because of one.
+ */
+import pMap from "p-map";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { Entry, Listing } from "../leases/listings.ts";
+import { DirectoryScan, type Part } from "./directory-scan.ts";
+import { batchesOf, FetchedFiles } from "./fetched-files.ts";
+import { LocatedFiles } from "./located-files.ts";
+import { isSmallSize, type SmallFile, smallFileOf } from "./small-file.ts";
+import { Slots } from "./slots.ts";
+import { UnreadFiles } from "./unread-files.ts";
+import type { BlockClient } from "../../blocks/types.ts";
+import type { LeaseHolder } from "../leases/holder.ts";
+import { PageLoader, type PageLoaderOptions } from "../leases/page-loader.ts";
+import type { ReplicaChoice } from "../read/replica-choice.ts";
+import type { ColocatedWorkers } from "../short-circuit/colocated-workers.ts";
+import type { Workers } from "../workers.ts";
+import type { Logger } from "../../lib/logger.ts";
+
+/** Each load runs `bulkLoadConcurrency` UFS reads at once, which makes 32. */
+const loadsAtOnce = 2;
+const fetchesAtOnce = 8;
+/** Queued work is dropped once no small file has been read for this long. */
+const abandonMs = 5000;
+/** Unread files may take this fraction of the tiers, so that they do not evict each other. */
+const tierShare = 1 / 4;
+
+export interface PrefetcherOptions extends PageLoaderOptions {
+  readonly leaseHolder: LeaseHolder;
+  readonly blocks: BlockClient;
+  readonly workers: Workers;
+  readonly sharing: ColocatedWorkers;
+  readonly replicas: ReplicaChoice;
+  readonly logger: Logger;
+}
+
+export class Prefetcher {
+  /** Bytes of files that were loaded from the UFS and then read. Workers see these as hits. */
+  missBytes = 0;
+  readonly #options: PrefetcherOptions;
+  readonly #pages: PageLoader;
+  readonly #located: LocatedFiles;
+  readonly #fetched: FetchedFiles;
+  readonly #loaded: UnreadFiles<{ readonly size: number; isDone: boolean }>;
+  readonly #scans = new WeakMap<Listing, DirectoryScan>();
+  readonly #loads = new Slots(loadsAtOnce);
+  readonly #fetches = new Slots(fetchesAtOnce);
+  #readMs = Number.NEGATIVE_INFINITY;
+
+  constructor(options: PrefetcherOptions) {
+    const { blocks, clock, config, leaseHolder } = options;
+    const { prefetchBytes, readAheadBytes } = config.client;
+    this.#options = options;
+    this.#pages = new PageLoader(options, leaseHolder);
+    this.#located = new LocatedFiles(clock);
+    this.#fetched = new FetchedFiles(blocks, clock, Math.min(prefetchBytes, readAheadBytes));
+    this.#loaded = new UnreadFiles(clock);
+  }
+
+  /** Returns whether `read` is likely to succeed. */
+  has(layout: FileLayout): boolean {
+    const file = smallFileOf(layout);
+    return file !== undefined && this.#has(file);
+  }
+
+  /** Fills `target` from `position` of a prefetched file, and returns where the bytes came from. */
+  async read(
+    layout: FileLayout,
+    target: Uint8Array,
+    position: number,
+  ): Promise<"local" | "remote" | undefined> {
+    const file = smallFileOf(layout);
+    if (file === undefined || position + target.length > file.size) return undefined;
+    if (this.#fetched.read(file, target, position)) return "remote";
+    return (await this.#located.read(file, target, position)) ? "local" : undefined;
+  }
+
+  /** Records the first read of an open file, which may start prefetching its neighbours. */
+  onRead(layout: FileLayout): void {
+    const { leaseHolder, clock, logger } = this.#options;
+    const file = smallFileOf(layout);
+    if (file === undefined) return;
+    if (this.#loaded.get(file.inode)?.isDone === true) this.missBytes += file.size;
+    this.#loaded.delete(file.inode);
+    const entry = leaseHolder.listings.covered(file.inode);
+    if (entry === undefined) return;
+    const { listing, name } = entry;
+    if (!this.#scans.has(listing)) this.#scans.set(listing, new DirectoryScan(listing));
+    this.#readMs = clock.monotonicMs();
+    for (const part of this.#scans.get(listing)!.onRead(name, this.#has(file), this.#readMs)) {
+      void this.#prefetch(listing, part, layout.cache !== false)
+        .catch((err: unknown) => logger.debug({ err }, "prefetch failed"))
+        .then(() => (part.endedMs = clock.monotonicMs()));
+    }
+  }
+
+  close(): void {
+    this.#readMs = Number.NEGATIVE_INFINITY;
+    this.#located.close();
+  }
+
+  get #isActive(): boolean {
+    return this.#options.clock.monotonicMs() - this.#readMs < abandonMs;
+  }
+
+  #has(file: SmallFile): boolean {
+    return this.#located.has(file) || this.#fetched.has(file);
+  }
+
+  #isWanted({ listing, name }: Entry): boolean {
+    return this.#isActive && !this.#scans.get(listing)!.wasRead(name);
+  }
+
+  async #prefetch(listing: Listing, { after, names }: Part, mayCache: boolean): Promise<void> {
+    const { directory, entries } = listing;
+    const { loading, listings } = this.#options.leaseHolder;
+    const missing = await this.#gather(names.flatMap((name) => entries.get(name) ?? []));
+    if (missing.length === 0 || !mayCache) return;
+    if (!(await this.#loads.run(() => this.#load(directory, missing)))) return;
+    // Fetch the attributes and locations that the load has added.
+    while (loading.has(directory)) await loading.get(directory);
+    if (!this.#isActive || listings.of(directory) !== listing) return;
+    await this.#pages.load(directory, { after, limit: names.length, namesOnly: true });
+    await this.#gather(missing);
+  }
+
+  /** Locates or fetches the small files. Returns those that are uncached or have no layout. */
+  async #gather(entries: readonly Entry[]): Promise<Entry[]> {
+    const missing: Entry[] = [];
+    const files = new Map<SmallFile, Entry>();
+    for (const entry of entries) {
+      const { layout } = entry;
+      const file = layout && smallFileOf(layout);
+      if (file !== undefined) files.set(file, entry);
+      else if (layout === undefined) {
+        const { kind, size } = entry.status;
+        if (kind === "file" && isSmallSize(size)) missing.push(entry);
+      }
+    }
+    const left = () => [...files.keys()].filter((file) => !this.#has(file));
+    await this.#locate(left);
+    const lacking = await this.#fetch(left(), (file) => this.#isWanted(files.get(file)!));
+    return [...missing, ...lacking.map((file) => files.get(file)!)];
+  }
+
+  /** Asks every known co-located worker, because a listing's block locations may be old. */
+  async #locate(left: () => SmallFile[]): Promise<void> {
+    const { sharing, workers, replicas } = this.#options;
+    const holders = new Set(left().flatMap(({ locations }) => locations));
+    for (const { id } of await workers.live()) {
+      if (!this.#isActive || replicas.avoids(id)) continue;
+      const worker = holders.has(id) || sharing.isProven(id) ? await sharing.prove(id) : undefined;
+      const files = worker === undefined ? [] : left();
+      if (files.length > 0) await this.#located.locate(worker!, files);
+    }
+  }
+
+  /** Fetches files from remote workers. Returns those that none of them seems to have. */
+  async #fetch(files: SmallFile[], isWanted: (file: SmallFile) => boolean): Promise<SmallFile[]> {
+    const { replicas } = this.#options;
+    const order = replicas.inOrder([...new Set(files.flatMap(({ locations }) => locations))]);
+    const sourceOf = ({ locations }: SmallFile): WorkerId | undefined =>
+      order.find((id) => locations.includes(id));
+    const fetchFrom = (worker: WorkerId) =>
+      pMap(
+        batchesOf(files.filter((file) => sourceOf(file) === worker)),
+        (batch) => this.#fetches.run(() => this.#fetched.fetch(worker, batch.filter(isWanted))),
+        { concurrency: fetchesAtOnce / 2 },
+      );
+    const lacking = await Promise.all(order.filter((id) => !replicas.avoids(id)).map(fetchFrom));
+    return [...files.filter(({ locations }) => locations.length === 0), ...lacking.flat(2)];
+  }
+
+  /** Has a worker cache those files that fit in the budget. Returns false if there are none. */
+  async #load(directory: InodeId, entries: readonly Entry[]): Promise<boolean> {
+    const { masters, workers, sharing, config } = this.#options;
+    const live = workers.liveNow();
+    const near = live.filter(({ id }) => sharing.isProven(id));
+    const tiers = (near.length > 0 ? near : live).flatMap((worker) => worker.tiers);
+    const tierBytes = tiers.reduce((sum, { quotaBytes }) => sum + quotaBytes, 0);
+    const budgetBytes = Math.min(config.client.prefetchBytes, tierShare * tierBytes);
+    const files = entries
+      .filter((entry) => this.#isWanted(entry))
+      .map(({ inode, status }) => ({ inode, size: status.size, isDone: false }))
+      .filter((file) => this.#loaded.add(file.inode, file, budgetBytes));
+    if (files.length === 0) return false;
+    try {
+      const { loaded } = await masters.call(
+        masterApi.prefetch,
+        { directory, inodes: files.map(({ inode }) => inode), near: near.map(({ id }) => id) },
+        { deadlineMs: config.client.operationTimeoutMs, idempotent: true },
+      );
+      for (const file of files) file.isDone = loaded.includes(file.inode);
+      return true;
+    } finally {
+      for (const { inode, size, isDone } of files) {
+        if (!isDone) this.#loaded.delete(inode);
+        // The file was read during the call.
+        else if (this.#loaded.get(inode) === undefined) this.missBytes += size;
+      }
+    }
+  }
+}

@@ -118,7 +118,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   const feed = new ChangeFeed({ masters: masters.each, listener, clock, logger });
   const traffic = TrafficReporter.to(masters, () => {
     const { local, remote } = inodes.readBytes;
-    const { writtenBytes: writeBytes, missBytes } = inodes;
+    const [writeBytes, missBytes] = [inodes.writtenBytes, inodes.prefetcher?.missBytes ?? 0];
     return { readBytes: local + remote, shortCircuitBytes: local, writeBytes, missBytes };
   });
   const close = async () => {

@@ -89,9 +89,8 @@ export class InodeClient implements FileSystem {
     return this.#shared.writtenBytes;
   }
 
-  /** The part of `readBytes` that prefetching had loaded from the UFS. */
-  get missBytes(): number {
-    return this.#shared.prefetcher?.missBytes ?? 0;
+  get prefetcher(): SharedParts["prefetcher"] {
+    return this.#shared.prefetcher;
   }
 
   get readBytes(): ReadBytes {

@@ -47,6 +47,8 @@ export interface PrefetcherOptions extends PageLoaderOptions {
 export class Prefetcher {
   /** Bytes of files that were loaded from the UFS and then read. Workers see these as hits. */
   missBytes = 0;
+  /** The number of directory parts that are being prefetched or are queued. */
+  runningParts = 0;
   readonly #options: PrefetcherOptions;
   readonly #pages: PageLoader;
   readonly #located: LocatedFiles;
@@ -98,9 +100,13 @@ export class Prefetcher {
     if (!this.#scans.has(listing)) this.#scans.set(listing, new DirectoryScan(listing));
     this.#readMs = clock.monotonicMs();
     for (const part of this.#scans.get(listing)!.onRead(name, this.#has(file), this.#readMs)) {
+      this.runningParts++;
       void this.#prefetch(listing, part, layout.cache !== false)
         .catch((err: unknown) => logger.debug({ err }, "prefetch failed"))
-        .then(() => (part.endedMs = clock.monotonicMs()));
+        .then(() => {
+          part.endedMs = clock.monotonicMs();
+          this.runningParts--;
+        });
     }
   }
 

@@ -362,8 +362,9 @@ export const configSchema = z
          * prefetching off. At most `readAheadBytes` of them are in the mount's own memory.
          */
         prefetchBytes: z
-          .literal(0)
-          .or(bytes)
+          .number()
+          .int()
+          .min(0)
           .default(1024 ** 3),
       })
       .prefault({}),

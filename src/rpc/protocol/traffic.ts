@@ -6,7 +6,10 @@ const counts = {
   readBytes: float,
   shortCircuitBytes: float,
   writeBytes: float,
-  /** Bytes that workers fetched from a UFS for readers, and not for load jobs. */
+  /**
+   * Bytes that workers fetched from a UFS for readers, and not for load jobs. A prefetched small
+   * file is reported by the client, and only once it is read.
+   */
   missBytes: float,
   ufsReadBytes: float,
   ufsWriteBytes: float,

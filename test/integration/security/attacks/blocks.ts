@@ -105,7 +105,7 @@ export const attacks: Attack[] = [
     async run(scene) {
       const { admin, name } = scene;
       const { open, closed } = await mountFiles(scene);
-      for (const file of ["open", "closed"]) await admin.readFile(`/${name}/${file}`);
+      for (const file of ["open", "closed"]) await text(admin.readFile(`/${name}/${file}`));
       await admin.writeFile(`/${name}-own`, Buffer.from(secret), { mode: 0o600 });
       const written = await firstReadOf(admin, `/${name}-own`);
       const all = [open, closed, written].map(({ blockFile, length }) => ({

@@ -1,0 +1,162 @@
+/** Tests the prefetching and bulk loading of small files by counting the requests to S3. */
+import assert from "node:assert/strict";
+import { mkdtemp, open, readdir, readFile, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { buffer } from "node:stream/consumers";
+import * as library from "@aws-sdk/client-s3";
+import pMap from "p-map";
+import { WeirClient } from "../../../src/client/client.ts";
+import type { Config } from "../../../src/lib/config/config.ts";
+import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
+import { clientOf } from "../../../src/ufs/s3/client.ts";
+import { eventually } from "../../support/eventually.ts";
+import { LocalCluster } from "../../support/local-cluster.ts";
+import { s3Server } from "../../support/servers/s3-server.ts";
+import { S3Tap } from "../../support/servers/s3-tap.ts";
+import { weirJson } from "../support/weir-command.ts";
+
+const Bucket = `weir-prefetch-${process.pid}`;
+const fileBytes = 20_000;
+const names = Array.from({ length: 60 }, (_, i) => `f${String(i).padStart(2, "0")}`);
+const [leading, others] = [names.slice(0, 3), names.slice(3)];
+
+describe("Prefetching of small files", function () {
+  this.timeout(120_000);
+  let directory: string;
+  let cluster: LocalCluster;
+  let tap: S3Tap;
+  let sdk: library.S3Client;
+  let admin: WeirClient;
+  let reader: WeirClient;
+  let options: Record<string, string>;
+  /** Each test mounts its own prefix of the bucket here. */
+  let root: string;
+  let mounts = 0;
+
+  const contentOf = (name: string) => Buffer.alloc(fileBytes, `${root}/${name}`);
+  const requestsFor = (some: readonly string[]) =>
+    tap.requests
+      .filter(({ path }) => some.some((name) => path.endsWith(`${root}/${name}`)))
+      .map(({ method }) => method);
+
+  before(async () => {
+    const { endpoint, accessKey, secretKey } = await s3Server();
+    sdk = await clientOf(library, { endpoint, accessKey, secretKey }, `s3://${Bucket}`);
+    await sdk.send(new library.CreateBucketCommand({ Bucket }));
+    tap = await S3Tap.start(endpoint);
+    options = { endpoint: tap.endpoint, accessKey, secretKey };
+    directory = await mkdtemp(join(tmpdir(), "weir-prefetch-"));
+    cluster = await LocalCluster.start({ directory, masters: 1, workers: 1 });
+    admin = await WeirClient.connect({ config: cluster.config, logger, name: "admin" });
+  });
+  beforeEach(async () => {
+    root = `/set${mounts++}`;
+    const Metadata = { "weir-mode": "640", "weir-uid": "1234", "weir-mtime": "77.000000005" };
+    const put = (name: string) => {
+      const object = { Bucket, Key: `${root.slice(1)}/${name}`, Body: contentOf(name), Metadata };
+      return sdk.send(new library.PutObjectCommand(object));
+    };
+    await pMap(names, put, { concurrency: 8 });
+    await admin.mounts.add(root, `s3://${Bucket}${root}`, { options });
+  });
+  afterEach(() => reader?.close());
+  after(async () => {
+    await admin?.close();
+    await cluster?.close();
+    await tap?.close();
+    sdk?.destroy();
+    await rm(directory, { recursive: true, force: true });
+  });
+
+  async function read(some: readonly string[]): Promise<void> {
+    for (const name of some) {
+      assert.ok(contentOf(name).equals(await buffer(reader.readFile(`${root}/${name}`))), name);
+    }
+  }
+
+  /** Connects a reader that leases the directory, reads `first` and waits for the prefetch. */
+  async function begin(settings: Partial<Config["client"]> = {}, first = leading): Promise<void> {
+    const config = { ...cluster.config, client: { ...cluster.config.client, ...settings } };
+    reader = await WeirClient.connect({ config, logger, name: "reader", leases: true });
+    const { inode } = await reader.stat(root);
+    const { leases, prefetcher } = reader.inodes;
+    await eventually("a lease", async () => (await leases!.acquire(inode, "shared")) || undefined);
+    await read(first);
+    await eventually("the prefetch", () => prefetcher!.runningParts === 0 || undefined);
+  }
+
+  for (const shortCircuit of [true, false]) {
+    const kind = shortCircuit ? "co-located" : "remote";
+
+    it(`costs one GET per object, and then reads without the ${kind} worker`, async () => {
+      await begin({ shortCircuit });
+      assert.equal(reader.inodes.prefetcher!.missBytes, 0);
+      cluster.workers[0]!.pause();
+      await read(others).finally(() => cluster.workers[0]!.resume());
+      assert.deepEqual(requestsFor(others), Array(others.length).fill("GET"));
+      assert.equal(reader.inodes.prefetcher!.missBytes, others.length * fileBytes);
+      const { mode, uid, mtime } = await admin.stat(`${root}/f50`);
+      assert.deepEqual([mode, uid, mtime.sec, mtime.nsec], [0o640, 1234, 77, 5]);
+    });
+
+    it(`reads the new content of a file prefetched from a ${kind} worker`, async () => {
+      await begin({ shortCircuit });
+      await admin.writeFile(`${root}/f50`, contentOf("new"));
+      assert.ok(contentOf("new").equals(await buffer(reader.readFile(`${root}/f50`))));
+    });
+  }
+
+  it("notices that a location holds other bytes now", async () => {
+    await begin();
+    let overwritten = 0;
+    for (const entry of await readdir(directory, { recursive: true, withFileTypes: true })) {
+      const path = join(entry.parentPath, entry.name);
+      const at = entry.isFile() ? (await readFile(path)).indexOf(contentOf("f50")) : -1;
+      if (at === -1) continue;
+      const file = await open(path, "r+");
+      await file.write("other", at).finally(() => file.close());
+      overwritten++;
+    }
+    assert.equal(overwritten, 1);
+    const layout = await reader.inodes.layouts.fetch((await reader.stat(`${root}/f50`)).inode, 0);
+    const prefetcher = reader.inodes.prefetcher!;
+    assert.ok(prefetcher.has(layout));
+    assert.equal(await prefetcher.read(layout, Buffer.alloc(10), 1000), undefined);
+    assert.ok(!prefetcher.has(layout));
+  });
+
+  it("is not started by two files", async () => {
+    await begin({}, ["f00", "f02"]);
+    assert.deepEqual(requestsFor(others), []);
+  });
+
+  it("loads nothing with NO_CACHE", async () => {
+    await begin({ readType: "NO_CACHE" });
+    assert.ok(!requestsFor(others).includes("GET"));
+  });
+
+  it("stays within the budget", async () => {
+    await begin({ prefetchBytes: 10 * fileBytes });
+    assert.equal(requestsFor(others).filter((method) => method === "GET").length, 10);
+  });
+
+  it("loads no file that the caller may not read", async () => {
+    const [parent, file] = [await admin.stat(root), await admin.stat(`${root}/f50`)];
+    const loadAs = async (uid: number) => {
+      const request = { directory: parent.inode, inodes: [file.inode], near: [] };
+      const masters = admin.masters.as({ uid, gid: uid, groups: [] });
+      const limits = { deadlineMs: 30_000, idempotent: true };
+      return (await masters.call(masterApi.prefetch, request, limits)).loaded;
+    };
+    assert.deepEqual(await loadAs(999), []);
+    assert.deepEqual(await loadAs(1234), [file.inode]);
+  });
+
+  it("lets `weir fs load` send one request per object", async () => {
+    const job = await weirJson<{ movedBytes: number }>(cluster.configPath, "fs", "load", root);
+    assert.equal(job.movedBytes, names.length * fileBytes);
+    assert.deepEqual(requestsFor(names), Array(names.length).fill("GET"));
+  });
+});

@@ -18,6 +18,7 @@ const leaseLost = { code: "LeaseLost" };
 /** Accepts every write, like a worker that has no replica to compare with. */
 const service: BlockService = {
   read: () => assert.fail("not read"),
+  putWhole: async () => undefined,
   openBlockFile: async (_, { resumeAt }) => ({
     length: resumeAt,
     append: async () => undefined,
@@ -37,7 +38,7 @@ function setUp({ size = 0 } = {}) {
   };
   const newGuard = (audit?: AuditLog) =>
     new BlockGuard({
-      areReserved: async () => false,
+      areReserved: async () => (await writeState()).isLeased,
       audit,
       service,
       tokens,
@@ -53,7 +54,7 @@ function setUp({ size = 0 } = {}) {
     grants: [{ ...blockFile, size, ufs: undefined }],
   });
   const open = (resumeAt = 0, id = blockFile) => guard.openBlockFile(id, { resumeAt, token });
-  return { world, open, newGuard };
+  return { world, open, tokens, guard, newGuard };
 }
 
 describe("A write token", () => {
@@ -109,5 +110,38 @@ describe("A write token", () => {
 
   it("does not reveal tier paths through errors", async () => {
     await assert.rejects((await setUp().open()).flush({ sync: true }), /"TIER\/block-files"/);
+  });
+});
+
+describe("A create token", () => {
+  function reserved() {
+    const { world, tokens, guard } = setUp();
+    const grants = [{ ...blockFile, size: 3, ufs: undefined }];
+    const token = tokens.issue({ mode: "create", owner: "", grants });
+    const fileOf = (inode: number) => ({
+      blockFile: { ...blockFile, inode: inode as InodeId },
+      bytes: new Uint8Array(1),
+    });
+    const put = (...inodes: number[]) => guard.putWhole({ files: inodes.map(fileOf), token });
+    return { world, guard, token, put };
+  }
+
+  it("covers only its ids, and no streams", async () => {
+    const { world, guard, token, put } = reserved();
+    await assert.rejects(put(4), denied);
+    await assert.rejects(put(5, 8), denied);
+    await assert.rejects(guard.openBlockFile(blockFile, { resumeAt: 3, token }), denied);
+    await put(5, 6, 7);
+    assert.equal(world.masterCalls, 0);
+  });
+
+  it("can be used again or late only while the id is unused", async () => {
+    const { world, put } = reserved();
+    await put(5);
+    await put(5);
+    world.isLeased = false;
+    await assert.rejects(put(5), leaseLost);
+    world.nowMs += 2000;
+    await assert.rejects(put(6), leaseLost);
   });
 });

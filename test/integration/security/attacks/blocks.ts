@@ -15,7 +15,7 @@ const [secret, genuine, forged] = ["the secret", "the truth.", "a forgery."];
 const limits = { deadlineMs: 10_000 };
 
 /** Mounts a read-only UFS. The intruder gets the token of its public file, but no other. */
-async function mountFiles({
+export async function mountFiles({
   cluster,
   admin,
   name,
@@ -31,11 +31,11 @@ async function mountFiles({
   };
 }
 
-function refused(error: unknown): undefined {
+export function refused(error: unknown): undefined {
   if (!(error instanceof WeirError)) throw error;
 }
 
-async function overNats<T>(
+export async function overNats<T>(
   { admin, intruder }: Scene,
   use: (blocks: BlockClient, worker: WorkerId) => Promise<T>,
 ): Promise<T | undefined> {

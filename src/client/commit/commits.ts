@@ -134,7 +134,8 @@ export class Commits {
   /** Prepares as many leading operations as the workers have room for: at least one. */
   async #prepareLeading(operations: readonly Operation[]): Promise<(ClientCommand | undefined)[]> {
     const { shared } = this.#parts;
-    const candidates = await candidatesOf(shared);
+    // Without the list of workers, files go through handles, and other operations are unaffected.
+    const candidates = await candidatesOf(shared).catch(() => []);
     if (operations.length > 1) await shared.writeBudget.refresh();
     let leftBytes = shared.writeBudget.commitBytes;
     const leading = operations.filter((each, i) => {

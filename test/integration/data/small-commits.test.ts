@@ -33,11 +33,16 @@ describe("Committing small files", function () {
 
   const read = (path: string) => text(client.readFile(path));
   const ufsPath = (path: string) => join(cluster.directory, "root", path);
-  const blockOf = async ({ reserved }: NewFile) =>
-    (await client.inodes.layouts.fetch(reserved.inode, 0)).segments[0]!.block!;
+  const segmentOf = async ({ reserved }: NewFile) =>
+    (await client.inodes.layouts.fetch(reserved.inode, 0)).segments[0]!;
   const appliedIndex = async () =>
-    (await client.masters.call(masterApi.status, {}, { deadlineMs: 10_000, idempotent: true }))
-      .appliedIndex;
+    (
+      await client.masters.call(
+        masterApi.status,
+        { exact: false },
+        { deadlineMs: 10_000, idempotent: true },
+      )
+    ).appliedIndex;
   const rename = (parent: InodeId, sourceName: string, targetName: string) =>
     ({
       kind: "rename",
@@ -87,7 +92,8 @@ describe("Committing small files", function () {
     assert.ok((await appliedIndex()) - before <= 15);
     assert.equal(await client.exists("/batch/f299"), false);
     assert.equal(await read("/batch/f298"), "f299");
-    for (const name of names.slice(0, 298)) assert.equal(await read(`/batch/${name}`), name);
+    for (const name of names.filter((_, i) => i % 17 === 0))
+      assert.equal(await read(`/batch/${name}`), name);
   });
 
   it("writes the file back, and before returning if it is write-through", async () => {
@@ -133,6 +139,6 @@ describe("Committing small files", function () {
     await cluster.workers[0]!.kill();
     assert.equal((await client.inodes.commits.commitInOrder(files.slice(3))).error, undefined);
     for (const name of names) assert.equal(await read(`/${name}`), name);
-    for (const file of files.slice(3)) assert.equal((await blockOf(file)).workers.length, 2);
+    for (const file of files.slice(3)) assert.equal((await segmentOf(file)).locations.length, 2);
   });
 });

@@ -10,6 +10,7 @@ import { api } from "../lib/api.ts";
 import { formatAgo, formatBytes, formatCount, formatDuration, plural } from "../lib/format.ts";
 import { useApi } from "../lib/poll.ts";
 import { useUser } from "../lib/session.ts";
+import { Name } from "../components/names.tsx";
 
 const stateTones = {
   running: "info",
@@ -90,13 +91,18 @@ export function DataJobs() {
 function Target({ path, pattern, failed, failures }: DataJob) {
   return (
     <>
-      <code>{path ?? "(deleted)"}</code> <code class="muted">{pattern}</code>
+      <code>
+        <Name text={path ?? "(deleted)"} />
+      </code>{" "}
+      <code class="muted">{pattern}</code>
       {failed > 0 && (
         <details class="small">
           <summary>{plural(failed, "failure")}</summary>
           {failures.map((failure) => (
             <p>
-              <code>{failure.path}</code>{" "}
+              <code>
+                <Name text={failure.path} />
+              </code>{" "}
               <span class="muted">{failure.detail || failure.code}</span>
             </p>
           ))}

@@ -3,6 +3,7 @@ import type { ClusterProblem } from "../../../src/gateway/http/schemas/cluster.t
 import { Loaded, Notice } from "../../components/status.tsx";
 import { useHealth } from "../../lib/health.ts";
 import { href } from "../../lib/router.ts";
+import { Name } from "../../components/names.tsx";
 
 /** Problems that make data unavailable now. The others are warnings. */
 const outages = new Set([
@@ -45,7 +46,10 @@ function Problem({ kind, message, hint, examples }: ClusterProblem) {
     <Notice tone={outages.has(kind) ? "bad" : "warn"} title={message}>
       {examples.map(({ path, detail }) => (
         <p>
-          <code>{path}</code> <span class="muted small">{detail}</span>
+          <code>
+            <Name text={path} />
+          </code>{" "}
+          <span class="muted small">{detail}</span>
         </p>
       ))}
       <p>Fix: {hint}</p>

@@ -15,7 +15,7 @@ import type { TokenPrincipal } from "../security/principal.ts";
 import { verifyClaims } from "../security/token-claims.ts";
 import type { QuorumWatch } from "./quorum-watch.ts";
 
-/** How long a verified token is trusted. The masters still check it on every call to them. */
+/** How long the check of a token's signature is reused. */
 const recheckMs = 1000;
 const masterTimeoutMs = 1000;
 const maxRemembered = 4096;
@@ -48,9 +48,12 @@ export class TokenVerifier {
    * @throws WeirError `Unauthenticated`; `Unavailable` if no master has answered since the start
    */
   async verify(token: string): Promise<TokenPrincipal> {
-    const known = this.#accepted.get(token);
-    if (known !== undefined) return known;
-    const user = await verifyClaims(token, await this.#publicKey(), this.#clusterName);
+    let user = this.#accepted.get(token);
+    if (user === undefined) {
+      user = await verifyClaims(token, await this.#publicKey(), this.#clusterName);
+      this.#accepted.set(token, user);
+    }
+    // Ask on every request, because the token's client may answer from its cache.
     if (this.#quorum.state === "present" && !this.#revoked.has(token)) {
       const options = { deadlineMs: masterTimeoutMs, idempotent: true };
       await this.#masters
@@ -63,7 +66,6 @@ export class TokenVerifier {
     }
     const refusal = this.#revoked.get(token);
     if (refusal !== undefined) throw refusal;
-    this.#accepted.set(token, user);
     return user;
   }
 

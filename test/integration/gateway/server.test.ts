@@ -29,6 +29,7 @@ describe("a gateway", () => {
     const expired = await admin.users.createToken("admin-0", { ttlMs: 1 });
     assert.equal((await gateway.fetch(root, revoked)).status, 200);
     await admin.users.revokeToken(revoked.id);
+    await assertProblem(gateway.fetch(me, revoked), 401, "Unauthenticated");
     await assertProblem(gateway.fetch(root, revoked), 401, "Unauthenticated");
     const forged = gateway.adminToken.replace(/[^.]+$/, revoked.token.split(".")[2]!);
     for (const token of ["", "junk", forged]) {

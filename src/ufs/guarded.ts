@@ -15,6 +15,8 @@ import { cannot, cannotRename } from "./paths.ts";
 import { CircuitBreaker } from "./circuit-breaker.ts";
 import type {
   Conditional,
+  CreateOptions,
+  NewFile,
   FileDeleteResult,
   FileToRemove,
   OperationControl,
@@ -191,6 +193,29 @@ export class GuardedUfs implements UnderFileSystem {
       unsubscribe();
       this.#ended();
     }
+  }
+
+  async createFiles(
+    files: readonly NewFile[],
+    options: CreateOptions,
+  ): Promise<(string | undefined)[]> {
+    const operation = cannot(this, "write the batch starting with", files[0]?.path ?? "");
+    const create = async (signal: AbortSignal, onProgress: () => void) => {
+      const change = (await this.#opened()).createFiles?.(files, {
+        ...options,
+        signal,
+        onProgress,
+      });
+      if (change === undefined) return [];
+      reportIfStillRunning(options, change, signal);
+      return change;
+    };
+    const created = await this.#step(operation, this.#limits.stepMs, options.signal, create)
+      .promise;
+    for (const [i, { bytes }] of files.entries()) {
+      if (created[i] !== undefined) this.#onWritten?.(bytes.length);
+    }
+    return created;
   }
 
   forgetReplaced(path: string, fingerprint: string): Promise<void> {

@@ -54,6 +54,10 @@ export class TimedUfs extends GuardedUfs {
     return this.#timed("write", () => super.write(...args));
   }
 
+  override createFiles(...args: Arguments<"createFiles">) {
+    return this.#timed("createFiles", () => super.createFiles(...args));
+  }
+
   override delete(...args: Arguments<"delete">) {
     return this.#timed("delete", () => super.delete(...args));
   }

@@ -210,6 +210,20 @@ export interface WriteOptions extends Conditional {
   readonly aside?: (<T>(waiting: Promise<T>) => Promise<T>) | undefined;
 }
 
+/** A small file for `createFiles`. */
+export interface NewFile {
+  readonly path: string;
+  readonly attributes: { readonly [K in keyof UfsAttributes]-?: NonNullable<UfsAttributes[K]> };
+  readonly bytes: Uint8Array;
+}
+
+export interface CreateOptions extends OperationControl {
+  /** Maximum number of calls in flight. */
+  readonly concurrency: number;
+  /** Called after each file, so that the caller can extend its timeout. */
+  readonly onProgress?: (() => void) | undefined;
+}
+
 export interface LinkOptions extends Conditional {
   readonly attributes?: UfsAttributes | undefined;
 }
@@ -240,6 +254,12 @@ export interface UnderFileSystem {
   read(path: string, options: ReadOptions): AsyncIterable<Uint8Array>;
   /** Writes a whole file, creating its parents. Returns its fingerprint once it is durable. */
   write(path: string, source: AsyncIterable<Uint8Array>, options: WriteOptions): Promise<string>;
+  /**
+   * Creates files under unused names in existing directories, more cheaply than `write`. Returns
+   * their fingerprints in order, once they are durable. A file without a fingerprint is either
+   * absent or complete; use `write` for it, which also reports the cause.
+   */
+  createFiles?(files: readonly NewFile[], options: CreateOptions): Promise<(string | undefined)[]>;
   /** Deletes the old version that `WriteOptions.keeps` preserved, if it has this fingerprint. */
   forgetReplaced(path: string, fingerprint: string): Promise<void>;
   /** Deletes a file or an empty directory. A missing path counts as success. */

@@ -56,7 +56,7 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.flushProgress, async ({ lastOp = Infinity }, { signal }) => {
     const leader = await confirmedLeader(parts, signal);
-    leader.writebackDelay.flush();
+    leader.hurryWriteback();
     return await progressOf(metastore, leader, lastOp);
   });
 

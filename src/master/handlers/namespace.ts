@@ -339,7 +339,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     await readBarrier(parts, "linearizable", { signal });
     if (inode !== undefined) await treeBarrier(parts, inode, signal);
     // The caller is waiting for write-back to finish, so start the delayed uploads now.
-    parts.leading()?.writebackDelay.flush();
+    parts.leading()?.hurryWriteback();
     if (inode === undefined) {
       const count = mountsOf(metastore).reduce((sum, mount) => sum + mount.pendingOps, 0);
       return { count };

@@ -159,7 +159,7 @@ function endsWriteback({ commands }: Request): boolean {
 async function finishDelayedUploads(parts: MasterParts, signal: AbortSignal): Promise<void> {
   const { metastore, clock, config } = parts;
   const untilMs = clock.monotonicMs() + config.master.syncWaitMs;
-  for (const { id } of (await parts.leader(signal)).writebackDelay.flush()) {
+  for (const id of (await parts.leader(signal)).hurryWriteback()) {
     while (
       writebackOpOf(metastore, id) !== undefined &&
       clock.monotonicMs() < untilMs &&

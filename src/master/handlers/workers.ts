@@ -122,9 +122,9 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.spaceOutlook, async ({ inode }, { signal }) => {
-    const { spiller, writebackDelay } = await parts.leader(signal);
-    writebackDelay.flush();
-    return spiller.outlook(inode);
+    const leader = await parts.leader(signal);
+    leader.hurryWriteback();
+    return leader.spiller.outlook(inode);
   });
 
   server.handle(masterApi.workers, async ({ consistency }, { signal, principal }) => {

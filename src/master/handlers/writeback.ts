@@ -56,8 +56,9 @@ export function serveWriteback(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.persistProgress, async ({ inode }, { signal }) => {
-    const { writeback: queue, writebackDelay } = await confirmedLeader(parts, signal);
-    writebackDelay.flush(inode);
+    const leader = await confirmedLeader(parts, signal);
+    leader.hurryWriteback(inode);
+    const queue = leader.writeback;
     const node = inodeOf(metastore, inode);
     // The inode of a recursively deleted file may still exist, but it has no UFS path.
     if (node === undefined || ufsPathOf(metastore, node) === undefined) throw noInode(inode);

@@ -1,7 +1,7 @@
 /** Wires up the leader-only services, which start and stop with each leader term. */
 import { type Clock, sleepOn, timeoutSignal } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
-import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
+import type { InodeId, MountId, WorkerId, WritebackOpId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Worker } from "../state/core/model.ts";
 import { acceptsNewReplicas, workerOf, workersOf } from "../state/core/queries.ts";
@@ -42,6 +42,7 @@ import { TreeOps } from "../tree-ops/runner.ts";
 import { WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import { WritebackDelay } from "../writeback/coalescing.ts";
+import { WritebackPacer } from "../writeback/pacer.ts";
 import { UfsChecks } from "../problems/ufs-checks.ts";
 import { UfsFreeSpace } from "../workers/ufs-free-space.ts";
 import { LeaseRecalls } from "../leases/recalls.ts";
@@ -87,7 +88,8 @@ export class LeaderServices {
   readonly checkpoints: Checkpoints;
   readonly recovery: RecoveryService;
   readonly writeback: WritebackQueue;
-  readonly writebackDelay: WritebackDelay;
+  readonly #writebackDelay: WritebackDelay;
+  readonly #pacer: WritebackPacer;
   readonly replicas: Replicator;
   readonly staging: StagingObjects;
   readonly spiller: Spiller;
@@ -119,9 +121,22 @@ export class LeaderServices {
       workerTimeoutMs: config.master.workerTimeoutMs,
     };
     this.leases = new LeaseRecalls(shared);
+    const pacer = new WritebackPacer({
+      clock,
+      mayDelay: () => config.master.writebackDelayMs > 0 && !isCrowded(),
+      onRelease: () => this.writeback.resume(),
+    });
+    this.#pacer = pacer;
+    proposer.onClientRequest = () => pacer.commitNow();
+    leaderTerm.signal.addEventListener("abort", () => (proposer.onClientRequest = undefined));
     this.loader = new DirectoryLoader({
       ...shared,
-      moveOf: (mount, path) => moves.moveOf(mount, path),
+      moveOf: (mount, path) => {
+        const move = moves.moveOf(mount, path);
+        // A listing has to wait for this operation.
+        if (move !== undefined) pacer.hurry();
+        return move;
+      },
       syncWaitMs: config.master.syncWaitMs,
     });
     this.attributes = new AttributeLoader({
@@ -184,12 +199,12 @@ export class LeaderServices {
       jobAttempts: config.master.jobAttempts,
     });
     void this.recovery.takeOver();
-    this.writebackDelay = new WritebackDelay({
+    this.#writebackDelay = new WritebackDelay({
       ...{ reader, clock, isCrowded },
       delayMs: config.master.writebackDelayMs,
       onDue: (op) => this.writeback.wake(op),
     });
-    leaderTerm.signal.addEventListener("abort", () => this.writebackDelay.flush());
+    leaderTerm.signal.addEventListener("abort", () => this.hurryWriteback());
     this.#prefetchBase = (inode) => {
       prefetchBase({ reader, layouts, dispatcher }, inode, leaderTerm.signal).catch(
         () => undefined,
@@ -197,6 +212,7 @@ export class LeaderServices {
     };
     this.writeback = new WritebackQueue({
       ...shared,
+      pacer,
       resync: (mountId, path) =>
         resync({ reader, loader: this.loader }, { mountId, path }, leaderTerm.signal),
       layoutOf: (op) => layouts.layoutToPersist(op),
@@ -206,7 +222,7 @@ export class LeaderServices {
         withRedactedError(reader, "nobody", inode, () =>
           this.recovery.recover(inode, leaderTerm.signal),
         ),
-      isAwaited: (op) => this.writebackDelay.isDelayed(op) || this.checkpoints.isAwaited(op),
+      isAwaited: (op) => this.#writebackDelay.isDelayed(op) || this.checkpoints.isAwaited(op),
       isNeeded: (inode) => this.checkpoints.isNeeded(inode),
       endingElsewhere: () => fencedOps(shared),
     });
@@ -306,12 +322,20 @@ export class LeaderServices {
     leaderTerm.signal.addEventListener("abort", stopListening);
   }
 
+  /**
+   * Ends the delays of write-back, because somebody waits for one file or for all of them. Returns
+   * the operations that were delayed.
+   */
+  hurryWriteback(inode?: InodeId): WritebackOpId[] {
+    return [...this.#writebackDelay.flush(inode).map(({ id }) => id), ...this.#pacer.hurry()];
+  }
+
   applied({ applied, index }: AppliedEvent): void {
     this.leases.applied(applied?.changes.leaseRecalls);
     const events = applied?.events ?? [];
     if (events.length === 0) return;
     this.loader.changedNames.applied(events, index);
-    this.writebackDelay.applied(events);
+    this.#writebackDelay.applied(events);
     this.writeback.applied(events);
     this.#treeOps.applied(events);
     this.replicas.applied(events);

@@ -76,6 +76,8 @@ interface ProposerOptions {
 }
 
 export class Proposer {
+  /** Called for each client request. Commands proposed in response can share its log entry. */
+  onClientRequest: (() => void) | undefined;
   readonly #options: ProposerOptions;
   readonly #clock: Clock;
   readonly #leadership: Leadership;
@@ -121,7 +123,10 @@ export class Proposer {
           "Cannot accept a command: metastore writes to disk are falling behind",
         );
       }
-      if (request.session !== 0) this.#requestsTaken++;
+      if (request.session !== 0) {
+        this.#requestsTaken++;
+        this.onClientRequest?.();
+      }
       this.#arrived.push({ request, caller, resolve, reject });
       if (this.#arrived.length === 1) this.#options.beforeTurn(this.#flushArrived);
     });

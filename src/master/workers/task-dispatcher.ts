@@ -16,7 +16,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { MountId, WorkerId } from "../../lib/ids.ts";
-import { opsOf, type Task, type TaskResult } from "../../rpc/protocol/tasks.ts";
+import { batchConcurrency, opsOf, type Task, type TaskResult } from "../../rpc/protocol/tasks.ts";
 import { notLeader } from "../../rpc/transport/wire.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { abortError } from "../runtime/signals.ts";
@@ -374,7 +374,13 @@ function countMount({ mounts }: Load, { task, placement }: Queued): void {
   const taken = mounts.get(mount) ?? { urgent: 0, others: 0 };
   mounts.set(mount, taken);
   if (placement.urgent) taken.urgent++;
-  else taken.others++;
+  else taken.others += concurrencyOf(task);
+}
+
+/** Returns how many UFS calls a task may have in flight. */
+function concurrencyOf(task: Task): number {
+  const others = task.kind === "writebackOp" ? (task.others?.length ?? 0) : 0;
+  return Math.min(1 + others, batchConcurrency);
 }
 
 function leastLoaded<L extends { slots: number }>(loads: readonly L[]): L | undefined {

@@ -7,8 +7,8 @@
  *    permanently failed operation blocks others only if it is a rename or a deletion.
  * 2. The queue is read ahead until `lookAhead` operations are ready for a first attempt. Waiting
  *    and failed operations do not count, and retries get at most half the slots.
- * 3. File deletions are batched and count as a fraction of an operation. A deletion that could not
- *    run in a batch runs individually from then on.
+ * 3. File deletions and small operations are batched, and count as a fraction of an operation. One
+ *    that could not run in a batch runs individually from then on.
  * 4. Persists of one file are ordered as if they had the same path.
  */
 import { getHeapStatistics } from "node:v8";
@@ -27,8 +27,8 @@ const alwaysHeld = 4096;
  * is 1 ms per this many operations.
  */
 const pausedPerRestMs = 500;
-/** This many batched file deletions count as one operation. */
-const deletesPerOp = 8;
+/** This many batched operations count as one. */
+const batchedPerOp = 8;
 /** Consecutive failures after which an operation counts as stuck. */
 const stuckAttempts = 3;
 
@@ -51,7 +51,7 @@ export interface PendingWriteback {
   beganMs: number;
   /** The current backoff. Zero resets it to the initial value. */
   pauseMs: number;
-  /** True for a file deletion that can be batched. */
+  /** True for an operation that can be batched. */
   isBatchable: boolean;
   /** Cancels the attempt in flight. */
   cancel: AbortController | undefined;
@@ -64,9 +64,10 @@ export class MountQueue {
   readonly #pending = new Map<WritebackOpId, PendingWriteback>();
   /** Orders operations whose paths overlap. Omits permanently failed ones that block no others. */
   readonly #order = new PathOrder<WritebackOpId>();
-  /** Ready operations: first attempts, batchable deletions, and retries (FIFO). */
+  /** Ready operations: first attempts, batchable deletions, small ones, and retries (FIFO). */
   readonly #ready = new SortedIds<WritebackOpId>();
   readonly #readyFiles = new SortedIds<WritebackOpId>();
+  readonly #readySmall = new SortedIds<WritebackOpId>();
   readonly #retries = new Set<WritebackOpId>();
   /** Operations that failed permanently or keep failing. */
   readonly #stuck = new Set<PendingWriteback>();
@@ -76,7 +77,7 @@ export class MountQueue {
   /** No delayed operation is due before this monotonic time. */
   #pausedUntilMs = Infinity;
   readonly #started = new Set<PendingWriteback>();
-  readonly #startedFiles = new Set<PendingWriteback>();
+  readonly #startedInBatches = new Set<PendingWriteback>();
   readonly #failed = new Set<PendingWriteback>();
   #lastId: WritebackOpId | undefined;
 
@@ -85,9 +86,13 @@ export class MountQueue {
     return this.#lastId;
   }
 
-  /** Operations in flight or awaiting their commit, excluding batched deletions. */
+  /** Operations in flight or awaiting their commit, excluding batched ones. */
   get started(): Iterable<PendingWriteback> {
     return this.#started;
+  }
+
+  get startedInBatches(): Iterable<PendingWriteback> {
+    return this.#startedInBatches;
   }
 
   /** Number of operations that may be loaded from the metastore next. Zero if memory is low. */
@@ -153,7 +158,7 @@ export class MountQueue {
   }
 
   /** Appends a new operation, or replaces a changed one without altering its position. */
-  put(op: WritebackOp, notBeforeMs: number): void {
+  put(op: WritebackOp, notBeforeMs: number, isSmall = false): void {
     const former = this.#pending.get(op.id);
     if (former !== undefined) this.#discard(former);
     const pending: PendingWriteback = {
@@ -165,7 +170,7 @@ export class MountQueue {
       notBeforeMs,
       beganMs: 0,
       pauseMs: 0,
-      isBatchable: op.action.kind === "delete" && op.action.of === "file",
+      isBatchable: isSmall || isFileDelete(op),
       cancel: undefined,
     };
     this.#pending.set(op.id, pending);
@@ -198,9 +203,24 @@ export class MountQueue {
     return [...retries, ...this.#startFrom(this.#ready, now, max - this.#started.size, barred)];
   }
 
-  /** Starts up to `max` ready file deletions as one batch. */
-  startFiles(now: number, max: number, barred: ReadonlySet<WritebackOpId>): PendingWriteback[] {
-    return this.#startFrom(this.#readyFiles, now, max, barred);
+  /** Starts up to `max` ready file deletions with ids below `heldFrom` as one batch. */
+  startFiles(
+    now: number,
+    max: number,
+    barred: ReadonlySet<WritebackOpId>,
+    heldFrom = Infinity,
+  ): PendingWriteback[] {
+    return this.#startFrom(this.#readyFiles, now, max, barred, heldFrom);
+  }
+
+  /** As `startFiles`, for the operations that were added as small. */
+  startSmall(
+    now: number,
+    max: number,
+    barred: ReadonlySet<WritebackOpId>,
+    heldFrom: number,
+  ): PendingWriteback[] {
+    return this.#startFrom(this.#readySmall, now, max, barred, heldFrom);
   }
 
   #startFrom(
@@ -208,12 +228,13 @@ export class MountQueue {
     now: number,
     max: number,
     barred: ReadonlySet<WritebackOpId>,
+    heldFrom = Infinity,
   ): PendingWriteback[] {
     this.#takeFree();
     this.#endPauses(now);
     const started: PendingWriteback[] = [];
     for (const id of ready) {
-      if (started.length >= max) break;
+      if (started.length >= max || id >= heldFrom) break;
       if (barred.has(id)) continue;
       ready.delete(id);
       const pending = this.#pending.get(id)!;
@@ -236,12 +257,13 @@ export class MountQueue {
 
   start(pending: PendingWriteback): void {
     this.#failed.delete(pending);
-    (pending.isBatchable ? this.#startedFiles : this.#started).add(pending);
+    (pending.isBatchable ? this.#startedInBatches : this.#started).add(pending);
     pending.phase = "inFlight";
   }
 
-  /** Takes a deletion out of its batch and requeues it to run individually. */
+  /** Takes an operation out of its batch and requeues it to run individually. */
   separate(pending: PendingWriteback): void {
+    if (this.#pending.get(pending.op.id) !== pending) return;
     this.#forget(pending);
     pending.isBatchable = false;
     this.#makeReady(pending);
@@ -279,8 +301,8 @@ export class MountQueue {
   #running(): number {
     // Check only a few waiting operations, because this method is called on every enqueue.
     this.#takeFree(checksPerCount);
-    const files = this.#startedFiles.size + this.#readyFiles.size;
-    return this.#started.size + this.#ready.size + Math.ceil(files / deletesPerOp);
+    const files = this.#startedInBatches.size + this.#readyFiles.size + this.#readySmall.size;
+    return this.#started.size + this.#ready.size + Math.ceil(files / batchedPerOp);
   }
 
   #takeFree(maxChecks?: number): void {
@@ -318,8 +340,8 @@ export class MountQueue {
     this.#readyOf(pending).add(pending.op.id);
   }
 
-  #readyOf({ isBatchable, attempts }: PendingWriteback): ReadyIds {
-    if (isBatchable) return this.#readyFiles;
+  #readyOf({ op, isBatchable, attempts }: PendingWriteback): ReadyIds {
+    if (isBatchable) return isFileDelete(op) ? this.#readyFiles : this.#readySmall;
     return attempts > 0 ? this.#retries : this.#ready;
   }
 
@@ -350,7 +372,7 @@ export class MountQueue {
     if (pending.phase === "ready") this.#readyOf(pending).delete(pending.op.id);
     this.#paused.delete(pending);
     this.#started.delete(pending);
-    this.#startedFiles.delete(pending);
+    this.#startedInBatches.delete(pending);
     this.#failed.delete(pending);
     pending.phase = "waiting";
   }
@@ -360,6 +382,10 @@ export class MountQueue {
 function hasSpareHeap(): boolean {
   const { used_heap_size: usedBytes, heap_size_limit: limitBytes } = getHeapStatistics();
   return usedBytes < 0.75 * limitBytes;
+}
+
+function isFileDelete({ action }: WritebackOp): boolean {
+  return action.kind === "delete" && action.of === "file";
 }
 
 /** Whether a permanently failed operation still blocks later ones on its paths. */

@@ -5,7 +5,6 @@
  * Invariant: an attempt starts only when no earlier attempt of the same operation is running,
  * whether for this leader or an earlier one.
  */
-import { isDeepStrictEqual } from "node:util";
 import { sleepOn } from "../../lib/clock.ts";
 import { toWeirError, type WeirError, type ErrorCode } from "../../lib/errors.ts";
 import type { InodeId, LineageId, MountId, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
@@ -25,8 +24,17 @@ import { isSuperseded, takesLaterVersion } from "../state/writeback/superseded.t
 import { inodeOf, mountOf, mountsOf, mountTargetOf, touchesPath } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { conflictCommand } from "./conflicts.ts";
-import { type WritebackWork, isStillRead, laterVersion, workOf } from "./task-builder.ts";
+import {
+  type WritebackWork,
+  attemptOf,
+  done,
+  isStillRead,
+  laterVersion,
+  workOf,
+} from "./task-builder.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
+import type { WritebackPacer } from "./pacer.ts";
+import { executeBatch, isSmall, opsPerBatch } from "./small-batch.ts";
 import { deleteFileBatch } from "./batch-delete.ts";
 import { pendingWritebackOpsPage } from "../reads/listings.ts";
 import { MountQueue, pathsOf, type PendingWriteback, type StuckOps } from "./mount-queue.ts";
@@ -42,6 +50,8 @@ const inFlightPerMount = 64;
  */
 const filesPerDeleteTask = 320;
 const removalsPerMount = 4;
+/** Concurrent batches of small operations per mount. */
+const batchesPerMount = 8;
 /** Results per log entry. Small, because applying an entry blocks the event loop. */
 const resultsPerEntry = 64;
 /** The in-flight limit for an unreachable UFS, so that it does not tie up the workers. */
@@ -94,6 +104,8 @@ interface MountState {
   isUfsUnreachable: boolean;
   /** Number of batch delete tasks in flight. */
   removals: number;
+  /** Number of batches of small operations in flight. */
+  batches: number;
   /** When to check next whether later changes have made any failing operations obsolete. */
   lookMs: number;
   /** Time of the last successful operation, or the start of the leader term. */
@@ -107,6 +119,8 @@ const awaitedPauseMs = 500;
 
 export interface WritebackQueueOptions extends LeaderContext {
   readonly dispatcher: TaskDispatcher;
+  /** Without a pacer, nothing is held and only file deletions are batched. */
+  readonly pacer?: WritebackPacer | undefined;
   /**
    * Returns the layout to persist, or undefined if the file is gone. Throws `Lost` for lost data.
    */
@@ -169,7 +183,10 @@ export class WritebackQueue {
       } else if (event.kind === "writebackOpDone") {
         this.#queues.get(event.mount)?.writeback.delete(event.op);
         this.#planRound();
+      } else if (event.kind === "persistRequested") {
+        this.#options.pacer?.hurry();
       } else if (event.kind === "restoreWaits") {
+        this.#options.pacer?.hurry();
         this.#queues.get(event.mount)?.writeback.wake(event.op);
         this.#planRound();
       } else if (event.kind === "mountUpdated") {
@@ -192,6 +209,11 @@ export class WritebackQueue {
         if (op.action.kind === "migrate" && op.action.treeOp === treeOp) cancel?.abort();
       }
     }
+  }
+
+  /** Starts the operations that the pacer has released. */
+  resume(): void {
+    this.#planRound();
   }
 
   /** Rechecks a delayed operation immediately. */
@@ -243,7 +265,7 @@ export class WritebackQueue {
   persistingMs(inode?: InodeId): number {
     const now = this.#options.clock.monotonicMs();
     return [...this.#queues.values()]
-      .flatMap(({ writeback }) => [...writeback.started])
+      .flatMap(({ writeback }) => [...writeback.started, ...writeback.startedInBatches])
       .filter(
         ({ op: { action } }) =>
           action.kind === "persist" && (inode === undefined || action.inode === inode),
@@ -258,6 +280,7 @@ export class WritebackQueue {
   }
 
   #queued(mount: MountId, id: WritebackOpId): void {
+    this.#options.pacer?.queued(id);
     const queue = this.#queueOf(mount);
     const op = this.#options.reader.read(writebackOp, writebackOpKey(mount, id));
     if (op !== undefined) this.#cancelSuperseded(queue, op);
@@ -307,6 +330,7 @@ export class WritebackQueue {
         late: undefined,
         isUfsUnreachable: false,
         removals: 0,
+        batches: 0,
         lookMs: 0,
         endedMs: this.#options.clock.monotonicMs(),
         interrupted: new Set(),
@@ -317,7 +341,12 @@ export class WritebackQueue {
   }
 
   #add({ writeback }: MountState, op: WritebackOp): void {
-    if (writeback.get(op.id) === undefined) writeback.put(op, this.#notBeforeMs(op));
+    if (writeback.get(op.id) !== undefined) return;
+    const { pacer, reader } = this.#options;
+    const isBusy =
+      pacer !== undefined &&
+      (pacer.isInBurst || (mountOf(reader, op.mountId)?.pendingOps ?? 0) > inFlightPerMount);
+    writeback.put(op, this.#notBeforeMs(op), isBusy && isSmall(reader, op));
   }
 
   #notBeforeMs({ action, queuedMs, mountId }: WritebackOp): number {
@@ -364,14 +393,61 @@ export class WritebackQueue {
       ending === undefined ? 0 : isUfsUnreachable ? inFlightUnreachable : inFlightPerMount;
     const barred = ending ?? new Set();
     for (const pending of writeback.startReady(now, max, barred)) void this.#execute(pending);
-    if (ending !== undefined) this.#startFiles(queue, now, barred);
+    if (ending !== undefined) {
+      this.#startFiles(queue, now, barred);
+      this.#startSmall(queue, now, barred);
+    }
     return writeback.pausedUntilMs;
+  }
+
+  #startSmall(queue: MountState, now: number, barred: ReadonlySet<WritebackOpId>): void {
+    const { writeback } = queue;
+    const heldFrom = this.#options.pacer?.heldFrom ?? Infinity;
+    const separate = (pending: PendingWriteback) => {
+      writeback.separate(pending);
+      this.#planRound();
+    };
+    while (queue.batches < batchesPerMount) {
+      const batch = writeback.startSmall(now, opsPerBatch, barred, heldFrom);
+      if (batch.length === 0) return;
+      if (queue.isUfsUnreachable) {
+        batch.forEach(separate);
+        continue;
+      }
+      for (const pending of batch) pending.beganMs = now;
+      queue.batches++;
+      void executeBatch(batch, {
+        ...this.#options,
+        separate,
+        commit: async (ended, commands) => {
+          await this.#untilCommit(batch[0]!.op);
+          await this.#propose(ended, commands);
+          for (const { op } of ended) this.#forgetInterruption(op);
+        },
+        onResponse: () => this.#setReachable(batch[0]!.op, true),
+        onFailure: (pending, error) => {
+          if (writeback.get(pending.op.id) === pending) this.#failed(pending, error);
+        },
+      }).finally(() => {
+        queue.batches--;
+        this.#planRound();
+      });
+    }
+  }
+
+  async #untilCommit({ id, queuedMs = 0 }: WritebackOp): Promise<void> {
+    await this.#options.pacer?.untilCommit(id, this.#options.clusterTimeMs() - queuedMs);
   }
 
   #startFiles(queue: MountState, now: number, barred: ReadonlySet<WritebackOpId>): void {
     const { writeback } = queue;
     while (queue.removals < removalsPerMount) {
-      const started = writeback.startFiles(now, filesPerDeleteTask, barred);
+      const started = writeback.startFiles(
+        now,
+        filesPerDeleteTask,
+        barred,
+        this.#options.pacer?.heldFrom,
+      );
       if (started.length === 0) return;
       // Delete open files separately, because the UFS may first have to copy them for readers.
       const isHeld = ({ op }: PendingWriteback) => isStillRead(this.#options, op);
@@ -458,7 +534,8 @@ export class WritebackQueue {
         await this.#propose([pending], [done(op, {})]);
         return;
       }
-      await this.#recordUpload(op, work);
+      const attempt = attemptOf(op, work);
+      if (attempt.length > 0) await this.#options.propose(attempt, leaderTerm.signal);
       const result = await dispatcher.run(
         { kind: "writebackOp", op: op.id, mount: mountTargetOf(mount), action: work.action },
         { prefer: work.prefer, urgent: false, cancel: cancel.signal },
@@ -482,20 +559,6 @@ export class WritebackQueue {
     } finally {
       pending.cancel = undefined;
     }
-  }
-
-  /**
-   * Records an upload's size and mtime in the Raft log before it starts. If the result is lost, the
-   * retry can then tell the uploaded object from a change made outside Weir.
-   */
-  async #recordUpload({ id: op }: WritebackOp, { action }: WritebackWork): Promise<void> {
-    if (action.kind !== "persist") return;
-    const upload = { size: action.layout.status.size, mtime: action.mtime };
-    if (isDeepStrictEqual(action.base?.uploads.at(-1), upload)) return;
-    await this.#options.propose(
-      [{ kind: "ufsAttempt", op, ...upload }],
-      this.#options.leaderTerm.signal,
-    );
   }
 
   /** Resolves a conflict with a change in the UFS. The adjusted operation is then retried. */
@@ -526,6 +589,7 @@ export class WritebackQueue {
       const { errors, aside, skipped } = await deleteFileBatch(ops, mount, this.#options);
       this.#setReachable(first!.op, true);
       const gone = files.filter(({ op }) => !errors.has(op.id));
+      await this.#untilCommit(first!.op);
       for (const batch of batchesOf(gone, resultsPerEntry)) {
         const removed = batch.map(({ op: { id } }) => ({
           op: id,
@@ -675,14 +739,6 @@ export class WritebackQueue {
     }
     this.#planRound();
   }
-}
-
-function done(
-  { id }: WritebackOp,
-  result: Partial<Omit<Extract<Command, { kind: "ufsDone" }>, "kind">>,
-): Command {
-  const { fingerprint, aside, error, written, stored, skipped } = result;
-  return { kind: "ufsDone", op: id, fingerprint, error, aside, written, stored, skipped };
 }
 
 /** Whether a file that is open for writing has changed since its persist was queued. */

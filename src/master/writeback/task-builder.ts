@@ -1,4 +1,6 @@
 /** Builds the worker task for a write-back operation from the current state. */
+import { isDeepStrictEqual } from "node:util";
+import type { Command } from "../../rpc/protocol/commands.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { isExchangePath, isUnlinkedPath, unlinkedPath } from "../../lib/reserved-names.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
@@ -170,6 +172,26 @@ export function laterVersion(
   if (op.action.kind !== "persist" || action.kind !== "persist") return {};
   const { version, size } = action.layout.status;
   return version === op.action.version ? {} : { written: { version, size } };
+}
+
+/**
+ * Returns the command, if any, that must be committed before the work starts. It records an
+ * upload's size and mtime, so that a retry can tell the object from a change made outside Weir.
+ */
+export function attemptOf({ id: op }: WritebackOp, { action }: WritebackWork): Command[] {
+  if (action.kind !== "persist") return [];
+  const upload = { size: action.layout.status.size, mtime: action.mtime };
+  if (isDeepStrictEqual(action.base?.uploads.at(-1), upload)) return [];
+  return [{ kind: "ufsAttempt", op, ...upload }];
+}
+
+/** Returns the command that ends an operation. */
+export function done(
+  { id }: WritebackOp,
+  result: Partial<Omit<Extract<Command, { kind: "ufsDone" }>, "kind">>,
+): Command {
+  const { fingerprint, aside, error, written, stored, skipped } = result;
+  return { kind: "ufsDone", op: id, fingerprint, error, aside, written, stored, skipped };
 }
 
 function anywhere(action: UfsAction): WritebackWork {

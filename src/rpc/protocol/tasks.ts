@@ -178,6 +178,8 @@ export const task = union({
     op: unsigned<WritebackOpId>(),
     mount: mountTarget,
     action: ufsAction,
+    /** Further operations, which make the task a batch. They may run in any order. */
+    others: appended(list(struct({ op: unsigned<WritebackOpId>(), action: ufsAction }))),
   },
   /** Uploads one block file, described by `layout`, to the UFS as a staging object. */
   stage: { taskId: unsigned(), mount: mountTarget, path: name, layout: fileLayout },
@@ -254,9 +256,25 @@ export type Task = Infer<typeof task>;
 export function opsOf({
   op,
   action,
+  others = [],
 }: Extract<Task, { kind: "writebackOp" }>): readonly WritebackOpId[] {
-  return action.kind === "deleteFiles" ? action.files.map((file) => file.op) : [op];
+  return action.kind === "deleteFiles"
+    ? action.files.map((file) => file.op)
+    : [op, ...others.map((each) => each.op)];
 }
+
+/** Operations of one batch that a worker runs at a time. */
+export const batchConcurrency = 8;
+
+/** The result of one operation of a batch: an error, or the fields of `ufsDone`. */
+const batchOutcome = struct({
+  fingerprint: appended(text),
+  stored: appended(objectVersion),
+  skipped: appended(boolean),
+  obstacle: appended(ufsObstacle),
+  error: appended(struct({ code: text, message: text })),
+});
+export type BatchOutcome = Infer<typeof batchOutcome>;
 
 export const taskResult = union({
   listed: {
@@ -289,6 +307,8 @@ export const taskResult = union({
     skipped: appended(boolean),
     /** The conflict that blocked the operation. The leader must resolve it before a retry. */
     obstacle: appended(ufsObstacle),
+    /** For a task with `others`: the result of each operation, in order. */
+    batch: appended(list(batchOutcome)),
   },
   jobDone: {
     taskId: unsigned(),

@@ -10,7 +10,7 @@ import type { UfsAttributes } from "../types.ts";
 import { openNoFollow } from "./anchor.ts";
 import { secondsOf, timestampOf } from "./stat.ts";
 
-const fileBits = 0o1777;
+export const fileBits = 0o1777;
 /**
  * Mode bits that may be set on a directory. Unlike on a file, setgid is safe here, because it only
  * selects the group of new files.

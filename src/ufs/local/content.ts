@@ -173,7 +173,7 @@ export async function publish(
 }
 
 /** Returns whether a chunk is all zeros. Such chunks are skipped to keep sparse files sparse. */
-function isHole(chunk: Uint8Array): boolean {
+export function isHole(chunk: Uint8Array): boolean {
   if (chunk.length < smallestHoleBytes || chunk[0] !== 0) return false;
   // The first byte is zero, so the chunk is all zeros if every byte equals its predecessor.
   return Buffer.compare(chunk.subarray(1), chunk.subarray(0, -1)) === 0;

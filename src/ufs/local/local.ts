@@ -26,6 +26,7 @@ import {
   temporaryName,
 } from "./content.ts";
 import { LocalDirectories } from "./directories.ts";
+import { createFiles } from "./batch-create.ts";
 import { removeFiles } from "./batch-delete.ts";
 import { readProperties } from "./xattrs.ts";
 import { LocalListing } from "./listing.ts";
@@ -45,6 +46,8 @@ import {
 } from "../paths.ts";
 import type {
   Conditional,
+  CreateOptions,
+  NewFile,
   FileDeleteResult,
   FileToRemove,
   OperationControl,
@@ -193,6 +196,14 @@ export class LocalFileSystem implements UnderFileSystem {
     return this.#directories.changing(parent, operation, (anchor) =>
       replaceFile(anchor, name, source, { ...options, inPlace: isStagingPath(path) }, operation),
     );
+  }
+
+  createFiles(files: readonly NewFile[], options: CreateOptions): Promise<(string | undefined)[]> {
+    const operation = cannot(this, "write files under", "");
+    return createFiles(this.#directories.changes(operation), files, options, (path) => {
+      rejectExchangePath(path, operation);
+      return this.#target(path, operation).name;
+    });
   }
 
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {

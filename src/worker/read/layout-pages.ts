@@ -30,6 +30,10 @@ export async function* layoutPages(
   ask: AskForLayout,
   signal: AbortSignal,
 ): AsyncGenerator<FileLayout, void> {
+  if (first.end === undefined) {
+    yield first;
+    return;
+  }
   const ending = new AbortController();
   const going = AbortSignal.any([signal, ending.signal]);
   const pageAfter = async (before: FileLayout | undefined) => {
@@ -54,7 +58,7 @@ export async function* layoutPages(
     ahead.push(last);
   };
   try {
-    if (first.end !== undefined) for (let pages = 0; pages < maxAhead; pages++) askAhead();
+    for (let pages = 0; pages < maxAhead; pages++) askAhead();
     yield first;
     for (let next = ahead.shift(); next !== undefined; next = ahead.shift()) {
       const page = await next;

@@ -13,6 +13,7 @@ import { compact, type CompactOptions } from "./rewrite-task.ts";
 import { copyBlockFile, type CopyOptions } from "./replicate-task.ts";
 import { type JobOptions, runJob, type RunJobTask } from "../jobs/attempt.ts";
 import { deleteStaging, stage } from "../writeback/staging-tasks.ts";
+import { performBatch } from "../writeback/batch.ts";
 import type { UfsMounts } from "./ufs-mounts.ts";
 import { type FileSources, WritebackExecutor } from "../writeback/executor.ts";
 import type { Attempt } from "./task-table.ts";
@@ -78,6 +79,11 @@ export class TaskExecutor {
       }
       case "writebackOp": {
         const ufs = this.#options.mounts.use(task.mount);
+        if (task.others !== undefined) {
+          const actions = [task, ...task.others].map(({ action }) => action);
+          const batch = await performBatch(actions, ufs, this.#options, attempt);
+          return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, batch };
+        }
         const done = await new WritebackExecutor(ufs, this.#options, attempt).perform(task.action);
         return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, ...done };
       }

@@ -14,6 +14,7 @@ import { Layouts } from "../../../src/master/reads/layouts.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
 import { PendingMoves } from "../../../src/master/reads/pending-moves.ts";
 import { TaskDispatcher } from "../../../src/master/workers/task-dispatcher.ts";
+import { WritebackPacer } from "../../../src/master/writeback/pacer.ts";
 import { WritebackQueue } from "../../../src/master/writeback/queue.ts";
 import { WorkerRegistry } from "../../../src/master/workers/registry.ts";
 import { inodeOf, workerOf } from "../../../src/master/state/core/queries.ts";
@@ -91,6 +92,12 @@ class Leader {
       silentMs: (worker) => registry.silentMs(worker),
     });
     this.queue = new WritebackQueue({
+      pacer: new WritebackPacer({
+        clock,
+        // Without delays, more batches run while the faults last.
+        mayDelay: () => term % 2 === 0,
+        onRelease: () => this.queue.resume(),
+      }),
       resync: () => undefined,
       reader: world.slowly(machine.state),
       dispatcher: this.dispatcher,

@@ -1,0 +1,110 @@
+/**
+ * Paces write-back during a burst of changes, such as the extraction of an archive. Small
+ * operations are held and released together, so that they form large batches. Their commands then
+ * share log entries with the clients' commands. None of this is replicated.
+ *
+ * Invariants
+ * 1. An operation is held for at most `maxHoldMs`, and not delayed at all from the age of
+ *    `maxDelayMs`. A chain of dependent operations therefore does not add up delays.
+ * 2. All delays end when the burst pauses, or when somebody waits for write-back.
+ */
+import type { Clock } from "../../lib/clock.ts";
+import type { WritebackOpId } from "../../lib/ids.ts";
+
+/** A burst begins with this many operations, and ends with a gap of `burstGapMs`. */
+const burstOps = 6;
+const burstGapMs = 1000;
+/** A pause of this length releases the held operations. */
+const quietMs = 250;
+const maxHoldMs = 2000;
+const maxDelayMs = 5000;
+/** Below `fullQueue`, so that held operations never stall a recursive removal. */
+const maxHeldOps = 4096;
+
+export interface PacerOptions {
+  readonly clock: Clock;
+  /** Returns false if delays are disabled, or unpersisted data is filling the cache. */
+  readonly mayDelay: () => boolean;
+  readonly onRelease: () => void;
+}
+
+export class WritebackPacer {
+  readonly #options: PacerOptions;
+  /** Number of operations in the current burst, and the time of the last one. */
+  #count = 0;
+  #lastMs = -Infinity;
+  #lastId = 0;
+  /** Somebody waits for the operations up to this id. */
+  #awaitedId = 0;
+  #held: WritebackOpId[] = [];
+  #cancelTimer: (() => void) | undefined;
+  readonly #commits = new Set<() => void>();
+
+  constructor(options: PacerOptions) {
+    this.#options = options;
+  }
+
+  get isInBurst(): boolean {
+    return this.#count >= burstOps;
+  }
+
+  /** Batches must not start operations with this id or a higher one. */
+  get heldFrom(): number {
+    return this.#held[0] ?? Infinity;
+  }
+
+  /** Records a newly queued operation. Ids must increase. */
+  queued(id: WritebackOpId): void {
+    const nowMs = this.#options.clock.monotonicMs();
+    this.#count = nowMs - this.#lastMs < burstGapMs ? this.#count + 1 : 1;
+    this.#lastMs = nowMs;
+    this.#lastId = id;
+    if (!this.isInBurst) return;
+    this.#held.push(id);
+    if (this.#held.length === 1) this.#holdUntil(nowMs + maxHoldMs);
+    else if (this.#held.length >= maxHeldOps) this.#release();
+  }
+
+  /** Ends all delays of the operations queued so far. Returns those that were held. */
+  hurry(): readonly WritebackOpId[] {
+    const held = this.#held;
+    this.#awaitedId = this.#lastId;
+    if (held.length > 0) this.#release();
+    this.commitNow();
+    return held;
+  }
+
+  /** Lets the waiting commands proceed. Called when a client's request is about to be proposed. */
+  commitNow(): void {
+    for (const proceed of this.#commits) proceed();
+  }
+
+  /** Resolves when the commands of a batch should be proposed, given its oldest operation. */
+  async untilCommit(id: WritebackOpId, ageMs: number): Promise<void> {
+    const { clock, mayDelay } = this.#options;
+    const waitMs = Math.min(this.#lastMs + quietMs - clock.monotonicMs(), maxDelayMs - ageMs);
+    if (!this.isInBurst || id <= this.#awaitedId || waitMs <= 0 || !mayDelay()) return;
+    await new Promise<void>((resolve) => {
+      const proceed = () => {
+        cancel();
+        this.#commits.delete(proceed);
+        resolve();
+      };
+      const cancel = clock.after(waitMs, proceed);
+      this.#commits.add(proceed);
+    });
+  }
+
+  #holdUntil(latestMs: number): void {
+    const { clock, mayDelay } = this.#options;
+    const waitMs = Math.min(this.#lastMs + quietMs, latestMs) - clock.monotonicMs();
+    if (waitMs <= 0 || !mayDelay()) this.#release();
+    else this.#cancelTimer = clock.after(waitMs, () => this.#holdUntil(latestMs));
+  }
+
+  #release(): void {
+    this.#cancelTimer?.();
+    this.#held = [];
+    this.#options.onRelease();
+  }
+}

@@ -1,0 +1,167 @@
+/**
+ * Executes small, independent write-back operations of one mount together: one log entry records
+ * the attempts, and each worker gets one task, whose results take one more entry. An operation that
+ * turns out to be unusual leaves the batch and runs individually.
+ */
+import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { PointReader } from "../metastore/types.ts";
+import type { LeaderContext } from "../runtime/leader-loop.ts";
+import type { WritebackOp } from "../state/core/model.ts";
+import { inodeOf, mountOf, mountTargetOf } from "../state/core/queries.ts";
+import { targetPathOf } from "../state/writeback/base-versions.ts";
+import { isSuperseded } from "../state/writeback/superseded.ts";
+import { failureOf } from "../ufs-sync/ufs-lister.ts";
+import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import type { PendingWriteback } from "./mount-queue.ts";
+import { attemptOf, done, laterVersion, workOf, type WritebackWork } from "./task-builder.ts";
+
+/** Leaves room for clients' commands in a log entry of 128. */
+export const opsPerBatch = 120;
+/** These limits bound a batch's duration, its memory on the worker and the size of its task. */
+const maxFileBytes = 128 * 1024;
+const maxExtents = 8;
+const maxPathBytes = 1024;
+
+export interface BatchOptions extends LeaderContext {
+  readonly dispatcher: TaskDispatcher;
+  readonly layoutOf: (op: WritebackOp) => Promise<FileLayout | undefined>;
+  readonly isAwaited: (op: WritebackOp) => boolean;
+  readonly isNeeded: (inode: InodeId) => boolean;
+  readonly resync: (mount: MountId, path: string) => void;
+  /** Requeues an operation to run individually. */
+  readonly separate: (pending: PendingWriteback) => void;
+  /** Commits commands, which finish the operations in `ended`. */
+  readonly commit: (ended: readonly PendingWriteback[], commands: Command[]) => Promise<void>;
+  /** Called when the UFS has executed an operation. */
+  readonly onResponse: () => void;
+  readonly onFailure: (pending: PendingWriteback, error: WeirError) => void;
+}
+
+interface Prepared {
+  readonly pending: PendingWriteback;
+  readonly work: WritebackWork;
+}
+
+/** Returns whether an operation is quick enough to share a task with others. */
+export function isSmall(reader: PointReader, { action, failed }: WritebackOp): boolean {
+  if (action.kind === "rename" || action.kind === "migrate" || failed !== undefined) return false;
+  if (action.path.length > maxPathBytes) return false;
+  if (action.kind === "delete") return action.of === "emptyDirectory";
+  const file = inodeOf(reader, action.inode);
+  if (file?.kind !== "file") return true;
+  if (file.size > maxFileBytes) return false;
+  return action.kind !== "persist" || (file.source === undefined && file.extentCount <= maxExtents);
+}
+
+/** Ends each operation's attempt through `commit`, `separate` or `onFailure`. Never rejects. */
+export async function executeBatch(
+  batch: readonly PendingWriteback[],
+  options: BatchOptions,
+): Promise<void> {
+  const works = await Promise.all(
+    batch.map(({ op }) => prepare(op, options).catch(() => "unusual" as const)),
+  );
+  const prepared: Prepared[] = [];
+  const obsolete: PendingWriteback[] = [];
+  for (const [i, pending] of batch.entries()) {
+    const work = works[i];
+    if (work === "unusual") options.separate(pending);
+    else if (work === undefined) obsolete.push(pending);
+    else prepared.push({ pending, work });
+  }
+  const commands = [
+    ...obsolete.map(({ op }) => done(op, {})),
+    ...prepared.flatMap(({ pending, work }) => attemptOf(pending.op, work)),
+  ];
+  try {
+    if (commands.length > 0) await options.commit(obsolete, commands);
+  } catch (thrown) {
+    fail([...obsolete, ...prepared.map(({ pending }) => pending)], thrown, options);
+    return;
+  }
+  await Promise.all(byWorker(prepared).map((share) => run(share, options)));
+}
+
+/** Returns an operation's work, or undefined if it is obsolete. */
+async function prepare(
+  op: WritebackOp,
+  options: BatchOptions,
+): Promise<WritebackWork | "unusual" | undefined> {
+  if (isSuperseded(options.reader, op)) return undefined;
+  if (options.isAwaited(op)) return "unusual";
+  const work = await workOf(options, op, () => options.layoutOf(op));
+  // The file may have grown since the operation was queued.
+  return isSmall(options.reader, op) ? work : "unusual";
+}
+
+/** The operations of one task, and the workers that hold the data of all of them. */
+interface Share {
+  readonly members: Prepared[];
+  prefer: readonly WorkerId[];
+}
+
+/** Divides a batch among few workers, so that each reads its own replicas. */
+function byWorker(prepared: readonly Prepared[]): Share[] {
+  const shares: Share[] = [];
+  for (const each of prepared) {
+    const holders = each.work.prefer;
+    const suits = (worker: WorkerId) => holders.length === 0 || holders.includes(worker);
+    const share = shares.find(({ prefer }) => prefer.length === 0 || prefer.some(suits));
+    if (share === undefined) shares.push({ members: [each], prefer: holders });
+    else {
+      share.members.push(each);
+      share.prefer = share.prefer.length === 0 ? holders : share.prefer.filter(suits);
+    }
+  }
+  return shares;
+}
+
+async function run({ members, prefer }: Share, options: BatchOptions): Promise<void> {
+  const { reader, dispatcher, leaderTerm } = options;
+  const left = new Set(members.map(({ pending }) => pending));
+  const oldest = members[0]!.pending.op;
+  const mount = mountOf(reader, oldest.mountId);
+  if (mount === undefined) return;
+  try {
+    const [first, ...others] = members.map(({ pending, work }) => ({
+      op: pending.op.id,
+      action: work.action,
+    }));
+    const result = await dispatcher.run(
+      { kind: "writebackOp", mount: mountTargetOf(mount), ...first!, others },
+      { prefer, urgent: false },
+      leaderTerm.signal,
+    );
+    if (result.kind !== "ufsDone" || result.batch?.length !== members.length) {
+      throw failureOf(result, `Cannot write back "${targetPathOf(oldest)}" and others`);
+    }
+    const commands: Command[] = [];
+    const skipped: WritebackOp[] = [];
+    for (const [i, { pending, work }] of members.entries()) {
+      const { error, obstacle, ...outcome } = result.batch[i]!;
+      if (error === undefined && obstacle === undefined) {
+        commands.push(done(pending.op, { ...outcome, ...laterVersion(pending.op, work) }));
+        if (outcome.skipped === true) skipped.push(pending.op);
+        continue;
+      }
+      left.delete(pending);
+      if (error === undefined) options.separate(pending);
+      else options.onFailure(pending, new WeirError(knownCode(error.code), error.message));
+    }
+    if (commands.length === 0) return;
+    options.onResponse();
+    await options.commit([...left], commands);
+    for (const op of skipped) options.resync(op.mountId, targetPathOf(op));
+  } catch (thrown) {
+    fail(left, thrown, options);
+  }
+}
+
+function fail(batch: Iterable<PendingWriteback>, thrown: unknown, options: BatchOptions): void {
+  if (options.leaderTerm.signal.aborted) return;
+  const error = toWeirError(thrown, "Cannot write back to the UFS");
+  for (const pending of batch) options.onFailure(pending, error);
+}

@@ -1,0 +1,82 @@
+/**
+ * Executes a batch of small, independent write-back operations. New files in a local UFS are
+ * created together. Everything else, including a file for which that fails, runs as it would alone.
+ *
+ * Invariant: a batch ends only after all its operations have ended. If one leaves a UFS call
+ * running, the whole task fails, so that the leader waits for that call before any retry.
+ */
+import pMap from "p-map";
+import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { batchConcurrency, type BatchOutcome, type UfsAction } from "../../rpc/protocol/tasks.ts";
+import type { NewFile, UnderFileSystem } from "../../ufs/types.ts";
+import type { Attempt } from "../tasks/task-table.ts";
+import { type FileSources, WritebackExecutor } from "./executor.ts";
+
+const limit = { concurrency: batchConcurrency };
+
+/** Returns each action's result, in order. @throws WeirError if the results are unknown */
+export async function performBatch(
+  actions: readonly UfsAction[],
+  ufs: UnderFileSystem,
+  sources: FileSources,
+  attempt: Attempt,
+): Promise<BatchOutcome[]> {
+  const created = await createNewFiles(actions, ufs, sources, attempt);
+  let hang: WeirError | undefined;
+  let timeout: BatchOutcome | undefined;
+  const executor = new WritebackExecutor(ufs, sources, {
+    ...attempt,
+    onStillRunning: (ended) => {
+      const code = attempt.signal.aborted ? "Cancelled" : "DeadlineExceeded";
+      hang = new WeirError(code, `Cannot write to ${ufs.uri}: a call has not returned`);
+      attempt.onStillRunning(ended);
+    },
+  });
+  const perform = (action: UfsAction) =>
+    executor.perform(action).catch((thrown: unknown) => {
+      const { code, message } = toWeirError(thrown, "Cannot write back to the UFS");
+      const outcome = { error: { code, message } };
+      // Give up the remaining operations, or their timeouts would add up.
+      if (hasCode(thrown, "DeadlineExceeded")) timeout = outcome;
+      return outcome;
+    });
+  const outcomes = await pMap(
+    actions,
+    (each) => created.get(each) ?? timeout ?? perform(each),
+    limit,
+  );
+  if (hang !== undefined) throw hang;
+  return outcomes;
+}
+
+/** Returns the results of the uploads that `createFiles` could perform. */
+async function createNewFiles(
+  actions: readonly UfsAction[],
+  ufs: UnderFileSystem,
+  { readFile }: FileSources,
+  attempt: Attempt,
+): Promise<Map<UfsAction, BatchOutcome>> {
+  const created = new Map<UfsAction, BatchOutcome>();
+  if (ufs.createFiles === undefined || !ufs.uri.startsWith("file:")) return created;
+  const files: (NewFile & { readonly action: UfsAction })[] = [];
+  let isReadable = true;
+  const read = async (action: UfsAction) => {
+    if (!isReadable || action.kind !== "persist" || action.base?.object !== undefined) return;
+    const { path, layout } = action;
+    const chunks: Uint8Array[] = [];
+    for await (const chunk of readFile(layout, attempt.signal)) chunks.push(chunk);
+    const bytes = chunks.length === 1 ? chunks[0]! : Buffer.concat(chunks);
+    if (bytes.length === layout.status.size)
+      files.push({ action, path, attributes: action, bytes });
+  };
+  await pMap(actions, (action) => read(action).catch(() => (isReadable = false)), limit);
+  if (files.length === 0) return created;
+  const fingerprints = await ufs.createFiles(files, { ...attempt, ...limit });
+  for (const [i, { action, attributes, bytes }] of files.entries()) {
+    const fingerprint = fingerprints[i];
+    if (fingerprint === undefined) continue;
+    const { mtime, mode } = attributes;
+    created.set(action, { fingerprint, stored: { fingerprint, size: bytes.length, mtime, mode } });
+  }
+  return created;
+}

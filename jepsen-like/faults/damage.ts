@@ -59,7 +59,7 @@ export function damageStrikes(victims: Victims) {
     "damage-blocks": async (random) => {
       const worker = workers[0]!;
       const tiers = ["mem", "ssd"].map((tier) => join(directory, worker.name, tier, "block-files"));
-      const paths = (await Promise.all(tiers.map((tier) => filesIn(tier, /\d\.\d/)))).flat();
+      const paths = (await Promise.all(tiers.map((tier) => filesIn(tier, /\d\.\d|pack-/)))).flat();
       if (paths.length === 0) return undefined;
       const isDown = random.below(2) === 0;
       if (isDown) await kill(worker);

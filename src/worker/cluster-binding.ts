@@ -45,6 +45,7 @@ export async function bindToCluster(
         "dropping cached replicas of another cluster",
       );
       blockStore.dropCache(directory);
+      await blockStore.settle();
     }
     await directory.writeText("cluster", clusterId);
   }

@@ -113,7 +113,7 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     blockStore.touch(blockFile);
     if (promote === true) blockStore.promoteSoon(blockFile);
     leases.take(connection.id, blockFile);
-    const offset = block.blockIndex * blockStore.blockSizeBytes;
+    const offset = blockFile.offset + block.blockIndex * blockStore.blockSizeBytes;
     return { address: { path, offset, length, leaseMs: leases.leaseMs, fileId: file.ino } };
   });
 

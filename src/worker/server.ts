@@ -18,6 +18,7 @@ import { NatsAccount } from "../security/nats-account.ts";
 import { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import { RpcServer } from "../rpc/transport/server.ts";
 import { openUfs } from "../ufs/open.ts";
+import { watchPacks } from "./packs/compaction.ts";
 import { Balancer } from "./tiers/balancer.ts";
 import { BlockLoader } from "./read/block-loader.ts";
 import { WorkerBlockService } from "./block-service.ts";
@@ -365,6 +366,7 @@ export async function startWorker(
     void emptyFailingDisks(disks, stopping.signal);
     void watchFreeSpace({ tiers, clock: systemClock }, stopping.signal);
     void new Balancer(disks).run(stopping.signal);
+    void watchPacks(disks, stopping.signal);
     void scrub({ ...disks, bytesPerSecond: own.scrubBytesPerSecond }, stopping.signal);
     // Wait briefly for the NATS subscriptions. Continue on timeout: local I/O needs no NATS.
     await connection.subscribed(natsWaitMs).catch(() => undefined);

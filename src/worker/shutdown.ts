@@ -21,6 +21,8 @@ const moveAfterMs = 2000;
 const handOffTimeoutMs = 10_000;
 /** Number of block files synced at once. Concurrent fsyncs can share one journal commit. */
 const syncConcurrency = 8;
+/** The same for packed block files, which share the fsyncs of their pack. */
+const packedConcurrency = 128;
 
 interface ShutdownParts {
   readonly blockStore: BlockStore;
@@ -78,6 +80,8 @@ export async function secureDirtyData(parts: ShutdownParts, stateDir: string): P
   if (left.length === 0) return;
   const bytes = left.reduce((sum, blockFile) => sum + blockFile.bytes, 0);
   try {
+    // Packs are saved whole, so finish deleting records first.
+    await parts.blockStore.settle();
     await saveBlockFiles(left, stateDir);
   } catch (error) {
     const risk = "start this worker again before the machine reboots";
@@ -99,6 +103,11 @@ async function moveToDisk({ blockStore, writers, logger }: ShutdownParts): Promi
       logger.debug({ err, blockFile: blockFile.key }, "cannot put a block file on a disk tier");
     });
   };
-  await pMap(dirty, sync, { concurrency: syncConcurrency });
+  const packed = dirty.filter(({ record }) => record !== undefined);
+  const others = dirty.filter(({ record }) => record === undefined);
+  await Promise.all([
+    pMap(packed, sync, { concurrency: packedConcurrency }),
+    pMap(others, sync, { concurrency: syncConcurrency }),
+  ]);
   return dirty.filter((blockFile) => isDirty(blockFile) && !blockFile.directory.persistent);
 }

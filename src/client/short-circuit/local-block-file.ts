@@ -48,7 +48,8 @@ export class LocalBlockFile {
 
   /** Fills `target` from `position`. Returns false on a short read, disk error or timeout. */
   async read(target: Uint8Array, position: number): Promise<boolean> {
-    if (this.#retired) return false;
+    // In a pack file, the bytes after `length` belong to other files.
+    if (this.#retired || position + target.length > this.length) return false;
     if (this.#inMemory) {
       return (
         readSync(this.#file.fd, target, 0, target.length, this.#base + position) === target.length

@@ -34,6 +34,23 @@ export async function writeAll(
   }
 }
 
+/** Writes all `pieces`, with a single writev if possible, and returns their total length. */
+export async function writeAllFully(
+  file: Pick<TierFile, "write" | "writev">,
+  pieces: readonly Uint8Array[],
+  position: number,
+): Promise<number> {
+  let length = 0;
+  let left = pieces.length > 1 ? (await file.writev(pieces, position)).bytesWritten : 0;
+  for (const piece of pieces) {
+    const written = Math.min(left, piece.length);
+    left -= written;
+    await writeAll(file, piece.subarray(written), position + length + written);
+    length += piece.length;
+  }
+  return length;
+}
+
 /** Awaits a system call. Returns undefined if it fails with one of the errno `codes`. */
 export function ignoring<T>(call: Promise<T>, ...codes: string[]): Promise<T | undefined> {
   return call.catch((error: unknown) => {

@@ -18,6 +18,8 @@ import { writeAll } from "../../lib/os/file-io.ts";
 export interface Opened<F> {
   readonly file: F;
   readonly path: string;
+  /** Position of the block file in `file`. */
+  readonly offset: number;
 }
 
 export interface ReplicaChecksOptions {
@@ -132,14 +134,15 @@ export class ReplicaChecks {
       for (const [index, block] of [...blockFile.blocks]) this.note(blockFile, index, block, error);
       return;
     }
-    const { file, path } = opened;
+    const { file, path, offset } = opened;
     // Stop if the block file is dropped or moved. A move verifies all checksums itself.
     const isOver = () => blockFile.dropped || blockFile.path !== path;
     try {
       for (const [index, block] of [...blockFile.blocks]) {
         let isSound = true;
         let cause: unknown;
-        for await (const piece of checkBlock(file, index * blockFile.blockSizeBytes, block)) {
+        const position = offset + index * blockFile.blockSizeBytes;
+        for await (const piece of checkBlock(file, position, block)) {
           if (piece.damaged.length > 0) isSound = false;
           cause ??= piece.cause;
           await rateLimit?.(piece.length);
@@ -175,7 +178,7 @@ async function repairBlock(
 ): Promise<void> {
   const { directory, key } = blockFile;
   const block = blockFile.blocks.get(blockIndex)!;
-  const position = blockIndex * blockFile.blockSizeBytes;
+  const position = blockFile.offset + blockIndex * blockFile.blockSizeBytes;
   const file = await directory.openFile(blockFile.path, "r+");
   try {
     for await (const { damaged } of checkBlock(file, position, block)) {
@@ -186,7 +189,8 @@ async function repairBlock(
         // and then supplies only the start of the checksummed range.
         await fill(file, unit, position + offset);
         let filled = 0;
-        for await (const bytes of read({ offset: position + offset, length: unit.length })) {
+        const from = blockIndex * blockFile.blockSizeBytes + offset;
+        for await (const bytes of read({ offset: from, length: unit.length })) {
           unit.set(bytes, filled);
           filled += bytes.length;
         }
@@ -199,7 +203,7 @@ async function repairBlock(
         await trackErrors(writeAll(file, unit, position + offset));
       }
     }
-    if (directory.persistent) await trackErrors(file.datasync());
+    if (directory.persistent) await trackErrors(blockFile.record?.pack.sync() ?? file.datasync());
   } finally {
     await file.close();
   }

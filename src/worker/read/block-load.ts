@@ -10,7 +10,7 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import type { Demand } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { BlockChecksums, type BlockInfo } from "../../blocks/block-checksums.ts";
-import { writeAllFully } from "../storage/data-files.ts";
+import { writeAllFully } from "../../lib/os/file-io.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
 
 const pieceBytes = 512 * 1024;
@@ -50,9 +50,9 @@ export class Load {
     });
   }
 
-  /** Whether the block is being written to a tier file. */
-  get isCached(): boolean {
-    return this.#file !== undefined;
+  /** Whether the block is being written to a tier file, or there is a failure to report. */
+  get isWorthAwaiting(): boolean {
+    return this.#file !== undefined || this.#failure !== undefined;
   }
 
   /** All bytes of a small block; undefined for others. */
@@ -105,6 +105,7 @@ export class Load {
     if (this.#finished) return;
     this.#finished = true;
     this.#failure = failure;
+    this.markBegun();
     this.#markEnded();
     this.#wake();
   }

@@ -45,7 +45,7 @@ const leadMs = 1000;
 /** `isPreload` marks a load that no reader asked for, which is not a cache miss. */
 type Source = NonNullable<BlockRead["ufs"]> &
   Pick<ReadOptions, "onAttributes"> & { readonly isPreload?: true };
-type Block = Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength">;
+type Block = Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength" | "promote">;
 /** Reads a block from other workers. The stream may end early. */
 type Others = (signal: AbortSignal) => AsyncIterable<Uint8Array>;
 
@@ -215,7 +215,7 @@ export class BlockLoader {
 
   /**
    * Joins or starts the load of a block. The caller must release it. Returns undefined if the block
-   * cannot be cached.
+   * cannot be cached, or has been cached in a pack.
    */
   async #loadOf(request: Block, source: Source, others?: Others): Promise<Load | undefined> {
     return this.#ifCached(this.#join(request, source, others));
@@ -223,7 +223,7 @@ export class BlockLoader {
 
   async #ifCached(load: Load | undefined): Promise<Load | undefined> {
     await load?.begun;
-    if (load?.isCached === true) return load;
+    if (load?.isWorthAwaiting === true) return load;
     load?.release();
     return undefined;
   }
@@ -252,8 +252,12 @@ export class BlockLoader {
     let blockFile: BlockFile | undefined;
     load.retain();
     const whole = this.#wholeBlock(request, source, others);
-    const chunks = request.blockLength <= smallBlockBytes ? load.gather(whole) : whole;
+    // A first block that is shorter than the block size is the whole block file.
+    const isPackable = request.blockIndex === 0 && blockStore.isPackable(request.blockLength);
+    const isSmall = isPackable || request.blockLength <= smallBlockBytes;
+    const chunks = isSmall ? load.gather(whole) : whole;
     try {
+      if (isPackable && (await this.#pack(request, await load.gathered!))) return;
       blockFile = await this.#begin(load, request);
       if (blockFile === undefined) {
         await load.gathered;
@@ -279,6 +283,15 @@ export class BlockLoader {
       }
       load.release();
     }
+  }
+
+  /** Caches a whole small block file in a pack, and returns whether that succeeded. */
+  async #pack({ blockFile: id, promote }: Block, bytes: Uint8Array): Promise<boolean> {
+    const { blockStore } = this.#options;
+    const isStored = await blockStore.put(id, bytes, { loaded: true }).catch(() => false);
+    const promoted = promote === true ? blockStore.peek(id) : undefined;
+    if (promoted !== undefined) blockStore.promoteSoon(promoted);
+    return isStored;
   }
 
   async *#wholeBlock(
@@ -329,6 +342,11 @@ export class BlockLoader {
     // The block file is being moved or repaired. Skip caching this block rather than make readers
     // wait.
     if (found?.exclusiveLock !== undefined) return undefined;
+    // A record cannot take a second block. Whoever loaded it understated the file's length.
+    if (found?.record !== undefined) {
+      blockStore.drop(found);
+      return undefined;
+    }
     // Register as a writer now, so that freeing space cannot evict this block file.
     if (found !== undefined) found.writers += 1;
     let blockFile = found;

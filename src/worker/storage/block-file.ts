@@ -24,6 +24,7 @@ import {
   unsigned,
 } from "../../lib/codec/schema.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
+import { type PackRecord, Packs } from "../packs/pack.ts";
 import { BlockTable } from "./block-table.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import { IndexedHeap } from "../../lib/collections/indexed-heap.ts";
@@ -38,6 +39,9 @@ export const crcUnitBytes = unitBytes;
 
 /** Largest block file that is stored in a shared pack file. */
 export const maxPackedBytes = 256 * 1024;
+
+/** Multiple of its quota, counting deleted records, at which a tier stops packing. */
+const maxOvercommit = 1.25;
 
 /** Shared empty values, which save memory when a worker has a million block files. */
 const noBlocks: ReadonlySet<number> = new Set();
@@ -62,11 +66,8 @@ export class BlockFile {
   tier: Tier;
   /** The replica is dirty: it must not be evicted until the masters release it. */
   kept: boolean;
-  /**
-   * Position of the first byte in the file at `path`. It is nonzero in a pack file, which block
-   * files share. Read `path` and `offset` in the same tick as taking a lease: both can change.
-   */
-  offset = 0;
+  /** Its place in a pack file. A packed block file has one block, which cannot grow. */
+  record: PackRecord | undefined = undefined;
   blocks = new BlockTable();
   #damaged: ReadonlySet<number> = noBlocks;
   /** The data was unsynced at the last reboot and has not been checked for corruption since. */
@@ -154,7 +155,15 @@ export class BlockFile {
   }
 
   get path(): string {
-    return this.directory.dataPath(this.key);
+    return this.record?.pack.path ?? this.directory.dataPath(this.key);
+  }
+
+  /**
+   * Position of the first byte in the file at `path`, which is nonzero exactly in a pack file. Read
+   * `path` and `offset` in the same tick, because a move changes both.
+   */
+  get offset(): number {
+    return this.record?.offset ?? 0;
   }
 
   /** The file offset at which the last block ends. */
@@ -289,12 +298,32 @@ export class Tier {
   quotaBytes: number;
   /** The tier's block files, ordered by eviction score. */
   readonly blockFiles = new IndexedHeap<BlockFile>();
+  readonly #packs: readonly Packs[];
 
   constructor(options: Pick<Tier, "place" | "medium" | "directories" | "quotaBytes">) {
     this.place = options.place;
     this.medium = options.medium;
     this.directories = options.directories;
     this.quotaBytes = options.quotaBytes;
+    this.#packs = options.directories.map((directory) => new Packs(directory));
+  }
+
+  packsIn(directory: TierDirectory): Packs {
+    return this.#packs[this.directories.indexOf(directory)]!;
+  }
+
+  /** Space that compacting the packs would free, in addition to `usedBytes`. */
+  get deadBytes(): number {
+    return this.#packs.reduce((sum, { deadBytes }) => sum + deadBytes, 0);
+  }
+
+  /**
+   * Allocates a record in a pack of `directory`. Returns undefined while compaction is far behind,
+   * so that dead space cannot grow without limit.
+   */
+  reserveRecord(directory: TierDirectory, { id, bytes }: BlockFile): PackRecord | undefined {
+    if (this.usedBytes + this.deadBytes > maxOvercommit * this.quotaBytes) return undefined;
+    return this.packsIn(directory).reserve(id, bytes, this);
   }
 
   get usedBytes(): number {

@@ -18,9 +18,9 @@ import type { DiskTrouble, TierUsage } from "../../rpc/protocol/namespace.ts";
 import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import { ChangeLog } from "../heartbeat/change-log.ts";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
-import { BlockFile, type Tier } from "./block-file.ts";
+import { BlockFile, maxPackedBytes, type Tier } from "./block-file.ts";
 import { readBlockFile } from "./block-reader.ts";
-import { removeCopy, syncData, writeSidecar } from "./data-files.ts";
+import { blockOf, discard, syncData, writeSidecar, writeWhole } from "./data-files.ts";
 import { BlockFileMoves } from "./moves.ts";
 import { BlockFileScan } from "./startup-scan.ts";
 import { ReplicaChecks, type Opened, type ReadOthers } from "../integrity/replica-checks.ts";
@@ -266,7 +266,8 @@ export class BlockStore {
     try {
       opened = await this.#open(blockFile, (directory, path) => directory.openForPieces(path, "r"));
       const source = { file: opened.file, inMemory: !blockFile.directory.persistent };
-      yield* readBlockFile(source, blockIndex * blockFile.blockSizeBytes, block, range, demand);
+      const position = opened.offset + blockIndex * blockFile.blockSizeBytes;
+      yield* readBlockFile(source, position, block, range, demand);
     } catch (error) {
       // If the block file has moved, corruption in the old file is irrelevant.
       const isItsFile = opened === undefined || opened.path === blockFile.path;
@@ -283,9 +284,9 @@ export class BlockStore {
     blockFile: BlockFile,
     open: (directory: TierDirectory, path: string) => Promise<F>,
   ): Promise<Opened<F>> {
-    const { path } = blockFile;
+    const { path, offset } = blockFile;
     try {
-      return { file: await open(blockFile.directory, path), path };
+      return { file: await open(blockFile.directory, path), path, offset };
     } catch (cause) {
       // The block file was moved during the open, so try its new path.
       if (blockFile.path !== path) return this.#open(blockFile, open);
@@ -309,9 +310,47 @@ export class BlockStore {
     id: BlockFileId,
     options: { loaded: boolean; kept: boolean; bytes: number },
   ): Promise<BlockFile> {
+    return await this.#afterRemovals(id, () => this.#create(id, options));
+  }
+
+  /** Whether a whole block file of this size goes into a pack. */
+  isPackable(bytes: number): boolean {
+    return bytes > 0 && bytes <= maxPackedBytes && bytes < this.blockSizeBytes;
+  }
+
+  /**
+   * Stores a new block file of a packable size, unsynced. It is clean if it was `loaded` from a
+   * UFS, and dirty otherwise. Returns false and stores nothing if the disk refuses the write.
+   * @throws WeirError `NoSpace`; `AlreadyExists`
+   */
+  put(id: BlockFileId, bytes: Uint8Array, { loaded }: { loaded: boolean }): Promise<boolean> {
+    return this.#afterRemovals(id, async () => {
+      const blockFile = this.#create(id, { loaded, kept: !loaded, bytes: bytes.length });
+      blockFile.record = blockFile.tier.reserveRecord(blockFile.directory, blockFile);
+      try {
+        await this.placement.exclusively(blockFile, async () => {
+          await writeWhole(blockFile, bytes, { sync: false });
+          await this.publish(blockFile, new Map([[0, blockOf(bytes)]]), { sync: false });
+        });
+        return true;
+      } catch (error) {
+        this.drop(blockFile);
+        blockFile.directory.noteError(error, "write");
+        return false;
+      }
+    });
+  }
+
+  /** Calls `action` as soon as no earlier block file of this name is being deleted. */
+  async #afterRemovals<T>(id: BlockFileId, action: () => T | Promise<T>): Promise<T> {
     const key = blockFileName(id);
     await this.lookUp(id);
     while (this.#removals.of(key) !== undefined) await this.#removals.of(key);
+    return await action();
+  }
+
+  #create(id: BlockFileId, options: { loaded: boolean; kept: boolean; bytes: number }): BlockFile {
+    const key = blockFileName(id);
     if (this.#blockFiles.has(key)) {
       throw new WeirError("AlreadyExists", `Cannot create block file "${key}": it already exists`);
     }
@@ -375,15 +414,15 @@ export class BlockStore {
       await this.placement.moveToDisk(blockFile);
       return;
     }
-    const { directory } = blockFile;
-    if (!directory.persistent || blockFile.syncedRevision === blockFile.revision) return;
+    const { directory, record } = blockFile;
+    // A recovered slot proves that its data was synced, but not that the slot itself was.
+    const isSynced = record === undefined && blockFile.syncedRevision === blockFile.revision;
+    if (!directory.persistent || isSynced) return;
     await this.placement.exclusively(blockFile, async () => {
-      const file = await directory.openFile(blockFile.path, "r+");
-      try {
-        await syncData(blockFile, file);
-      } finally {
-        await file.close();
-      }
+      if (record === undefined) {
+        const file = await directory.openFile(blockFile.path, "r+");
+        await syncData(blockFile, file).finally(() => file.close());
+      } else await syncData(blockFile, { datasync: () => record.pack.sync() });
       await writeSidecar(blockFile, { sync: true });
     });
   }
@@ -442,7 +481,10 @@ export class BlockStore {
   #dropBlock(blockFile: BlockFile, blockIndex: number): void {
     const { length } = blockFile.blocks.get(blockIndex)!;
     blockFile.forgetDamaged(blockIndex);
-    if (blockFile.blocks.size === 1 && blockFile.writers === 0) {
+    if (
+      blockFile.record !== undefined ||
+      (blockFile.blocks.size === 1 && blockFile.writers === 0)
+    ) {
       this.drop(blockFile);
       return;
     }
@@ -466,13 +508,13 @@ export class BlockStore {
     this.#charge(blockFile, -blockFile.bytes);
     blockFile.leases = 0;
     this.settleLeases(blockFile);
-    const { key, directory, exclusiveLock } = blockFile;
+    const { key, directory, record, exclusiveLock } = blockFile;
     this.#removals.add(key, directory, async () => {
       // If the block file is being moved to another directory, wait for the move to delete its
       // partial copy, which has the same file name.
       await exclusiveLock;
       await blockFile.sidecarWrites.catch(() => undefined);
-      await removeCopy(directory, key);
+      await discard({ directory, key, record });
     });
   }
 

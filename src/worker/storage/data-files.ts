@@ -14,6 +14,8 @@ import { BlockChecksums, type BlockInfo } from "../../blocks/block-checksums.ts"
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { fill, readFully } from "./block-reader.ts";
 import { areEqual, type BlockFile, encodeSidecar } from "./block-file.ts";
+import type { PackRecord } from "../packs/pack.ts";
+import { encodeSlot } from "../packs/slots.ts";
 import { sidecarsOf } from "./sidecar-files.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
@@ -24,7 +26,7 @@ const copiedBytes = 1024 * 1024;
 const zeros = Buffer.alloc(copiedBytes);
 
 /**
- * Writes the block file's metadata file (sidecar), after earlier writes of it have finished. Does
+ * Writes the block file's sidecar or pack slot, after earlier writes of it have finished. Does
  * nothing if the block file was deleted.
  */
 export async function writeSidecar(
@@ -35,6 +37,7 @@ export async function writeSidecar(
     if (blockFile.dropped) return;
     const { directory } = blockFile;
     const synced = options.sync && directory.persistent;
+    if (blockFile.record !== undefined) return await writeSlot(blockFile, blockFile.record, synced);
     const [main, beside] = sidecarsOf(blockFile.path);
     const file = blockFile.syncedRevision > 0 && !synced ? beside : main;
     blockFile.revision += 1;
@@ -57,6 +60,16 @@ export async function writeSidecar(
   };
   blockFile.sidecarWrites = blockFile.sidecarWrites.then(write, write);
   await blockFile.sidecarWrites;
+}
+
+async function writeSlot(blockFile: BlockFile, record: PackRecord, sync: boolean): Promise<void> {
+  const revision = ++blockFile.revision;
+  // The data of a record never changes, so it stays synced.
+  const synced = sync || blockFile.syncedRevision > 0;
+  await record.pack.writeSlot(record, encodeSlot(blockFile, { synced }));
+  if (!sync) return;
+  await record.pack.sync();
+  blockFile.syncedRevision = revision;
 }
 
 async function replaceFile(
@@ -117,6 +130,19 @@ export async function removeCopy(directory: TierDirectory, key: string): Promise
   await removeFile(directory, directory.dataPath(key));
 }
 
+/** One stored copy of a block file: a record in a pack, or else files of its own. */
+export type StoredCopy = Pick<BlockFile, "directory" | "key" | "record">;
+
+/** Deletes a copy. With `preserve`, its data is quarantined. */
+export async function discard(
+  { directory, key, record }: StoredCopy,
+  { preserve } = { preserve: false },
+): Promise<void> {
+  if (record === undefined) return await (preserve ? quarantine : removeCopy)(directory, key);
+  if (preserve) await record.pack.quarantine(`${key}.${record.offset}+${record.length}`);
+  await record.pack.remove(record);
+}
+
 /** Quarantines an unusable block file for manual recovery, as it may be the only replica. */
 export async function quarantine(directory: TierDirectory, key: string): Promise<void> {
   const path = directory.dataPath(key);
@@ -170,6 +196,43 @@ export async function copyData(
   }
 }
 
+/** As `copyData`, for a packed block file. `source` is its pack file. */
+export async function copyRecord(
+  blockFile: BlockFile,
+  source: TierFile,
+  target: StoredCopy,
+  { sync, salvage }: { readonly sync: boolean; readonly salvage: boolean },
+): Promise<readonly number[]> {
+  const block = blockFile.blocks.get(0)!;
+  const operation = `Cannot copy block file "${blockFile.key}"`;
+  const bytes = Buffer.allocUnsafeSlow(block.length);
+  await (salvage ? fill : readFully)(source, bytes, blockFile.offset);
+  const isIntact = areEqual(blockOf(bytes), block);
+  if (!isIntact && !salvage) throw new WeirError("Corrupt", `${operation}: checksum mismatch`);
+  await writeWhole(target, bytes, { sync });
+  return isIntact ? [] : [0];
+}
+
+/** Writes all the data of a new copy. */
+export async function writeWhole(
+  { directory, key, record }: StoredCopy,
+  bytes: Uint8Array,
+  { sync }: { readonly sync: boolean },
+): Promise<void> {
+  if (record === undefined) {
+    const write = () => writeFile(directory.dataPath(key), bytes, { mode: 0o600, flush: sync });
+    return await directory.call(write, { syncs: sync });
+  }
+  await record.pack.writeData(record, bytes);
+  if (sync) await record.pack.sync();
+}
+
+export function blockOf(bytes: Uint8Array): BlockInfo {
+  const checksums = new BlockChecksums();
+  checksums.add(bytes);
+  return checksums.info();
+}
+
 /** Copies [from, to), skipping zeros. Returns checksums of the first `counted` bytes. */
 export async function copyRange(
   range: {
@@ -191,23 +254,6 @@ export async function copyRange(
     if (!piece.equals(zeros.subarray(0, piece.length))) await writeAll(target, piece, at);
   }
   return checksums.info();
-}
-
-/** Writes all `pieces`, with a single writev if possible, and returns their total length. */
-export async function writeAllFully(
-  file: Pick<TierFile, "write" | "writev">,
-  pieces: readonly Uint8Array[],
-  position: number,
-): Promise<number> {
-  let length = 0;
-  let left = pieces.length > 1 ? (await file.writev(pieces, position)).bytesWritten : 0;
-  for (const piece of pieces) {
-    const written = Math.min(left, piece.length);
-    left -= written;
-    await writeAll(file, piece.subarray(written), position + length + written);
-    length += piece.length;
-  }
-  return length;
 }
 
 /** Deletes a file in a tier directory. A missing file is not an error. */

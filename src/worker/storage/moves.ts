@@ -8,11 +8,17 @@
 import { unlink } from "node:fs/promises";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { BlockFile, Tier } from "./block-file.ts";
-import { copyData, quarantine, removeCopy, removeSidecars, writeSidecar } from "./data-files.ts";
+import {
+  copyData,
+  copyRecord,
+  discard,
+  removeSidecars,
+  type StoredCopy,
+  writeSidecar,
+} from "./data-files.ts";
 import type { Opened } from "../integrity/replica-checks.ts";
 import { isFullDisk } from "../integrity/disk-errors.ts";
 import type { FileRemovals } from "./file-removals.ts";
-import type { TierDirectory } from "../tiers/directory.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
 
 export interface BlockFileMovesOptions {
@@ -23,6 +29,9 @@ export interface BlockFileMovesOptions {
   /** Called with the number of bytes by which a block file's accounted space grew or shrank. */
   readonly grown: (blockFile: BlockFile, bytes: number) => void;
 }
+
+/** A move of a packed block file within its directory: to another pack, or to its own file. */
+export type Rewrite = "repack" | "unpack";
 
 export class BlockFileMoves {
   readonly #options: BlockFileMovesOptions;
@@ -39,43 +48,48 @@ export class BlockFileMoves {
   async move(
     blockFile: BlockFile,
     tier: Tier,
-    { bytes, salvage }: { readonly bytes: number; readonly salvage: boolean },
+    { bytes, salvage, rewrite }: Readonly<{ bytes: number; salvage: boolean; rewrite?: Rewrite }>,
   ): Promise<void> {
-    const directory = tier.directoryFor(blockFile);
+    const directory = rewrite === undefined ? tier.directoryFor(blockFile) : blockFile.directory;
     if (directory === undefined) {
       const reason = "every usable directory already has a file for it";
       throw new WeirError("Busy", `Cannot move block file "${blockFile.key}": ${reason}`);
     }
+    const { key, id } = blockFile;
+    if (blockFile.dropped) throw wasDropped(key);
+    let record: StoredCopy["record"];
+    if (rewrite === "repack") record = tier.packsIn(directory).reserve(id, blockFile.bytes, tier);
+    else if (rewrite === undefined && blockFile.record !== undefined) {
+      record = tier.reserveRecord(directory, blockFile);
+    }
+    const target = { directory, key, record };
+    const source = { directory: blockFile.directory, key, record: blockFile.record };
     const reserved = blockFile.bytes + bytes;
     directory.usedBytes += reserved;
     const sync = blockFile.kept && directory.persistent;
     let damaged: readonly number[];
     try {
-      damaged = await this.#copy(blockFile, directory, { sync, salvage });
+      damaged = await this.#copy(blockFile, target, { sync, salvage });
       await blockFile.sidecarWrites.catch(() => undefined);
-      if (blockFile.dropped) {
-        throw new WeirError(
-          "NotFound",
-          `Cannot move block file "${blockFile.key}": it was dropped`,
-        );
-      }
+      // Record corrupt blocks before switching to the new file. Local clients read it without
+      // verifying checksums, so they must not be given those blocks.
+      this.#options.noteDamage(blockFile, damaged);
+      if (blockFile.dropped) throw wasDropped(key);
     } catch (error) {
       directory.usedBytes -= reserved;
       // Mark the disk as full again. Otherwise the reservation that was just released would count
       // as free space.
       if (isFullDisk(error)) directory.noteError(error, "write");
-      await this.#removeFrom(directory, blockFile.key);
+      await this.#remove(target);
       throw error;
     }
-    // Record corrupt blocks before switching to the new file. Local clients read it without
-    // verifying checksums, so they must not be given those blocks.
-    this.#options.noteDamage(blockFile, damaged);
-    const { path, key, syncedRevision } = blockFile;
+    const { path, syncedRevision } = blockFile;
     const former = { directory: blockFile.directory, tier: blockFile.tier, bytes: blockFile.bytes };
     this.#setLocation(blockFile, {
       directory,
       tier,
       bytes: former.bytes + bytes,
+      record,
       syncedRevision: 0,
     });
     // Correct the reservation: the block file is smaller now if corrupt blocks were dropped from
@@ -87,25 +101,26 @@ export class BlockFileMoves {
       // Switch back to the old location, unless the block file was deleted in the meantime.
       if (!blockFile.dropped) {
         directory.usedBytes -= blockFile.bytes;
-        this.#setLocation(blockFile, { ...former, syncedRevision });
-        await this.#removeFrom(directory, blockFile.key);
+        this.#setLocation(blockFile, { ...former, record: source.record, syncedRevision });
+        await this.#remove(target);
         throw error;
       }
     }
     blockFile.isUnverified = false;
     blockFile.isStranded = false;
     blockFile.hasFailedSync = false;
-    if (damaged.length === 0 || blockFile.dropped) {
+    const isIntact = damaged.length === 0 || blockFile.dropped;
+    if (isIntact && source.record === undefined) {
       await removeSidecars(former.directory, key).catch(() => undefined);
       const { directory: left, bytes: freed } = former;
       blockFile.formerFiles = [...blockFile.formerFiles, { directory: left, path, bytes: freed }];
       this.settleLeases(blockFile);
       return;
     }
-    // Some blocks could not be copied intact. Quarantine the old file instead of deleting it,
-    // because an operator may be able to recover more of it.
+    // A record is removed even under a lease, because that leaves its bytes as they are. A copy
+    // with corrupt blocks is quarantined, because an operator may be able to recover more of it.
     former.directory.usedBytes -= former.bytes;
-    await quarantine(former.directory, blockFile.key).catch(() => undefined);
+    await this.#remove(source, { preserve: !isIntact });
   }
 
   /**
@@ -121,9 +136,10 @@ export class BlockFileMoves {
     }
   }
 
-  /** Cleans up after a failed move. Never rejects. */
-  async #removeFrom(directory: TierDirectory, key: string): Promise<void> {
-    const remove = () => removeCopy(directory, key);
+  /** Discards the copy that a move leaves unused. Never rejects. */
+  async #remove(copy: StoredCopy, options?: { preserve: boolean }): Promise<void> {
+    const { directory, key } = copy;
+    const remove = () => discard(copy, options);
     await remove().catch(() => {
       if (directory.hangs) this.#options.removals.add(key, directory, remove);
     });
@@ -131,14 +147,16 @@ export class BlockFileMoves {
 
   async #copy(
     blockFile: BlockFile,
-    directory: TierDirectory,
+    target: StoredCopy,
     options: { readonly sync: boolean; readonly salvage: boolean },
   ): Promise<readonly number[]> {
     // Wait for pending deletions of older files with this name, which could otherwise delete the
     // new copy.
     await this.#options.removals.of(blockFile.key);
     const { file: source } = await this.#options.open(blockFile);
+    const { directory } = target;
     try {
+      if (blockFile.record) return await copyRecord(blockFile, source, target, options);
       return await copyData(blockFile, source, directory, options);
     } catch (error) {
       // Errors in reading the old file arrive as `Corrupt`. Count any other error against the
@@ -153,7 +171,7 @@ export class BlockFileMoves {
   /** Updates a block file's location and accounting, preserving its eviction score. */
   #setLocation(
     blockFile: BlockFile,
-    place: Pick<BlockFile, "directory" | "tier" | "bytes" | "syncedRevision">,
+    place: Pick<BlockFile, "directory" | "tier" | "bytes" | "record" | "syncedRevision">,
   ): void {
     const { blockFiles } = blockFile.tier;
     const evictionScore = blockFiles.rankOf(blockFile);
@@ -164,4 +182,8 @@ export class BlockFileMoves {
     // score.
     if (evictionScore !== undefined) place.tier.blockFiles.set(blockFile, evictionScore);
   }
+}
+
+function wasDropped(key: string): WeirError {
+  return new WeirError("NotFound", `Cannot move block file "${key}": it was dropped`);
 }

@@ -13,7 +13,7 @@ import {
   type DecodedSidecar,
   type Tier,
 } from "./block-file.ts";
-import { isMissing, quarantine, removeCopy, writeSidecar } from "./data-files.ts";
+import { discard, isMissing, writeSidecar } from "./data-files.ts";
 import { isDiskError, isHang, isResourceExhaustion } from "../integrity/disk-errors.ts";
 import { type ReadFiles, sidecarsOf } from "./sidecar-files.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
@@ -175,13 +175,13 @@ async function keepIntact(
 /** Returns the blocks of a written block file up to the first corruption. */
 async function intactBlocks(
   file: TierFile,
-  { blocks, blockSizeBytes }: BlockFile,
+  { blocks, blockSizeBytes, offset }: BlockFile,
 ): Promise<BlockTable> {
   const intact = new BlockTable();
   for (let index = 0; ; index++) {
     const block = blocks.get(index);
     if (block === undefined) return intact;
-    const units = await intactUnits(file, index * blockSizeBytes, block);
+    const units = await intactUnits(file, offset + index * blockSizeBytes, block);
     const length = Math.min(block.length, units * crcUnitBytes);
     if (length > 0) intact.set(index, { length, crcs: block.crcs.slice(0, units) });
     if (length < blockSizeBytes) return intact;
@@ -225,12 +225,14 @@ export async function resolveDuplicate(one: Found, other: Found, logger: Logger)
   const { key, path } = chosen.blockFile;
   const spare = (chosen === later ? earlier : later).blockFile;
   logger.warn({ key, chosen: path, isWhole }, "found a duplicate block file");
-  const removal = isWhole ? removeCopy(spare.directory, key) : quarantine(spare.directory, key);
-  await tolerateDiskError(spare.directory, removal);
+  // The move may have been interrupted before it synced the new slot.
+  await chosen.blockFile.record?.pack.sync().catch(() => (isWhole = false));
+  await tolerateDiskError(spare.directory, discard(spare, { preserve: !isWhole }));
   return chosen;
 }
 
-async function intactLength(blockFile: BlockFile): Promise<number> {
+/** Reads a block file and returns its length up to the first corruption. */
+export async function intactLength(blockFile: BlockFile): Promise<number> {
   let file: TierFile;
   try {
     file = await blockFile.directory.openFile(blockFile.path, "r");

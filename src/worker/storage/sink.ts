@@ -6,6 +6,7 @@
  * 2. Space is reserved as data arrives. A block file that outgrows its tier moves to another.
  * 3. Readers see exactly the flushed data.
  * 4. If a client may still have the file open, the next writer continues in a copy.
+ * 5. A packed block file moves to a file of its own before a writer opens it.
  */
 import { writeAll } from "../../lib/os/file-io.ts";
 import { type BlockInfo, GrowingBlocks } from "../../blocks/block-checksums.ts";
@@ -88,6 +89,13 @@ export class BlockFileWriters {
     return this.#serialized(blockFileName(id), async () => {
       const found = await this.#blockStore.lookUp(id);
       const isRepeated = found !== undefined && hasContent(found, bytes);
+      if (isRepeated && found.kept && found.writers === 0) return;
+      const mayPack = !found && !this.#isStopping && this.#blockStore.isPackable(bytes.length);
+      if (mayPack && (await this.#blockStore.put(id, bytes, { loaded: false }))) {
+        this.#writtenBytes += bytes.length;
+        return;
+      }
+      // A sink also handles a full disk, by moving to another one.
       const sink = await this.#open(id, isRepeated ? bytes.length : 0);
       try {
         if (!isRepeated) await sink.append(bytes);
@@ -195,7 +203,8 @@ export class BlockFileWriters {
       // Append in place only if no client can have the file open; otherwise continue in a copy. A
       // client that reads the file directly would see the new bytes before they are flushed.
       const isFree = blockFile.isOwn && blockFile.leases === 0;
-      if (!isNew && !isFree) await copyToOwnFile(this.#blockStore, blockFile);
+      if (blockFile.record) await this.#blockStore.placement.rewrite(blockFile, "unpack");
+      else if (!isNew && !isFree) await copyToOwnFile(this.#blockStore, blockFile);
       const file = await blockFile.directory.openForPieces(blockFile.path, isNew ? "w+" : "r+");
       const sink = new StoreSink({
         blockStore: this.#blockStore,

@@ -1,9 +1,9 @@
 /**
  * Scans the tiers at startup, recovering valid block files and deleting leftovers.
  *
- * Only file names are read before the worker serves. Sidecars are read in the background or on
- * first access, and by dedicated threads in large directories. Block files on a hung disk stay
- * unknown until it responds.
+ * Only file names and pack indexes are read before the worker serves. Sidecars are read in the
+ * background or on first access, and by dedicated threads in large directories. Block files on a
+ * hung disk stay unknown until it responds.
  */
 import type { Dir } from "node:fs";
 import { opendir } from "node:fs/promises";
@@ -13,7 +13,9 @@ import { sleep } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { BlockFile, Tier } from "./block-file.ts";
-import { quarantine, removeCopy, removeFile } from "./data-files.ts";
+import { isPackName } from "../packs/pack.ts";
+import { isSuspect, readPack, verifyRecord } from "../packs/recovery.ts";
+import { discard, quarantine, removeCopy, removeFile } from "./data-files.ts";
 import { isDiskError, isHang, isResourceExhaustion } from "../integrity/disk-errors.ts";
 import {
   asDescribed,
@@ -40,7 +42,7 @@ const filesAtOnce = 500;
 const threadsEach = 2;
 /** Minimum number of block files that justifies starting threads. */
 const bulkScanThreshold = 1000;
-/** Matches data files and sidecars. Any other name is a leftover temporary file. */
+/** Matches data files and sidecars. Any other file, except a pack, is a leftover. */
 const fileName = /^(\d+\.\d+)(?:\.meta|(\.unsynced))?$/;
 
 export interface BlockFileScanOptions {
@@ -68,6 +70,8 @@ interface Place {
 export class BlockFileScan {
   readonly #options: BlockFileScanOptions;
   readonly #homes: readonly Searched[];
+  /** Packed copies that are not registered yet. After `begin`, their keys are also in `left`. */
+  readonly #packed = new Map<string, BlockFile[]>();
   readonly #inFlight = new Map<string, Promise<void>>();
   /** Hung directories whose scan resumes when they recover. */
   readonly #awaited = new Set<TierDirectory>();
@@ -85,6 +89,7 @@ export class BlockFileScan {
   static async begin(options: BlockFileScanOptions): Promise<BlockFileScan> {
     const scan = new BlockFileScan(options);
     for (const home of scan.#homes) await scan.#list(home);
+    scan.#takePacked();
     return scan;
   }
 
@@ -128,7 +133,8 @@ export class BlockFileScan {
     const looking = this.#takeOver(key, places)
       .catch((error: unknown) => {
         for (const { home, isUnsynced } of places) home.left.set(key, isUnsynced);
-        this.#await((homes.find(({ directory }) => directory.hangs) ?? homes[0]!).directory);
+        const used = [...homes, ...(this.#packed.get(key) ?? [])];
+        this.#await((used.find(({ directory }) => directory.hangs) ?? used[0]!).directory);
         throw error;
       })
       .finally(() => {
@@ -147,11 +153,15 @@ export class BlockFileScan {
     });
   }
 
-  async #list({ directory, left }: Searched): Promise<void> {
+  async #list(home: Searched): Promise<void> {
+    const { directory, left } = home;
     const { blockFilesPath } = directory;
     try {
       for await (const names of namesIn(directory)) {
+        const read = (name: string) => this.#readPack(home, name);
+        await pMap(names.filter(isPackName), read, { concurrency: parallel });
         for (const name of names) {
+          if (isPackName(name)) continue;
           const [, key, unsynced] = fileName.exec(name) ?? [];
           if (key === undefined) {
             await tolerateDiskError(directory, removeFile(directory, join(blockFilesPath, name)));
@@ -169,6 +179,36 @@ export class BlockFileScan {
     }
   }
 
+  async #readPack(home: Searched, name: string): Promise<void> {
+    try {
+      for (const blockFile of await retryOnExhaustion(() => readPack(home, name, this.#options))) {
+        const others = this.#packed.get(blockFile.key);
+        if (others === undefined) this.#packed.set(blockFile.key, [blockFile]);
+        else others.push(blockFile);
+      }
+    } catch (err) {
+      if (isHang(err)) throw err;
+      this.#options.logger.error({ err, name }, "failed to recover a pack file");
+      await quarantine(home.directory, name).catch(() => undefined);
+    }
+  }
+
+  /** Registers the packed block files that need no I/O, and leaves the others to `look`. */
+  #takePacked(): void {
+    const { blockSizeBytes, found } = this.#options;
+    const nowMs = Date.now();
+    for (const [key, copies] of this.#packed) {
+      const blockFile = copies[0]!;
+      if (this.#homes.some(({ left }) => left.has(key))) continue;
+      if (copies.length > 1 || isSuspect(blockFile) || isOfOtherSize(blockFile, blockSizeBytes)) {
+        this.#homes.find((home) => home.directory === blockFile.directory)!.left.set(key, false);
+      } else {
+        this.#packed.delete(key);
+        found(blockFile, Math.max(0, nowMs - createdMs(blockFile)));
+      }
+    }
+  }
+
   /** Scans a large directory with threads, registering the block files that need no repair. */
   async #takeMany(home: Searched): Promise<void> {
     const { directory, left } = home;
@@ -180,6 +220,7 @@ export class BlockFileScan {
       while (page.length < filesAtOnce) {
         const { value: key, done } = keys.next();
         if (done === true) break;
+        if (this.#packed.has(key)) continue;
         if (!this.#homes.some((other) => other !== home && other.left.has(key))) page.push(key);
       }
       return page;
@@ -228,6 +269,10 @@ export class BlockFileScan {
   async #takeOver(key: string, places: readonly Place[]): Promise<void> {
     const { blockSizeBytes, logger, found } = this.#options;
     let chosen: Found | undefined;
+    const consider = async (copy: Found): Promise<void> => {
+      const other = chosen;
+      chosen = other ? await retryOnExhaustion(() => resolveDuplicate(copy, other, logger)) : copy;
+    };
     for (const { home, isUnsynced } of places) {
       const { directory, tier } = home;
       try {
@@ -235,13 +280,7 @@ export class BlockFileScan {
         const copy = await retryOnExhaustion(() => load(named));
         if (copy === undefined || isOfOtherSize(copy.blockFile, blockSizeBytes)) {
           await tolerateDiskError(directory, removeCopy(directory, key));
-        } else {
-          const other = chosen;
-          chosen =
-            other === undefined
-              ? copy
-              : await retryOnExhaustion(() => resolveDuplicate(copy, other, logger));
-        }
+        } else await consider(copy);
       } catch (err) {
         if (isHang(err)) throw err;
         logger.error({ err, key }, "failed to recover a block file");
@@ -249,8 +288,28 @@ export class BlockFileScan {
         await quarantine(directory, key).catch(() => undefined);
       }
     }
+    for (const blockFile of this.#packed.get(key) ?? []) {
+      const verify = () => verifyRecord(blockFile, logger);
+      // An earlier attempt may have begun to remove this copy before a disk hung.
+      const isRemoved = !blockFile.record!.pack.has(blockFile.record!);
+      try {
+        if (isRemoved || isOfOtherSize(blockFile, blockSizeBytes)) await discard(blockFile);
+        else if (!isSuspect(blockFile) || (await retryOnExhaustion(verify))) {
+          await consider({ blockFile, writtenMs: Math.min(Date.now(), createdMs(blockFile)) });
+        }
+      } catch (err) {
+        if (isHang(err)) throw err;
+        logger.error({ err, key }, "failed to recover a block file");
+      }
+    }
+    this.#packed.delete(key);
     if (chosen !== undefined) found(chosen.blockFile, Date.now() - chosen.writtenMs);
   }
+}
+
+/** A record has no modification time, but revisions start at the creation time in microseconds. */
+function createdMs({ revision }: BlockFile): number {
+  return revision / 1000;
 }
 
 /** Whether a replica was loaded from the UFS with another block size, and can be discarded. */

@@ -5,7 +5,7 @@
 import { hasCode } from "../../lib/errors.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
 import type { BlockFile, Tier } from "../storage/block-file.ts";
-import type { BlockFileMoves } from "../storage/moves.ts";
+import type { BlockFileMoves, Rewrite } from "../storage/moves.ts";
 import type { ReplicaChecks } from "../integrity/replica-checks.ts";
 import { isFullDisk } from "../integrity/disk-errors.ts";
 import { isEvictable, isMovable } from "./eviction.ts";
@@ -170,6 +170,18 @@ export class Placement {
         return this.#moveTo(tier, blockFile);
     }
     return false;
+  }
+
+  /**
+   * Moves a packed block file within its directory, even if the tier is at its quota. The caller
+   * must be its only writer.
+   * @throws WeirError as `BlockFileMoves.move`
+   */
+  async rewrite(blockFile: BlockFile, rewrite: Rewrite): Promise<void> {
+    const { moves } = this.#options;
+    // A writer may append to a corrupt replica, which is repaired later.
+    const options = { bytes: 0, salvage: rewrite === "unpack", rewrite };
+    await this.exclusively(blockFile, () => moves.move(blockFile, blockFile.tier, options));
   }
 
   /** Runs `action` with exclusive write access to a block file. */

@@ -7,6 +7,7 @@ import { copyFile, lstat, mkdir, readdir, rename, rm } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import type { BlockFile, Tier } from "../storage/block-file.ts";
+import { isPackName } from "../packs/pack.ts";
 import { sidecarsOf } from "../storage/sidecar-files.ts";
 import type { TierDirectory } from "./directory.ts";
 import { syncPath } from "../../lib/os/file-io.ts";
@@ -30,9 +31,8 @@ export async function saveBlockFiles(
   // Save the cluster id too, because block file names are unique only within a cluster.
   const cluster = join(blockFiles[0]!.directory.path, "cluster");
   if (existsSync(cluster)) await copyWhole(cluster, stateDir);
-  for (const { path } of blockFiles) {
-    for (const file of [path, sidecarsOf(path)[0]]) await copyWhole(file, target);
-  }
+  const filesOf = ({ path, record }: BlockFile) => (record ? [path] : [path, sidecarsOf(path)[0]]);
+  for (const file of new Set(blockFiles.flatMap(filesOf))) await copyWhole(file, target);
   for (const directory of [target, stateDir]) await syncPath(directory);
 }
 
@@ -58,6 +58,9 @@ export async function restoreSaved(tiers: readonly Tier[], stateDir: string): Pr
   // A block file's `.meta` file is copied after its data, both when saving and when restoring, so
   // its presence proves that the copy is complete.
   for (const name of await readdir(source)) {
+    if (isPackName(name) && !directories.some((each) => existsSync(each.dataPath(name)))) {
+      await copyWhole(join(source, name), target.blockFilesPath);
+    }
     if (!name.endsWith(".meta") || existsSync(target.dataPath(name))) continue;
     for (const file of [basename(name, ".meta"), name]) {
       await copyWhole(join(source, file), target.blockFilesPath);

@@ -1,0 +1,84 @@
+/**
+ * Reclaims the space of deleted records by moving the remaining ones to a new pack. These are
+ * ordinary moves, so they are crash-safe, and the old pack is deleted with its last record. They
+ * are exempt from the tier's quota, because a full tier needs them most.
+ */
+import pMap from "p-map";
+import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { hasCode } from "../../lib/errors.ts";
+import type { Logger } from "../../lib/logger.ts";
+import { isFullDisk } from "../integrity/disk-errors.ts";
+import type { Tier } from "../storage/block-file.ts";
+import type { BlockStore } from "../storage/block-store.ts";
+import { isMovable } from "../tiers/eviction.ts";
+import type { Pack, PackRecord } from "./pack.ts";
+
+const roundIntervalMs = 1000;
+/** Records that move at once, sharing writes and fsyncs. */
+const concurrency = 64;
+/** Dead fraction at which a pack is compacted, normally and in a tier that is short of space. */
+const threshold = { normal: 1 / 2, short: 1 / 8 };
+
+interface CompactionOptions {
+  readonly blockStore: BlockStore;
+  readonly logger: Logger;
+}
+
+/** Compacts packs periodically, until `signal` aborts. */
+export async function watchPacks(
+  options: CompactionOptions & { readonly clock: Clock },
+  signal: AbortSignal,
+): Promise<void> {
+  await options.blockStore.scanned;
+  while (!signal.aborted) {
+    await compactPacks(options, signal);
+    await sleepOn(options.clock, roundIntervalMs, signal);
+  }
+}
+
+/** Runs one round, emptiest pack first. Never rejects. */
+export async function compactPacks(options: CompactionOptions, signal: AbortSignal): Promise<void> {
+  const { blockStore, logger } = options;
+  const move = async (record: PackRecord): Promise<void> => {
+    if (signal.aborted) return;
+    await moveOut(blockStore, record).catch((err: unknown) => {
+      logger.debug({ err, blockFile: record.id }, "failed to move a record out of its pack");
+    });
+  };
+  for (const tier of blockStore.tiers) {
+    for (const directory of tier.directories) {
+      const packs = tier.packsIn(directory);
+      const candidates = [...packs.all].filter((pack) => deadShare(pack) >= threshold.short);
+      for (const pack of candidates.sort((a, b) => deadShare(b) - deadShare(a))) {
+        if (signal.aborted || directory.failure !== undefined) break;
+        const isDue = pack !== packs.current && deadShare(pack) >= threshold.normal;
+        if (!isDue && !isShortOfSpace(tier)) continue;
+        pack.seal();
+        await pMap(pack.records, move, { concurrency });
+      }
+    }
+  }
+}
+
+async function moveOut(blockStore: BlockStore, record: PackRecord): Promise<void> {
+  const { placement, checks } = blockStore;
+  const blockFile = blockStore.peek(record.id);
+  // Moving a leased record would free nothing, because its reader keeps the old pack open.
+  if (blockFile?.record !== record || !isMovable(blockFile) || blockFile.damaged.size > 0) return;
+  try {
+    await placement.rewrite(blockFile, "repack");
+  } catch (error) {
+    if (hasCode(error, "Corrupt")) await checks.check(blockFile);
+    // The disk has no space for a copy, so demote or evict the record instead.
+    else if (isFullDisk(error)) await placement.leave(blockFile);
+    else throw error;
+  }
+}
+
+function deadShare({ deadBytes, dataBytes }: Pack): number {
+  return deadBytes / dataBytes;
+}
+
+function isShortOfSpace({ usedBytes, deadBytes, limitBytes }: Tier): boolean {
+  return usedBytes + deadBytes > limitBytes;
+}

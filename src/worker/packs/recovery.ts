@@ -1,0 +1,71 @@
+/** Recovers packed block files at startup. Usually only the index of each pack is read. */
+import type { Logger } from "../../lib/logger.ts";
+import type { BlockFile } from "../storage/block-file.ts";
+import { readFully } from "../storage/block-reader.ts";
+import { discard, writeSidecar } from "../storage/data-files.ts";
+import { type Home, intactLength, tolerateDiskError } from "../storage/recovered-block-file.ts";
+import { indexBytes, Pack, slotCount } from "./pack.ts";
+import { decodeSlot } from "./slots.ts";
+
+/**
+ * Registers a pack and returns its block files. A corrupt slot loses only its own record.
+ * @throws if the index cannot be read, in which case nothing is registered
+ */
+export async function readPack(
+  { tier, directory }: Home,
+  name: string,
+  { blockSizeBytes, logger }: { readonly blockSizeBytes: number; readonly logger: Logger },
+): Promise<readonly BlockFile[]> {
+  const index = Buffer.alloc(indexBytes);
+  const file = await directory.openFile(directory.dataPath(name), "r");
+  let size: number;
+  try {
+    ({ size } = await file.stat());
+    await readFully(file, index.subarray(0, size), 0);
+  } finally {
+    await file.close();
+  }
+  const pack = new Pack(tier.packsIn(directory), name, size);
+  const home = { tier, directory, blockSizeBytes };
+  const blockFiles: BlockFile[] = [];
+  let corruptSlots = 0;
+  for (let slot = 0; slot < slotCount; slot++) {
+    const found = decodeSlot(index, slot, pack, home);
+    if (found === "corrupt") corruptSlots += 1;
+    if (typeof found === "string") continue;
+    if (found.offset + found.bytes > size) found.isUnverified = true;
+    blockFiles.push(found);
+  }
+  try {
+    if (corruptSlots > 0) {
+      logger.error({ path: pack.path, corruptSlots }, "the index of a pack file is corrupt");
+      await pack.quarantine("index");
+    }
+    if (blockFiles.length === 0) await pack.delete();
+  } catch (err) {
+    logger.warn({ err, path: pack.path }, "failed to clean up a pack file");
+  }
+  return blockFiles;
+}
+
+/** Whether a record must be read before it is reported. Clean ones are verified on first use. */
+export function isSuspect({ kept, isUnverified }: BlockFile): boolean {
+  return kept && isUnverified;
+}
+
+/** Verifies a suspect record. Syncs it if it is intact, or quarantines it and returns false. */
+export async function verifyRecord(blockFile: BlockFile, logger: Logger): Promise<boolean> {
+  const { directory, key, record } = blockFile;
+  if ((await intactLength(blockFile)) < blockFile.bytes) {
+    logger.warn({ key }, "a packed block file is incomplete");
+    await tolerateDiskError(directory, discard(blockFile, { preserve: true }));
+    return false;
+  }
+  blockFile.isUnverified = false;
+  // After a failure the record is still readable, and the next startup verifies it again.
+  await record!.pack
+    .sync()
+    .then(() => writeSidecar(blockFile, { sync: true }))
+    .catch(() => undefined);
+  return true;
+}

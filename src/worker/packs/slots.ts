@@ -1,0 +1,77 @@
+/** The format of a slot in a pack's index. Numbers are little-endian; an unused slot is zero. */
+import { crc32 } from "../../lib/codec/crc32.ts";
+import type { InodeId, WriteId } from "../../lib/ids.ts";
+import { BlockFile, crcUnitBytes } from "../storage/block-file.ts";
+import { type Pack, slotBytes } from "./pack.ts";
+
+/** Field positions. The first three are doubles, and the others are 32-bit integers. */
+const at = {
+  inode: 0,
+  writeId: 8,
+  revision: 16,
+  offset: 24,
+  length: 28,
+  bootId: 32,
+  flags: 36,
+  /** Up to four, which limits a record to `maxPackedBytes`. */
+  crcs: 40,
+  slotCrc: 60,
+};
+const flag = { kept: 1, loaded: 2, synced: 4 };
+
+/** Encodes the slot of a packed block file. Set `synced` if its data is durable. */
+export function encodeSlot(blockFile: BlockFile, { synced }: { synced: boolean }): Buffer {
+  const { id, kept, loaded } = blockFile;
+  const { length, crcs } = blockFile.blocks.get(0)!;
+  const flags = (kept ? flag.kept : 0) | (loaded ? flag.loaded : 0) | (synced ? flag.synced : 0);
+  const bytes = Buffer.allocUnsafe(slotBytes).fill(0);
+  bytes.writeDoubleLE(id.inode, at.inode);
+  bytes.writeDoubleLE(id.writeId, at.writeId);
+  bytes.writeDoubleLE(blockFile.revision, at.revision);
+  bytes.writeUInt32LE(blockFile.offset, at.offset);
+  bytes.writeUInt32LE(length, at.length);
+  bytes.writeUInt32LE(blockFile.directory.bootId, at.bootId);
+  bytes.writeUInt32LE(flags, at.flags);
+  for (const [i, crc] of crcs.entries()) bytes.writeUInt32LE(crc, at.crcs + 4 * i);
+  bytes.writeUInt32LE(crc32(bytes.subarray(0, at.slotCrc)), at.slotCrc);
+  return bytes;
+}
+
+/**
+ * Decodes one slot of `index` and registers its record with `pack`. The block file is marked as
+ * unverified if a power failure may have lost its data.
+ */
+export function decodeSlot(
+  index: Buffer,
+  slot: number,
+  pack: Pack,
+  home: Pick<BlockFile, "directory" | "tier" | "blockSizeBytes">,
+): BlockFile | "empty" | "corrupt" {
+  const start = slot * slotBytes;
+  const integer = (field: number) => index.readUInt32LE(start + field);
+  // Without the rounding, V8 would store every id as a heap-allocated double.
+  const double = (field: number) => Math.floor(index.readDoubleLE(start + field));
+  const length = integer(at.length);
+  if (length === 0 && integer(at.slotCrc) === 0) return "empty";
+  if (crc32(index.subarray(start, start + at.slotCrc)) !== integer(at.slotCrc)) return "corrupt";
+  const has = (bit: number) => (integer(at.flags) & bit) !== 0;
+  const id = { inode: double(at.inode) as InodeId, writeId: double(at.writeId) as WriteId };
+  const blockFile = new BlockFile({
+    id,
+    // A record is always a single block, even if the block size was reduced since.
+    blockSizeBytes: Math.max(home.blockSizeBytes, length),
+    loaded: has(flag.loaded),
+    kept: has(flag.kept),
+    directory: home.directory,
+    tier: home.tier,
+  });
+  const crcs = new Uint32Array(Math.ceil(length / crcUnitBytes));
+  for (let i = 0; i < crcs.length; i++) crcs[i] = integer(at.crcs + 4 * i);
+  blockFile.blocks.set(0, { length, crcs });
+  blockFile.bytes = length;
+  blockFile.revision = double(at.revision);
+  if (has(flag.synced)) blockFile.syncedRevision = blockFile.revision;
+  else blockFile.isUnverified = integer(at.bootId) !== home.directory.bootId;
+  blockFile.record = pack.adopt({ id, slot, offset: integer(at.offset), length });
+  return blockFile;
+}

@@ -98,7 +98,8 @@ export class BlockFileWriters {
       // A sink also handles a full disk, by moving to another one.
       const sink = await this.#open(id, isRepeated ? bytes.length : 0);
       try {
-        if (!isRepeated) await sink.append(bytes);
+        // Without new data, only a sync records that a released block file is dirty again.
+        await (isRepeated ? sink.flush({ sync: true }) : sink.append(bytes));
         await sink.close({ keep: true });
       } finally {
         await sink.abort();

@@ -154,6 +154,25 @@ describe("an uncached file read through a co-located worker", () => {
     };
   };
 
+  it("is packed if it is small, and leased at its offset in the pack", async () => {
+    await start([64 * MiB, 64 * MiB]);
+    const { fingerprint } = (await ufs.stat("file"))!;
+    const blockLength = 200 * KiB;
+    for (const inode of [7, 8]) {
+      const blockFile = blockFileOf(inode);
+      const source = { mountId: 1 as MountId, path: "file", fingerprint, blockOffset: inode };
+      const block = { blockFile, blockIndex: 0, blockLength, ufs: source, locations: [] };
+      const loaded = await local.openBlock(block, worker, blockLength);
+      for (const opened of [loaded, await local.open(blockFile, [worker], blockLength)]) {
+        const target = Buffer.alloc(blockLength);
+        assert.ok(await opened!.read(target, 0));
+        assert.ok(target.equals(bytes.subarray(inode, inode + blockLength)));
+      }
+      assert.equal(await local.hold(blockFile, [worker], blockLength), undefined);
+    }
+    assert.equal(blockStore.peek(blockFileOf(7))!.path, blockStore.peek(blockFileOf(8))!.path);
+  });
+
   it("is read sequentially without streaming, and fetched from the UFS once", async () => {
     await start([64 * MiB, MiB]);
     for (let at = 0; at < bytes.length; at += 128 * KiB) await read(at, 128 * KiB);

@@ -1,0 +1,162 @@
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { open, readdir, rm, truncate } from "node:fs/promises";
+import { join } from "node:path";
+import { LocalBlockFile } from "../../../src/client/short-circuit/local-block-file.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { slotBytes } from "../../../src/worker/packs/pack.ts";
+import { secureDirtyData } from "../../../src/worker/shutdown.ts";
+import { restoreSaved } from "../../../src/worker/tiers/saved-memory.ts";
+import { blockFileOf, flipByte } from "../tools.ts";
+import { contentOf, range, World } from "./world.ts";
+
+async function assertHolds(world: World, inodes: readonly number[]): Promise<void> {
+  assert.equal(world.blockStore.count, inodes.length);
+  for (const inode of inodes) assert.deepEqual(await world.read(inode), contentOf(inode));
+}
+
+/** Makes writes to new files in the first tier fail with ENOSPC. */
+function fillDisk({ directory }: World): void {
+  const openFile = directory.openForPieces.bind(directory);
+  directory.openForPieces = (path, flags) => openFile(existsSync(path) ? path : "/dev/full", flags);
+}
+
+describe("packed block files", () => {
+  it("share one file, and concurrent ones share its writes", () =>
+    World.with(["SSD"], async (world) => {
+      const openFile = world.directory.openFile.bind(world.directory);
+      let opens = 0;
+      world.directory.openFile = (path, flags) => {
+        opens += 1;
+        return openFile(path, flags);
+      };
+      await world.put(range(0, 500));
+      assert.deepEqual({ opens, files: world.files().length }, { opens: 2, files: 1 });
+    }));
+
+  it("cannot be replaced with other content", () =>
+    World.with(["MEM"], async (world) => {
+      await world.put([1, 1]);
+      const replacing = world.writers.put(blockFileOf(1), contentOf(2));
+      await assert.rejects(replacing, { code: "InvalidArgument" });
+      await assertHolds(world, [1]);
+    }));
+
+  it("never expose a neighbour, even to a reader with an outdated address", () =>
+    World.with(["MEM"], async (world) => {
+      await world.put([1, 2]);
+      await assert.rejects(world.read(1, 1001), { code: "NotFound" });
+      const { path, offset: base } = world.get(1);
+      const place = { base, length: 1000, fileId: undefined, inMemory: true };
+      const local = new LocalBlockFile(await open(path), place);
+      await world.drop([1]);
+      await world.put([3]);
+      const bytes = Buffer.alloc(1000);
+      assert.equal(await local.read(bytes, 1), false);
+      assert.equal(
+        local.show(1, 1000, () => true),
+        false,
+      );
+      assert.equal(await local.endsAt(1000), false);
+      await local.read(bytes, 0);
+      assert.deepEqual(bytes, contentOf(1));
+      await local.retire();
+    }));
+
+  it("are compacted in a tier that is full of dirty data, except while leased", () =>
+    World.with(
+      ["SSD"],
+      async (world) => {
+        await world.put(range(0, 160));
+        await assert.rejects(world.put([160]), { code: "NoSpace" });
+        await world.drop(range(0, 160).filter((inode) => inode % 5 === 0));
+        await world.put(range(160, 192));
+        const { path } = world.get(1);
+        world.get(1).leases = 1;
+        await world.compact();
+        assert.equal(world.get(1).path, path);
+        world.get(1).leases = 0;
+        await world.compact();
+        assert.equal(world.packBytes(), 160_000);
+        await assertHolds(
+          world,
+          range(0, 192).filter((inode) => inode >= 160 || inode % 5 !== 0),
+        );
+      },
+      160_000,
+    ));
+
+  it("are evicted unless pinned, and leave bounded dead space without compaction", () =>
+    World.with(
+      ["MEM"],
+      async (world) => {
+        for (const inode of range(0, 600)) {
+          const id = blockFileOf(inode);
+          if (inode % 10 === 0) world.blockStore.space.pinned.set(id.inode, undefined);
+          assert.ok(await world.blockStore.put(id, contentOf(inode), { loaded: true }));
+        }
+        await world.blockStore.settle();
+        assert.equal(world.blockStore.count, 160);
+        assert.ok(range(0, 60).every((i) => world.has(10 * i)));
+        assert.ok(world.packBytes() <= 1.25 * 160_000 + 1000);
+      },
+      160_000,
+    ));
+
+  it("go to another tier if the disk is full, when written and when compacted", () =>
+    World.with(["SSD", "HDD"], async (world) => {
+      await world.put(range(0, 4));
+      await world.restart("process");
+      fillDisk(world);
+      await world.put([4]);
+      await world.drop([0, 1]);
+      await world.compact();
+      assert.deepEqual(world.files(), []);
+      await assertHolds(world, [2, 3, 4]);
+    }));
+
+  it("are checked, rescued and repaired one by one", () =>
+    World.with(["SSD", "HDD"], async (world) => {
+      await world.put([1, 2, 3]);
+      await world.blockStore.release(blockFileOf(3));
+      for (const { path, offset } of [world.get(2), world.get(3)]) await flipByte(path, offset);
+      for (const inode of [1, 2, 3]) await world.blockStore.checks.check(world.get(inode));
+      for (const inode of [1, 2])
+        assert.ok(await world.blockStore.placement.rescue(world.get(inode)));
+      assert.deepEqual([...world.get(2).damaged], [0]);
+      assert.equal((await readdir(world.directory.quarantinePath)).length, 1);
+      await world.blockStore.repair(world.get(2), async function* ({ offset, length }) {
+        yield contentOf(2).subarray(offset, offset + length);
+      });
+      await assertHolds(world, [1, 2]);
+    }));
+
+  it("survive a neighbour's corrupt slot and a truncated tail", () =>
+    World.with(["SSD"], async (world) => {
+      await world.put(range(0, 4));
+      const { path, offset } = world.get(3);
+      await flipByte(path, slotBytes + 6);
+      await world.restart("process", () => truncate(path, offset + 10));
+      await assertHolds(world, [0, 2]);
+      assert.equal((await readdir(world.directory.quarantinePath)).length, 2);
+    }));
+
+  for (const media of [["MEM"], ["MEM", "SSD"]] as const) {
+    it(`survive a shutdown and reboot with tiers ${media.join(", ")}`, () =>
+      World.with(media, async (world) => {
+        const { blockStore, writers } = world;
+        const stateDir = join(world.root, "state");
+        await world.put(range(0, 200));
+        blockStore.drop(world.get(0));
+        await writers.stop();
+        await assert.rejects(world.put([200]), { code: "Unavailable" });
+        await secureDirtyData({ blockStore, writers, logger: silentLogger }, stateDir);
+        await world.restart("machine", async () => {
+          for (const path of world.files()) await rm(path);
+          await restoreSaved(blockStore.tiers, stateDir);
+        });
+        await assertHolds(world, range(1, 200));
+        assert.equal(world.files(media.length - 1).length, 1);
+      }));
+  }
+});

@@ -37,7 +37,10 @@ const tier = z.strictObject({
   medium: z.enum(["MEM", "SSD", "HDD"]),
   /** Absolute paths of the directories that hold the tier's block files. */
   directories: z.array(z.string().startsWith("/")).min(1),
-  /** Capacity of the tier. For `MEM`, use at most half the size of its file system. */
+  /**
+   * Capacity of the tier. For `MEM`, use at most half the size of its file system.
+   * Deleted small files take additional space until they are compacted; allow a quarter more.
+   */
   quotaBytes: bytes.default(1024 ** 3),
 });
 export type TierConfig = z.infer<typeof tier>;

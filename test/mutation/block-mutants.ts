@@ -51,6 +51,13 @@ export const blockMutants: readonly Mutant[] = [
     suites: ["test/worker/storage/power-cut.test.ts"],
   },
   {
+    name: "moves a synced record without syncing its new pack",
+    file: "src/worker/storage/moves.ts",
+    find: "const sync = blockFile.kept && directory.persistent;",
+    replace: "const sync = blockFile.kept && directory.persistent && record === undefined;",
+    suites: ["test/worker/packs/crash.test.ts"],
+  },
+  {
     name: "trusts unsynced data after a reboot",
     file: "src/worker/storage/recovered-block-file.ts",
     find: "run === undefined || run === bootId",

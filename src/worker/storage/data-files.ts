@@ -37,7 +37,7 @@ export async function writeSidecar(
     if (blockFile.dropped) return;
     const { directory } = blockFile;
     const synced = options.sync && directory.persistent;
-    if (blockFile.record !== undefined) return await writeSlot(blockFile, blockFile.record, synced);
+    if (blockFile.record !== undefined) return writeSlot(blockFile, blockFile.record, synced);
     const [main, beside] = sidecarsOf(blockFile.path);
     const file = blockFile.syncedRevision > 0 && !synced ? beside : main;
     blockFile.revision += 1;
@@ -138,7 +138,7 @@ export async function discard(
   { directory, key, record }: StoredCopy,
   { preserve } = { preserve: false },
 ): Promise<void> {
-  if (record === undefined) return await (preserve ? quarantine : removeCopy)(directory, key);
+  if (record === undefined) return (preserve ? quarantine : removeCopy)(directory, key);
   if (preserve) await record.pack.quarantine(`${key}.${record.offset}+${record.length}`);
   await record.pack.remove(record);
 }
@@ -221,7 +221,7 @@ export async function writeWhole(
 ): Promise<void> {
   if (record === undefined) {
     const write = () => writeFile(directory.dataPath(key), bytes, { mode: 0o600, flush: sync });
-    return await directory.call(write, { syncs: sync });
+    return directory.call(write, { syncs: sync });
   }
   await record.pack.writeData(record, bytes);
   if (sync) await record.pack.sync();

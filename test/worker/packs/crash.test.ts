@@ -93,7 +93,7 @@ async function recover(world: World, kind: "process" | "machine", image: Image, 
   }
 }
 
-describe("packs after a crash at any disk call", () => {
+describe("packs after a crash at any disk call [slow]", () => {
   it("keep acknowledged records and bring back no deleted ones", () =>
     World.with(["SSD"], async (world) => {
       for (const { cached, written, deleted } of await record(world)) {

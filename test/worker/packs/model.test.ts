@@ -23,7 +23,7 @@ const round = fc.record({
 });
 
 describe("packs, compared with a model", () => {
-  it("keep content, dirty state and accounting through races and restarts", async () => {
+  it("keep content, dirty state and accounting through races and restarts [slow]", async () => {
     const rounds = fc.array(round, { minLength: 4, maxLength: 10 });
     const property = fc.asyncProperty(rounds, (all) =>
       World.with(["MEM", "SSD"], async (world) => {

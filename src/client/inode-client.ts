@@ -45,6 +45,7 @@ export class InodeClient implements FileSystem {
   readonly #commands: InodeCommands;
   readonly #files: OpenFiles;
   readonly #locks: FileLocks;
+  #patient: InodeClient | undefined;
 
   /** Pass `shared` to share open files and caches with another instance. */
   constructor(options: InodeClientOptions, shared: SharedParts = makeSharedParts(options)) {
@@ -78,6 +79,30 @@ export class InodeClient implements FileSystem {
   /** Undefined if this client takes no directory leases. */
   get leases(): DirectoryLeases | undefined {
     return this.#metadata.leases;
+  }
+
+  /** A view of this client whose commands outlast an outage; see `Session.patient`. */
+  get patient(): InodeClient {
+    const options = this.#options;
+    return (this.#patient ??= new InodeClient(
+      { ...options, session: options.session.patient() },
+      this.#shared,
+    ));
+  }
+
+  /** The user whose permissions the masters will check; see `callerToMasters`. */
+  get identity(): Caller | undefined | "unknown" {
+    return this.#metadata.caller;
+  }
+
+  /** Whether closing a new file waits for the UFS, unless a path policy says otherwise. */
+  get isWriteThrough(): boolean {
+    const { writeType } = this.#options.config.client;
+    return writeType === "THROUGH" || writeType === "CACHE_THROUGH";
+  }
+
+  isOpen(inode: InodeId): boolean {
+    return this.#shared.files.has(inode);
   }
 
   /** Files that are open in this client. */

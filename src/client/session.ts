@@ -8,7 +8,7 @@
  * 2. `acknowledgedBelow` is the lowest sequence number that still awaits a response.
  * 3. Leases acquired under a session are void once `current` changes.
  */
-import type { Clock } from "../lib/clock.ts";
+import { type Clock, sleep } from "../lib/clock.ts";
 import { hasCode, WeirError, withOutcomeUnknown } from "../lib/errors.ts";
 import { type InodeId, indexOfPosition, type Position, type SessionId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
@@ -27,6 +27,9 @@ const maxOutstanding = 2048;
 
 /** A process that resumes a session starts this many sequence numbers after its predecessor. */
 const sequencesPerProcess = 2 ** 38;
+
+const patientTimeoutMs = 24 * 3600_000;
+const patientRetryMs = 200;
 
 /** Lets another process continue a session. */
 export interface SessionTicket {
@@ -83,6 +86,7 @@ interface SessionOptions {
   readonly onPostOpAttributes?: PostOpAttributesListener;
   /** Deadline of one request, retries included. */
   readonly operationTimeoutMs: number;
+  readonly isPatient?: boolean;
 }
 
 /** State shared by all callers of one session. */
@@ -115,6 +119,11 @@ export class Session {
   /** Returns a view of this session that uses another caller's connection. */
   through(masters: MasterConnection): Session {
     return new Session({ ...this.#options, masters }, this.#shared);
+  }
+
+  /** Returns a view that retries commands for a day, for changes that no program waits for. */
+  patient(): Session {
+    return new Session({ ...this.#options, isPatient: true }, this.#shared);
   }
 
   /** The id of the session that is open, if any. */
@@ -165,9 +174,10 @@ export class Session {
     commands: readonly ClientCommand[],
     options: { atomic?: boolean; session?: SessionId | undefined } = {},
   ): Promise<Mutated> {
-    const endMs = this.#clock.monotonicMs() + this.#timeoutMs;
+    const { isPatient = false } = this.#options;
+    const endMs = this.#clock.monotonicMs() + (isPatient ? patientTimeoutMs : this.#timeoutMs);
     for (;;) {
-      const open = await this.#usable();
+      const open = await (isPatient ? this.#usableBy(endMs) : this.#usable());
       if (options.session !== undefined && options.session !== open.id)
         throw expired(options.session);
       const sequence = open.nextSequence++;
@@ -307,6 +317,18 @@ export class Session {
         await this.#keepAlive(open);
       } else if (open === this.#shared.open) {
         return open;
+      }
+    }
+  }
+
+  async #usableBy(endMs: number): Promise<OpenSession> {
+    for (;;) {
+      try {
+        return await this.#usable();
+      } catch (error) {
+        const isOutage = hasCode(error, "Unavailable", "DeadlineExceeded", "NotLeader", "Busy");
+        if (!isOutage || this.#shared.closed || this.#clock.monotonicMs() >= endMs) throw error;
+        await sleep(patientRetryMs);
       }
     }
   }

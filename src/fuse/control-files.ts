@@ -120,6 +120,10 @@ export class ControlFiles extends DerivedFiles {
     return isControlFile(inode) ? [] : this.below.listXattrs(inode);
   }
 
+  override async syncDirectory(directory: InodeId): Promise<void> {
+    if (!isControlFile(directory)) await this.below.syncDirectory(directory);
+  }
+
   override async statFs(inode: InodeId = rootInodeId): Promise<Capacity> {
     return this.below.statFs(isControlFile(inode) ? rootInodeId : inode);
   }

@@ -231,6 +231,7 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
     flush: async (_path: string, handle: number) => operations.flush(handle),
     // The binding's documentation has these arguments in the wrong order.
     fsync: async (_path: string, _dataOnly: number, handle: number) => operations.sync(handle),
+    fsyncdir: async (path: string) => operations.syncDirectory(await inodeAt(path)),
     release: async (_path: string, handle: number) => {
       hidden.closed(handle);
       await operations.release(handle);

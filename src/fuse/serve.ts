@@ -7,8 +7,11 @@ import { randomUUID } from "node:crypto";
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { WeirClient } from "../client/client.ts";
+import { DeferredFiles } from "../client/deferred/deferred-files.ts";
 import type { SessionTicket } from "../client/session.ts";
 import { registerProcess } from "../diagnostics/registration.ts";
+import { systemClock } from "../lib/clock.ts";
+import type { Config } from "../lib/config/config.ts";
 import { exitCodeOf, toWeirError } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
 import { settingsOfMasters, settingsOfOptions } from "../lib/config/mount-options.ts";
@@ -100,7 +103,14 @@ async function main(): Promise<void> {
     logger.info({ session: former.session }, "ending the session of a mount that was killed");
     await client.endSession(former);
   }
-  const mounted = await startFuse(config, client.inodes, logger, {
+  const files = DeferredFiles.over(client.inodes, {
+    clock: systemClock,
+    logger,
+    writeback: (state.value<Config["fuse"]>("options").inherited ?? config.fuse).writeback,
+    operationTimeoutMs: config.client.operationTimeoutMs,
+    unsynced: state.value<boolean>("unsynced"),
+  });
+  const mounted = await startFuse(config, files, logger, {
     ...{ state, backlog, keepsDeadMount: values["keep-dead-mount"] },
     metrics: monitor.metrics,
     descriptor: hasDevice ? inheritedDescriptor.device : undefined,
@@ -115,14 +125,14 @@ async function main(): Promise<void> {
    */
   let ending: Promise<void> | undefined;
   onHandOver(() => {
-    ending ??= handOver(mounted, client).finally(() => {
+    ending ??= handOver(mounted, client, files).finally(() => {
       ending = undefined;
     });
   });
   const stop = async () => {
     await notifySupervisor({ kind: "stopping" });
     await ending;
-    ending = mounted.stop();
+    ending = mounted.stop().finally(() => files.close());
     await ending.finally(() => client.close());
     sessionFile.remove();
   };
@@ -160,10 +170,14 @@ async function main(): Promise<void> {
  * Hands the mount to a new process: flushes all writes and exits without closing the handles or the
  * session. Returns only if the handover failed.
  */
-async function handOver({ connection }: RunningMount, client: WeirClient): Promise<void> {
+async function handOver(
+  { connection }: RunningMount,
+  client: WeirClient,
+  files: DeferredFiles,
+): Promise<void> {
   let requests: string[];
   try {
-    requests = await connection!.drain();
+    requests = await connection!.drain(() => files.commitAll());
   } catch (error) {
     await notifySupervisor({ kind: "failed", message: toWeirError(error, operation).message });
     return;

@@ -131,6 +131,20 @@ export class Commits {
     return handle;
   }
 
+  /** Commits an open file's writes without ending its draft. Its handles report any failure. */
+  async commitWrites(inode: InodeId): Promise<void> {
+    const writer = this.#parts.shared.files.get(inode)?.writer;
+    await writer?.flush({ release: false, sync: false }).catch(() => undefined);
+  }
+
+  /** Returns a handle, without a request, for a file that this client has just committed whole. */
+  openCommitted(
+    status: FileStatus,
+    options: Pick<CreateOptions, "append" | "followsCuts">,
+  ): FileHandle {
+    return this.#parts.files.openCreated({ status, writeId: undefined, token: undefined }, options);
+  }
+
   /** Prepares as many leading operations as the workers have room for: at least one. */
   async #prepareLeading(operations: readonly Operation[]): Promise<(ClientCommand | undefined)[]> {
     const { shared } = this.#parts;

@@ -34,6 +34,8 @@ export interface NewNode extends NewEntry {
   readonly target?: string | undefined;
   /** The time of creation that programs have seen. */
   readonly seenAt: Timestamp;
+  /** Also asks for an exclusive lease on the new directory. */
+  readonly leaseDirectory?: boolean | undefined;
 }
 
 /**

@@ -13,6 +13,7 @@ import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId, Position } from "../../lib/ids.ts";
 import {
+  type DeferralTerms,
   directoryLeaseMs,
   type LeaseGrant,
   type LeaseMode,
@@ -47,6 +48,7 @@ export interface LeaseTableOptions {
 interface Lease {
   readonly id: Position;
   mode: LeaseMode;
+  readonly terms: DeferralTerms | undefined;
   /** The lease was held, and not recalled, at this log index. */
   index: number;
   freshUntilMs: number;
@@ -106,6 +108,11 @@ export class LeaseTable {
     return Math.max(0, Math.min(remainingMs, freshUntilMs - nowMs));
   }
 
+  /** Returns the terms of the latest grant, whether or not the lease can be trusted. */
+  termsOf(directory: InodeId): DeferralTerms | undefined {
+    return this.#leases.get(directory)?.terms;
+  }
+
   /** Returns whether a new name in the directory must first be checked against the UFS. */
   needsUfsCheck(directory: InodeId): boolean {
     const nowMs = this.#nowMs();
@@ -144,6 +151,7 @@ export class LeaseTable {
     this.#leases.set(directory, {
       id,
       index,
+      terms: grant.terms,
       mode: this.#downgraded.covers(grant) ? "shared" : grant.mode,
       freshUntilMs: isTimed ? requestedAtMs + freshForMs : nowMs,
       createsUntilMs: isTimed ? requestedAtMs + createsForMs : nowMs,

@@ -45,7 +45,7 @@ export interface KernelConnection {
   /** `major:minor` in the kernel's mount table. */
   readonly device: string | undefined;
   /** Stops reading requests and finishes those in flight. See `KernelServer.drain`. */
-  drain(): Promise<string[]>;
+  drain(whenIdle: () => Promise<void>): Promise<string[]>;
   /** Brings the saved state of all handles up to date. */
   save(): void;
   /** Closes the device: programs that still use the mount get errors. */
@@ -144,7 +144,7 @@ export async function mountKernel(
   const saving = setInterval(save, saveEveryMs).unref();
   return {
     device: deviceNumber,
-    drain: () => server.drain(device),
+    drain: (whenIdle) => server.drain(device, whenIdle),
     save,
     disconnect: () => {
       clearInterval(saving);

@@ -119,10 +119,14 @@ export class KernelServer implements DeviceListener {
 
   /**
    * Stops reading requests and finishes those in flight. Returns the ones that may wait
-   * indefinitely, for the next process to `replay`.
-   * @throws WeirError `Busy` if a request does not finish in time; serving then continues
+   * indefinitely, for the next process to `replay`. `whenIdle` runs as the last step.
+   * @throws WeirError `Busy` if a request does not finish in time, or the error of `whenIdle`;
+   *   serving then continues
    */
-  async drain(device: Pick<Device, "pause" | "resume">): Promise<string[]> {
+  async drain(
+    device: Pick<Device, "pause" | "resume">,
+    whenIdle?: () => Promise<void>,
+  ): Promise<string[]> {
     const { clock } = this.#options;
     const endMs = clock.monotonicMs() + drainTimeoutMs;
     const finish = async (matches: (request: InFlight) => boolean) => {
@@ -144,6 +148,7 @@ export class KernelServer implements DeviceListener {
       await finish(({ kind }) => kind === "setlk");
       device.pause();
       await finish(({ copy }) => copy === undefined);
+      await whenIdle?.();
     } catch (error) {
       this.#parked = undefined;
       this.replay(parked);

@@ -37,6 +37,12 @@ import { pathPolicy, policyKey } from "./path-policy.ts";
 import { user } from "./users.ts";
 import { reservedId, reservedInodeCommands } from "./reserved-inodes.ts";
 
+/**
+ * Fails a command with `VersionConflict` if the name refers to another file or version. A deferred
+ * command needs this, because it can arrive after its client has lost the directory's lease.
+ */
+const expectedFile = appended(struct({ inode, version: unsigned() }));
+
 /** Maximum number of reads in one `touchAtimes`. */
 export const maxAtimes = 500;
 
@@ -96,7 +102,7 @@ export const clientCommands = {
    * Removes a directory entry. The client sets `held` if it still has the file open; the data is
    * then kept until the client sends `release`.
    */
-  unlink: { parent: inode, name, held: boolean },
+  unlink: { parent: inode, name, held: boolean, expected: expectedFile },
   rmdir: { parent: inode, name },
   /**
    * Moves a subtree to the trash, where it is deleted in the background. If the caller's
@@ -113,6 +119,8 @@ export const clientCommands = {
     targetName: name,
     noReplace: boolean,
     exchange: appended(boolean),
+    expectedSource: expectedFile,
+    expectedTarget: expectedFile,
   },
   ...reservedInodeCommands,
 

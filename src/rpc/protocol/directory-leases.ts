@@ -13,7 +13,15 @@
  * 6. A lease does not cover a status with `attributesPending`.
  */
 import type { Position } from "../../lib/ids.ts";
-import { boolean, type Infer, optional, struct, unsigned, word } from "../../lib/codec/schema.ts";
+import {
+  appended,
+  boolean,
+  type Infer,
+  optional,
+  struct,
+  unsigned,
+  word,
+} from "../../lib/codec/schema.ts";
 import { inodeId, sessionId } from "./ids.ts";
 
 /** How long a holder trusts its leases after a confirmation, by its own monotonic clock. */
@@ -36,6 +44,14 @@ export type LeaseMode = Infer<typeof leaseMode>;
 /** The log position of the grant. Acquiring a lease again gives it a higher id. */
 const leaseId = unsigned<Position>();
 
+const deferralTerms = struct({
+  /** By how many bytes a path may grow below the directory, in Weir and in the UFS. */
+  roomBytes: unsigned(),
+  /** An entry may be marked immutable, which its status does not show. */
+  mayHaveImmutables: boolean,
+});
+export type DeferralTerms = Infer<typeof deferralTerms>;
+
 /** A lease that has not been recalled. Durations count from when the request was sent. */
 export const leaseGrant = struct({
   directory: inodeId,
@@ -48,6 +64,8 @@ export const leaseGrant = struct({
   freshForMs: optional(unsigned()),
   /** How long a new name needs no check against the UFS. Absent if there is no limit. */
   createsForMs: optional(unsigned()),
+  /** Present if the holder may defer changes while the lease is exclusive. */
+  terms: appended(deferralTerms),
 });
 export type LeaseGrant = Infer<typeof leaseGrant>;
 

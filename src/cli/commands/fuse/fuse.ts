@@ -47,6 +47,7 @@ export function registerFuse(program: Command, context: CliContext): void {
   command("mount [dir]", "Mount the namespace, and serve the mount in the background", [
     "mount /mnt/weir",
     "mount /mnt/data -o ro,subdir=/data,allow_other",
+    "mount /mnt/scratch -o writeback",
     "mount /mnt/weir --foreground",
   ])
     .option(...optionsFlag)

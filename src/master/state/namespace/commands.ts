@@ -292,9 +292,19 @@ export function unlink(context: Context, command: CommandOf<"unlink">): CommandR
   const { child: id, kind } = requireEdge(context, parent, command.name);
   requireRemovable(context, parent, inodeOf(context.state, id)!);
   if (kind === "directory") refuse("IsDirectory", `"${command.name}" is a directory`);
+  requireExpected(inodeOf(context.state, id), command.expected);
   if (command.held && context.session !== 0) holdInode(context, id);
   dropFileLink(context, inodeOf(context.state, id)!, { parent: parent.id, name: command.name });
   return statusResult(context, id);
+}
+
+function requireExpected(
+  found: Inode | undefined,
+  expected: CommandOf<"unlink">["expected"],
+): void {
+  if (found === undefined || expected === undefined) return;
+  if (found.id === expected.inode && found.version === expected.version) return;
+  refuse("VersionConflict", "another client has changed or replaced the file");
 }
 
 /** Refuses to remove a directory that is a mount point or not known to be empty. */
@@ -355,6 +365,8 @@ export function rename(context: Context, command: CommandOf<"rename">): CommandR
   requireDepthToMove(context, source, from, to);
   requireStorableName(context.state, source, to);
   const target = targetEdge === undefined ? undefined : inodeOf(context.state, targetEdge.child)!;
+  requireExpected(source, command.expectedSource);
+  requireExpected(target, command.expectedTarget);
   if (exchanges) {
     const first = { directory: sourceParent, inode: source, link: from };
     exchange(context, first, { directory: targetParent, inode: target!, link: to });

@@ -1,0 +1,248 @@
+/**
+ * A file system that defers changes in directories that it has leased exclusively. A new small file
+ * is committed in one command when it is closed. With `writeback`, closes and changes of names are
+ * queued. See docs/internals/deferred.md.
+ *
+ * Invariant: every other change first commits the deferred changes that it depends on, which with
+ * `writeback` include the whole queue, and then runs as it would without this layer.
+ */
+import { isDeepStrictEqual } from "node:util";
+import { undefinedOn } from "../../lib/errors.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import type { RequestedLock } from "../../rpc/posix/locks.ts";
+import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { ReservedInode } from "../commit/operations.ts";
+import type {
+  AttributeChanges,
+  CreateOptions,
+  FileHandle,
+  LockOptions,
+  NodeOptions,
+  OpenOptions,
+  Ownership,
+  RenameOptions,
+  SymlinkOptions,
+  XattrMode,
+} from "../file-system.ts";
+import type { InodeClient } from "../inode-client.ts";
+import type { PathPlace } from "../path-names.ts";
+import { BufferedFile } from "./buffered-file.ts";
+import { DeferredHandle } from "./handle.ts";
+import { OverlaidFiles } from "./overlaid-files.ts";
+import type { Effects } from "./overlay.ts";
+import { type DeferralOptions, PendingChanges, type Scope } from "./pending-changes.ts";
+import { type Plan, Planner } from "./planner.ts";
+import type { NewAttributes } from "./predictions.ts";
+
+const maxBufferingFiles = 128;
+
+export class DeferredFiles extends OverlaidFiles {
+  /** Undefined if nothing can be deferred for this caller. */
+  readonly #planner: Planner | undefined;
+  /** The same planner, with `writeback` only. */
+  readonly #queuePlanner: Planner | undefined;
+  readonly #caller: Caller | undefined;
+
+  /** Wraps `client`, which must make no changes except through the result. */
+  static over(client: InodeClient, options: DeferralOptions): DeferredFiles {
+    const pending = new PendingChanges(options);
+    client.leases?.table.beforeRelease((directory) => pending.barrier([directory], "visible"));
+    return new DeferredFiles(client, pending);
+  }
+
+  private constructor(client: InodeClient, pending: PendingChanges) {
+    super(client, pending);
+    const { identity, leases, isWriteThrough } = client;
+    if (identity === "unknown" || leases === undefined || isWriteThrough) return;
+    this.#caller = identity;
+    this.#planner = new Planner(client, pending, identity);
+    if (pending.queue.isOrdered) this.#queuePlanner = this.#planner;
+  }
+
+  as(caller: Caller | undefined): DeferredFiles {
+    return new DeferredFiles(this.client.as(caller), this.pending);
+  }
+
+  /** Commits all deferred changes. @throws WeirError `DeadlineExceeded` */
+  commitAll(): Promise<void> {
+    return this.pending.barrier("all");
+  }
+
+  /** Like `commitAll`. @throws WeirError also for a failure that no fsync has reported */
+  async close(): Promise<void> {
+    await this.commitAll();
+    this.pending.report();
+  }
+
+  override async syncDirectory(directory: InodeId): Promise<void> {
+    await this.pending.barrier([directory]);
+    this.pending.report(directory);
+  }
+
+  override async create(
+    parent: InodeId,
+    name: string,
+    options: CreateOptions,
+  ): Promise<FileHandle> {
+    const { client, pending } = this;
+    const isPlain = (options.unnamed ?? options.writeType ?? options.writeReplicas) === undefined;
+    if (isPlain && pending.buffering.size < maxBufferingFiles) {
+      const file = await this.#createDeferred(
+        { parent, name },
+        { ...options, kind: "file" },
+        (reserved, effects) =>
+          new BufferedFile(pending, { client, caller: this.#caller, reserved, options, effects }),
+      );
+      if (file !== undefined) return new DeferredHandle(pending, file.status.inode, file);
+    }
+    const handle = await this.#direct([parent], () => client.create(parent, name, options));
+    return pending.queue.isOrdered
+      ? new DeferredHandle(pending, handle.status.inode, handle)
+      : handle;
+  }
+
+  override async open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {
+    const { client, pending } = this;
+    const handle = await pending.excluding([inode], async () => {
+      await (options.truncate === true ? pending.barrier([inode]) : pending.settle(inode));
+      return client.open(inode, options);
+    });
+    return pending.queue.isOrdered ? new DeferredHandle(pending, inode, handle) : handle;
+  }
+
+  override async mkdir(parent: InodeId, name: string, options: Ownership): Promise<FileStatus> {
+    const { mode, uid, gid, umask } = options;
+    const enqueue = (reserved: ReservedInode, effects: Effects) => {
+      const seenAt = effects.statuses[0]!.ctime;
+      const entry = { parent, name, reserved, mode, uid, gid, umask, seenAt, leaseDirectory: true };
+      return this.#enqueue({
+        ...effects,
+        operation: { kind: "createNode", fileKind: "directory", ...entry },
+      });
+    };
+    const mayQueue = this.#queuePlanner !== undefined && this.client.leases!.wantsNewDirectories;
+    const queued = mayQueue
+      ? await this.#createDeferred({ parent, name }, { ...options, kind: "directory" }, enqueue)
+      : undefined;
+    return queued ?? this.#direct([parent], () => this.client.mkdir(parent, name, options));
+  }
+
+  override async unlink(parent: InodeId, name: string): Promise<void> {
+    await this.#queuePlanner?.prepare(parent);
+    if (this.#enqueue(this.#queuePlanner?.remove("unlink", { parent, name }))) return;
+    await this.#direct([parent], () => this.client.unlink(parent, name));
+  }
+
+  override async rmdir(parent: InodeId, name: string): Promise<void> {
+    await this.#queuePlanner?.prepare(parent);
+    if (this.#enqueue(this.#queuePlanner?.remove("rmdir", { parent, name }))) return;
+    await this.#direct("all", () => this.client.rmdir(parent, name));
+  }
+
+  override async rename(
+    source: PathPlace,
+    target: PathPlace,
+    options: RenameOptions = {},
+  ): Promise<void> {
+    const planner = this.#queuePlanner;
+    await planner?.prepare(source.parent);
+    const isPrepared = (await planner?.prepareName(target)) === true;
+    if (isPrepared && this.#enqueue(planner?.rename(source, target, options))) return;
+    const moved = await this.lookup(source.parent, source.name).catch(undefinedOn("NotFound"));
+    const movesTree = moved?.kind === "directory" || options.exchange === true;
+    await this.#direct(movesTree ? "all" : [source.parent, target.parent], async () => {
+      // The directories below a moved one have new paths, and may inherit other policies.
+      try {
+        await this.client.rename(source, target, options);
+      } finally {
+        if (movesTree) this.client.leases?.table.releaseIdle(0, "exclusive");
+      }
+    });
+  }
+
+  override async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
+    const file = this.#ownFile(inode);
+    if (file?.setAttributes(changes) === true) return file.status;
+    if (this.pending.queue.isFull) await this.pending.queue.wait();
+    // The files that were created in a directory must precede a change of its mode or mtime.
+    this.pending.queueOpenFiles([inode]);
+    const queued = this.#enqueue(this.#queuePlanner?.setAttributes(inode, changes));
+    return queued ?? this.#direct([inode], () => this.client.setAttributes(inode, changes));
+  }
+
+  override async setXattr(
+    inode: InodeId,
+    name: string,
+    value: Uint8Array,
+    how: XattrMode = "set",
+  ): Promise<FileStatus> {
+    const file = this.#ownFile(inode);
+    if (file?.setXattr(name, value, how) === true) return file.status;
+    return this.#direct([inode], () => this.client.setXattr(inode, name, value, how));
+  }
+
+  override removeXattr(inode: InodeId, name: string): Promise<FileStatus> {
+    return this.#direct([inode], () => this.client.removeXattr(inode, name));
+  }
+
+  override makeNode(parent: InodeId, name: string, options: NodeOptions): Promise<FileStatus> {
+    return this.#direct([parent], () => this.client.makeNode(parent, name, options));
+  }
+
+  override symlink(parent: InodeId, name: string, options: SymlinkOptions): Promise<FileStatus> {
+    return this.#direct([parent], () => this.client.symlink(parent, name, options));
+  }
+
+  override link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {
+    return this.#direct([inode, parent], () => this.client.link(inode, parent, name));
+  }
+
+  override truncate(inode: InodeId, size: number): Promise<FileStatus> {
+    return this.#direct([inode], () => this.client.truncate(inode, size));
+  }
+
+  override async lock(
+    inode: InodeId,
+    lock: RequestedLock,
+    options?: LockOptions,
+  ): Promise<FileStatus> {
+    await this.pending.settle(inode);
+    return this.client.lock(inode, lock, options);
+  }
+
+  /** Calls `accept` at the moment of the decision, if the creation can be deferred. */
+  async #createDeferred<T>(
+    place: PathPlace,
+    attributes: NewAttributes,
+    accept: (reserved: ReservedInode, effects: Effects) => T,
+  ): Promise<T | undefined> {
+    const { commits } = this.client;
+    if (this.#planner === undefined || !(await this.#planner.prepareName(place))) return undefined;
+    const reserved = await commits.reserve().catch(undefinedOn("QuotaExceeded", "SessionExpired"));
+    if (reserved === undefined) return undefined;
+    const effects = this.#planner.create(place, reserved.inode, attributes);
+    if (effects !== undefined) return accept(reserved, effects);
+    commits.discard(reserved);
+    return undefined;
+  }
+
+  /** Queues a plan, if there is one, and returns the new status of the inode that it concerns. */
+  #enqueue(plan: Plan | undefined): FileStatus | undefined {
+    if (plan === undefined) return undefined;
+    this.pending.overlay.add(plan);
+    this.pending.queue.push({ client: this.client, operation: plan.operation, effects: plan });
+    return plan.statuses[0];
+  }
+
+  #direct<T>(scope: Scope, change: () => Promise<T>): Promise<T> {
+    return this.pending.excluding(scope, async () => {
+      await this.pending.barrier(scope);
+      return change();
+    });
+  }
+
+  #ownFile(inode: InodeId): BufferedFile | undefined {
+    const file = this.pending.files.get(inode);
+    return isDeepStrictEqual(file?.creation.caller, this.client.identity) ? file : undefined;
+  }
+}

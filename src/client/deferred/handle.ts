@@ -1,0 +1,165 @@
+/**
+ * The handle of a buffered file, which continues on an ordinary handle after the commit. With
+ * `writeback` it also wraps ordinary handles, so that their changes do not overtake the queue.
+ *
+ * Invariant: calls that have to wait reach the ordinary handle in the order of their arrival.
+ */
+import { WeirError } from "../../lib/errors.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import type {
+  BytesTaker,
+  FileHandle,
+  HandleState,
+  Loan,
+  LocalFile,
+  ReadRange,
+} from "../file-system.ts";
+import { BufferedFile } from "./buffered-file.ts";
+import type { PendingChanges } from "./pending-changes.ts";
+
+export class DeferredHandle implements FileHandle {
+  readonly #pending: PendingChanges;
+  readonly #inode: InodeId;
+  readonly #file: BufferedFile | undefined;
+  readonly #wrapped: FileHandle | undefined;
+  #turn: Promise<unknown> = Promise.resolve();
+  /** The file was queued by a close, which does not wait with `writeback`. */
+  #isFinished = false;
+
+  constructor(pending: PendingChanges, inode: InodeId, source: BufferedFile | FileHandle) {
+    this.#pending = pending;
+    this.#inode = inode;
+    if (source instanceof BufferedFile) this.#file = source;
+    else this.#wrapped = source;
+  }
+
+  get #ordinary(): FileHandle | undefined {
+    return this.#wrapped ?? this.#file!.handle;
+  }
+
+  get state(): HandleState | undefined {
+    if (this.#ordinary !== undefined) return this.#ordinary.state;
+    const wrote = this.size > 0;
+    return { isDirty: wrote || this.#file!.failure !== undefined, wrote, draft: this.draft };
+  }
+
+  get status(): FileStatus {
+    return (this.#ordinary ?? this.#file!).status;
+  }
+
+  get size(): number {
+    return (this.#ordinary ?? this.#file!.status).size;
+  }
+
+  get draft(): FileStatus["draft"] {
+    return this.#ordinary === undefined ? "new" : this.#ordinary.draft;
+  }
+
+  async read(offset: number, length: number): Promise<Uint8Array> {
+    const part = this.#buffered(offset, length);
+    return part ? Uint8Array.from(part) : (await this.#committed()).read(offset, length);
+  }
+
+  async readInto(target: Uint8Array, offset: number): Promise<number> {
+    const part = this.#buffered(offset, target.length);
+    if (part === undefined) return (await this.#committed()).readInto(target, offset);
+    target.set(part);
+    return part.length;
+  }
+
+  readInPlace(range: ReadRange, take: BytesTaker): boolean {
+    return this.#ordinary?.readInPlace(range, take) === true;
+  }
+
+  async write(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {
+    if (this.#file?.write(offset, data) === true) return;
+    await (await this.#committed("queue")).write(offset, data, loan);
+  }
+
+  async truncate(size: number): Promise<void> {
+    await (await this.#committed("queue")).truncate(size);
+  }
+
+  async extend(size: number): Promise<void> {
+    await (await this.#committed("queue")).extend(size);
+  }
+
+  async punch(from: number, to: number): Promise<void> {
+    await (await this.#committed("queue")).punch(from, to);
+  }
+
+  async seek(offset: number, whence: "data" | "hole"): Promise<number | undefined> {
+    return (await this.#committed()).seek(offset, whence);
+  }
+
+  async localFile(): Promise<LocalFile | undefined> {
+    return this.#ordinary?.localFile();
+  }
+
+  async prepareRead(): Promise<void> {
+    await this.#ordinary?.prepareRead();
+  }
+
+  async flush(isLastClose?: () => Promise<boolean>): Promise<void> {
+    const file = this.#file;
+    // A shell closes one descriptor of `> file` before the command writes to another, and the
+    // empty file must not reach the UFS in between.
+    if (file !== undefined && (file.status.size > 0 || file.hasFinalTime)) this.#finish();
+    if (!this.#closesAtOnce) await (await this.#committed()).flush(isLastClose);
+  }
+
+  async sync(): Promise<void> {
+    await (await this.#committed("queue")).sync();
+    this.#pending.report(this.#inode);
+  }
+
+  close(): Promise<void> {
+    return this.#close((handle) => handle.close());
+  }
+
+  abandon(options?: { readonly discard?: boolean }): Promise<void> {
+    return this.#close((handle) => handle.abandon(options));
+  }
+
+  async #close(close: (handle: FileHandle) => Promise<void>): Promise<void> {
+    if (this.#file?.isOpen === false) return;
+    this.#finish();
+    try {
+      if (!this.#closesAtOnce) await close(await this.#committed());
+    } finally {
+      if (this.#file !== undefined) this.#file.isOpen = false;
+    }
+  }
+
+  #finish(): void {
+    this.#isFinished ||= this.#file?.isBuffering === true;
+    this.#file?.commit("finished");
+  }
+
+  get #closesAtOnce(): boolean {
+    const { queue, files } = this.#pending;
+    if (this.#file === undefined || !queue.isOrdered) return false;
+    return this.#file.isBuffering || (this.#isFinished && files.has(this.#inode));
+  }
+
+  #buffered(offset: number, length: number): Uint8Array | undefined {
+    const file = this.#file;
+    return file?.isBuffering === true ? file.data.subarray(offset, offset + length) : undefined;
+  }
+
+  /** Returns the ordinary handle once the file, or the whole ordered queue, is committed. */
+  #committed(scope: "file" | "queue" = "file"): Promise<FileHandle> {
+    const { queue } = this.#pending;
+    this.#file?.commit("draft");
+    const committed = this.#turn.then(async () => {
+      if (scope === "queue" && queue.isOrdered) await queue.wait();
+      else await this.#pending.settle(this.#inode);
+      if (this.#ordinary !== undefined) return this.#ordinary;
+      const text = `Cannot use inode ${this.#inode}: the handle is closed`;
+      throw this.#file?.failure ?? new WeirError("InvalidArgument", text);
+    });
+    this.#turn = committed.catch(() => undefined);
+    return committed;
+  }
+}

@@ -1,0 +1,121 @@
+/**
+ * The reads of `DeferredFiles`. They see uncommitted changes, either in the overlay or by
+ * committing them first.
+ */
+import { hasCode, WeirError } from "../../lib/errors.ts";
+import { type InodeId, rootInodeId } from "../../lib/ids.ts";
+import { permission } from "../../rpc/posix/access.ts";
+import type { FileLock, RequestedLock } from "../../rpc/posix/locks.ts";
+import { type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
+import { DerivedFiles } from "../derived-files.ts";
+import type { Capacity, DirectoryEntry } from "../file-system.ts";
+import type { InodeClient } from "../inode-client.ts";
+import type { PendingChanges } from "./pending-changes.ts";
+import { may } from "./predictions.ts";
+
+export abstract class OverlaidFiles extends DerivedFiles {
+  protected readonly client: InodeClient;
+  protected readonly pending: PendingChanges;
+
+  constructor(client: InodeClient, pending: PendingChanges) {
+    super(client);
+    this.client = client;
+    this.pending = pending;
+  }
+
+  override async lookup(parent: InodeId, name: string): Promise<FileStatus> {
+    const { overlay } = this.pending;
+    const directory = overlay.status(parent);
+    if (directory === undefined) return super.lookup(parent, name);
+    const isPlain = name !== "." && name !== ".." && name.length <= maxNameBytes;
+    if (isPlain && directory.kind === "directory" && this.#may(directory, permission.execute)) {
+      const child = overlay.child({ parent, name });
+      if (child === "absent") {
+        throw new WeirError(
+          "NotFound",
+          `Cannot find "${name}" in directory ${parent}: there is no such name`,
+        );
+      }
+      if (child !== undefined) return this.getStatus(child);
+      try {
+        return await super.lookup(parent, name);
+      } catch (error) {
+        // A queued chmod may be what allows the search.
+        if (!hasCode(error, "PermissionDenied")) throw error;
+      }
+    }
+    await this.pending.settle(parent);
+    return super.lookup(parent, name);
+  }
+
+  override async walk(names: readonly string[]): Promise<FileStatus> {
+    if (this.pending.files.size === 0 && this.pending.queue.isEmpty) return super.walk(names);
+    let status = await this.getStatus(rootInodeId);
+    for (const name of names) status = await this.lookup(status.inode, name);
+    return status;
+  }
+
+  override async getStatus(inode: InodeId): Promise<FileStatus> {
+    return this.pending.overlay.status(inode) ?? super.getStatus(inode);
+  }
+
+  override async *list(directory: InodeId, after?: string): AsyncGenerator<DirectoryEntry> {
+    await this.pending.settle(directory);
+    for await (const entry of super.list(directory, after)) {
+      // The name may have changed since the listing began.
+      const child = this.pending.overlay.child({ parent: directory, name: entry.name });
+      if (child === undefined) yield entry;
+      else if (child !== "absent") yield { name: entry.name, status: await this.getStatus(child) };
+    }
+  }
+
+  override async getXattr(inode: InodeId, name: string): Promise<Uint8Array> {
+    const xattrs = this.#xattrsOf(inode);
+    if (xattrs?.has(name) === false) {
+      throw new WeirError(
+        "NoData",
+        `Cannot read attribute "${name}" of inode ${inode}: it has no such attribute`,
+      );
+    }
+    if (xattrs !== undefined && this.#may(this.pending.overlay.status(inode)!, permission.read)) {
+      return Uint8Array.from(xattrs.get(name)!);
+    }
+    await this.pending.settle(inode);
+    return this.below.getXattr(inode, name);
+  }
+
+  override async listXattrs(inode: InodeId): Promise<readonly string[]> {
+    const xattrs = this.#xattrsOf(inode);
+    return xattrs === undefined ? this.below.listXattrs(inode) : [...xattrs.keys()].sort();
+  }
+
+  override async testLock(inode: InodeId, lock: RequestedLock): Promise<FileLock | undefined> {
+    await this.pending.settle(inode);
+    return this.below.testLock(inode, lock);
+  }
+
+  override statFs(inode?: InodeId): Promise<Capacity> {
+    const origin = inode && this.pending.overlay.originOf(inode);
+    return origin ? this.statFs(origin.parent) : this.below.statFs(inode);
+  }
+
+  override keepUnchanged(status: FileStatus, wantedMs: number): number {
+    return this.pending.overlay.has(status.inode) ? 0 : this.below.keepUnchanged(status, wantedMs);
+  }
+
+  protected override outward(status: FileStatus): FileStatus {
+    return this.pending.overlay.status(status.inode) ?? status;
+  }
+
+  /** Returns all extended attributes of a changed inode, if they are known here. */
+  #xattrsOf(inode: InodeId): ReadonlyMap<string, Uint8Array> | undefined {
+    const status = this.pending.overlay.status(inode);
+    if (status === undefined) return undefined;
+    return status.hasXattrs === true ? this.pending.files.get(inode)?.xattrs : new Map();
+  }
+
+  #may(status: FileStatus, access: number): boolean {
+    const { identity } = this.client;
+    return identity !== "unknown" && may(identity, status, access);
+  }
+}

@@ -1,0 +1,80 @@
+/**
+ * The names and attributes that uncommitted changes have produced. They hide the committed state.
+ *
+ * Invariant: an inode or name stays here until every change that touched it has ended.
+ */
+import type { InodeId } from "../../lib/ids.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { PathPlace } from "../path-names.ts";
+
+export interface Effects {
+  /** The new status of every inode that the change touches, including directories. */
+  readonly statuses: readonly FileStatus[];
+  readonly names: readonly (PathPlace & { readonly child: InodeId | "absent" })[];
+  /** The inode that the change creates. */
+  readonly created?: PathPlace & { readonly inode: InodeId };
+}
+
+export class Overlay {
+  readonly #statuses = new CountedMap<InodeId, FileStatus>();
+  readonly #names = new CountedMap<string, InodeId | "absent">();
+  readonly #created = new Map<InodeId, PathPlace>();
+
+  status(inode: InodeId): FileStatus | undefined {
+    return this.#statuses.get(inode);
+  }
+
+  has(inode: InodeId): boolean {
+    return this.status(inode) !== undefined;
+  }
+
+  child(place: PathPlace): InodeId | "absent" | undefined {
+    if (!this.has(place.parent)) return undefined;
+    const child = this.#names.get(keyOf(place));
+    return child ?? (this.#created.has(place.parent) ? "absent" : undefined);
+  }
+
+  /** Returns where an inode was created, unless that has been committed. */
+  originOf(inode: InodeId): PathPlace | undefined {
+    return this.#created.get(inode);
+  }
+
+  add({ statuses, names, created }: Effects): void {
+    for (const status of statuses) this.#statuses.add(status.inode, status);
+    for (const place of names) this.#names.add(keyOf(place), place.child);
+    if (created !== undefined) this.#created.set(created.inode, created);
+  }
+
+  /** Replaces the status of an inode that is already here. */
+  update(status: FileStatus): void {
+    this.#statuses.add(status.inode, status);
+    this.#statuses.remove(status.inode);
+  }
+
+  remove({ statuses, names, created }: Effects): void {
+    for (const { inode } of statuses) this.#statuses.remove(inode);
+    for (const place of names) this.#names.remove(keyOf(place));
+    if (created !== undefined) this.#created.delete(created.inode);
+  }
+}
+
+function keyOf({ parent, name }: PathPlace): string {
+  return `${parent}/${name}`;
+}
+
+/** Keeps the latest value of a key until the key was removed as often as it was added. */
+export class CountedMap<K, V> {
+  readonly #entries = new Map<K, { readonly value: V; count: number }>();
+
+  get(key: K): V | undefined {
+    return this.#entries.get(key)?.value;
+  }
+
+  add(key: K, value: V): void {
+    this.#entries.set(key, { value, count: (this.#entries.get(key)?.count ?? 0) + 1 });
+  }
+
+  remove(key: K): void {
+    if (--this.#entries.get(key)!.count === 0) this.#entries.delete(key);
+  }
+}

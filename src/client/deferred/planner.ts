@@ -1,0 +1,227 @@
+/**
+ * Decides, for one caller, whether a change can be deferred, and computes its effects.
+ *
+ * Invariants
+ * 1. Decisions are synchronous. A plan that is accepted at once therefore rests on exclusive leases
+ *    that are still held, and their release waits for it.
+ * 2. A plan is made only if the masters would accept the change. Undefined means "ask them".
+ */
+import type { InodeId } from "../../lib/ids.ts";
+import { isDeniedBySticky, permission } from "../../rpc/posix/access.ts";
+import type { DeferralTerms } from "../../rpc/protocol/directory-leases.ts";
+import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { Operation } from "../commit/operations.ts";
+import type { AttributeChanges, RenameOptions } from "../file-system.ts";
+import type { InodeClient } from "../inode-client.ts";
+import type { DirectoryLeases } from "../leases/directory-leases.ts";
+import { pageSize } from "../leases/page-loader.ts";
+import type { PathPlace } from "../path-names.ts";
+import type { Effects } from "./overlay.ts";
+import type { PendingChanges } from "./pending-changes.ts";
+import {
+  isPlainName,
+  may,
+  mayCreate,
+  type NewAttributes,
+  pathBytesOf,
+  statusOfNew,
+  withAttributes,
+  withEntries,
+} from "./predictions.ts";
+
+export interface Plan extends Effects {
+  readonly operation: Operation;
+}
+
+export class Planner {
+  readonly #client: InodeClient;
+  readonly #leases: DirectoryLeases;
+  readonly #pending: PendingChanges;
+  readonly #caller: Caller | undefined;
+
+  /** `client` must take leases, and `caller` is its identity on the masters. */
+  constructor(client: InodeClient, pending: PendingChanges, caller: Caller | undefined) {
+    this.#client = client;
+    this.#leases = client.leases!;
+    this.#pending = pending;
+    this.#caller = caller;
+  }
+
+  /** Leases a directory that is about to change, if that is likely to pay off. */
+  async prepare(directory: InodeId): Promise<void> {
+    const { overlay, queue, demand } = this.#pending;
+    if (queue.isFull) await queue.wait();
+    if (overlay.has(directory)) return;
+    if (!this.#leases.holds(directory, "exclusive")) {
+      // A single change justifies neither a lease nor the listing of a large directory.
+      const changes = demand.get(directory) ?? (queue.isOrdered ? 1 : 0);
+      demand.set(directory, changes + 1);
+      if (changes === 0) return;
+      const status = await this.#client.getStatus(directory);
+      const isListed = this.#leases.holds(directory, "shared");
+      if (!status.loaded || (!isListed && status.size > changes * pageSize)) return;
+      if (!may(this.#caller, status, permission.read | permission.write)) return;
+      demand.delete(directory);
+      if (!(await this.#leases.acquire(directory, "exclusive"))) return;
+    }
+    if (this.#status(directory) === undefined) await this.#client.getStatus(directory);
+  }
+
+  /** Like `prepare`, with the UFS check of a new name. Returns whether the name can be used. */
+  async prepareName(place: PathPlace): Promise<boolean> {
+    const { parent, name } = place;
+    await this.prepare(parent);
+    if (!this.#mayName(place) || this.child(place) === undefined) return false;
+    const isKnown =
+      this.#pending.overlay.child(place) !== undefined || this.child(place) !== "absent";
+    if (isKnown || !this.#leases.table.needsUfsCheck(parent)) return true;
+    // On any error, the ordinary command repeats the check and reports the outcome.
+    return this.#client.commits.isNameFree(parent, name).catch(() => false);
+  }
+
+  child(place: PathPlace): InodeId | "absent" | undefined {
+    return this.#pending.overlay.child(place) ?? this.#leases.child(place.parent, place.name);
+  }
+
+  /** The new inode's status is the first of `statuses`. */
+  create(place: PathPlace, inode: InodeId, attributes: NewAttributes): Effects | undefined {
+    const parent = this.#directory(place.parent);
+    if (parent === undefined || !this.#mayName(place)) return undefined;
+    if (this.child(place) !== "absent" || !mayCreate(this.#caller, attributes)) return undefined;
+    const now = this.#pending.now();
+    const status = statusOfNew(parent, inode, attributes, now);
+    return {
+      statuses: [status, withEntries(parent, 1, status.kind, now)],
+      names: [{ ...place, child: inode }],
+      created: { ...place, inode },
+    };
+  }
+
+  remove(kind: "unlink" | "rmdir", place: PathPlace): Plan | undefined {
+    const child = this.#removable(place);
+    if (child === undefined || (child.kind === "directory") !== (kind === "rmdir"))
+      return undefined;
+    const isEmpty = child.size === 0 && child.loaded && !child.mountPoint;
+    if (kind === "rmdir" && (!isEmpty || this.#terms(child.inode) === undefined)) return undefined;
+    const parent = this.#status(place.parent);
+    if (parent === undefined) return undefined;
+    const now = this.#pending.now();
+    return {
+      operation:
+        kind === "rmdir"
+          ? { kind, ...place }
+          : { kind, ...place, held: false, expected: versionOf(child) },
+      statuses: [{ ...child, nlink: 0, ctime: now }, withEntries(parent, -1, child.kind, now)],
+      names: [{ ...place, child: "absent" }],
+    };
+  }
+
+  rename(source: PathPlace, target: PathPlace, options: RenameOptions): Plan | undefined {
+    const [from, to] = [this.#directory(source.parent), this.#directory(target.parent)];
+    const [moved, replaced] = [this.#removable(source), this.#removable(target)];
+    if (from === undefined || to?.mountId !== from.mountId || options.exchange === true)
+      return undefined;
+    if (moved === undefined || !isUnpersistedFile(moved) || !this.#mayName(target))
+      return undefined;
+    const isAllowed =
+      replaced === undefined
+        ? this.child(target) === "absent"
+        : options.noReplace !== true &&
+          replaced.inode !== moved.inode &&
+          isUnpersistedFile(replaced);
+    if (!isAllowed) return undefined;
+    const now = this.#pending.now();
+    const left = withEntries(from, -1, "file", now);
+    const entered = withEntries(to.inode === from.inode ? left : to, replaced ? 0 : 1, "file", now);
+    const removed = replaced === undefined ? [] : [{ ...replaced, nlink: 0, ctime: now }];
+    return {
+      operation: {
+        kind: "rename",
+        sourceParent: source.parent,
+        sourceName: source.name,
+        targetParent: target.parent,
+        targetName: target.name,
+        noReplace: replaced === undefined,
+        expectedSource: versionOf(moved),
+        expectedTarget: replaced && versionOf(replaced),
+      },
+      statuses: [{ ...moved, ctime: now }, left, entered, ...removed],
+      names: [
+        { ...source, child: "absent" },
+        { ...target, child: moved.inode },
+      ],
+    };
+  }
+
+  setAttributes(inode: InodeId, changes: AttributeChanges): Plan | undefined {
+    const { overlay } = this.#pending;
+    const before = this.#status(inode);
+    if (before === undefined || before.nlink === 0 || this.#isInUse(inode)) return undefined;
+    const directory = before.kind === "directory" ? inode : overlay.originOf(inode)?.parent;
+    if (directory === undefined || this.#terms(directory) === undefined) return undefined;
+    const status = withAttributes(this.#caller, before, changes, this.#pending.now());
+    if (status === undefined) return undefined;
+    const { mode, uid, gid } = changes;
+    const { atime, mtime } = changes.touch === true ? status : changes;
+    const operation = { kind: "setAttributes", inode, mode, uid, gid, atime, mtime } as const;
+    return { operation, statuses: [status], names: [] };
+  }
+
+  #status(inode: InodeId): FileStatus | undefined {
+    return this.#pending.overlay.status(inode) ?? this.#leases.status(inode);
+  }
+
+  /** An uncommitted directory is covered by the lease of its parent. */
+  #terms(directory: InodeId): DeferralTerms | undefined {
+    if (!this.#pending.accepts(directory)) return undefined;
+    const origin = this.#pending.overlay.originOf(directory);
+    if (origin === undefined) {
+      const isHeld = this.#leases.holds(directory, "exclusive");
+      return isHeld ? this.#leases.table.termsOf(directory) : undefined;
+    }
+    const terms = this.#terms(origin.parent);
+    return terms && { ...terms, roomBytes: terms.roomBytes - pathBytesOf(origin.name) };
+  }
+
+  /** Returns the status of a directory whose entries the caller may change without the masters. */
+  #directory(inode: InodeId): FileStatus | undefined {
+    const status = this.#terms(inode) && this.#status(inode);
+    if (status?.kind !== "directory" || status.nlink === 0) return undefined;
+    return may(this.#caller, status, permission.write | permission.execute) ? status : undefined;
+  }
+
+  #mayName({ parent, name }: PathPlace): boolean {
+    return isPlainName(name, this.#terms(parent)?.roomBytes ?? 0);
+  }
+
+  #removable(place: PathPlace): FileStatus | undefined {
+    const [parent, inode] = [this.#directory(place.parent), this.child(place)];
+    if (parent === undefined || inode === undefined || inode === "absent") return undefined;
+    const isNew = this.#pending.overlay.originOf(inode) !== undefined;
+    if (!isNew && this.#terms(parent.inode)?.mayHaveImmutables !== false) return undefined;
+    const child = this.#status(inode);
+    if (child === undefined || this.#isInUse(inode)) return undefined;
+    if ((child.lineageId ?? child.draft) !== undefined) return undefined;
+    if (child.attributesPending === true && this.#caller !== undefined) return undefined;
+    if (child.kind !== "directory" && child.nlink !== 1) return undefined;
+    return isDeniedBySticky(this.#caller, parent, child) ? undefined : child;
+  }
+
+  #isInUse(inode: InodeId): boolean {
+    const pending = this.#pending;
+    return (
+      !pending.accepts(inode) ||
+      pending.files.get(inode)?.isOpen === true ||
+      this.#client.isOpen(inode)
+    );
+  }
+}
+
+/** The masters compare a persisted file with the UFS before they rename or replace it. */
+function isUnpersistedFile({ kind, persistence }: FileStatus): boolean {
+  return kind === "file" && persistence !== "persisted";
+}
+
+function versionOf({ inode, version }: FileStatus) {
+  return { inode, version };
+}

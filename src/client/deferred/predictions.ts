@@ -1,0 +1,108 @@
+/**
+ * Predicts the results of master/state/namespace/commands.ts in the common cases. Pure. Nothing is
+ * denied here: false or undefined means that the masters must decide.
+ */
+import { escapePrefix } from "../../lib/escaped-names.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import { markNameBytes, markPrefix, temporaryPrefix } from "../../lib/reserved-names.ts";
+import { partOf } from "../../lib/s3-limits.ts";
+import { chmodMode, isMember, isOwner, mayAccess } from "../../rpc/posix/access.ts";
+import { setGroupId, setUserId } from "../../rpc/posix/access.ts";
+import { type Caller, type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
+import type { Timestamp } from "../../rpc/protocol/namespace.ts";
+import type { AttributeChanges, Ownership } from "../file-system.ts";
+
+const setIdBits = setUserId | setGroupId;
+const reservedPrefixes = [temporaryPrefix, markPrefix, escapePrefix];
+const greatestId = 2 ** 32 - 2;
+/** A name counts at least this much towards the limit on directory depth. */
+const minNameBytes = 8;
+
+export function may(caller: Caller | undefined, status: FileStatus, access: number): boolean {
+  return caller === undefined || (status.hasAcl !== true && mayAccess(caller, status, access));
+}
+
+/** Returns an upper bound on the bytes that a name adds to a path, in Weir or in any UFS. */
+export function pathBytesOf(name: string): number {
+  return 1 + Math.max(minNameBytes, Buffer.byteLength(partOf(name)));
+}
+
+/** Returns whether every UFS can store the name in a directory with `roomBytes` left for paths. */
+export function isPlainName(name: string, roomBytes: number): boolean {
+  if (name.length > maxNameBytes || /^\.{0,2}$|\//.test(name) || name.includes("\0")) return false;
+  if (reservedPrefixes.some((prefix) => name.startsWith(prefix))) return false;
+  return pathBytesOf(name) + markNameBytes <= roomBytes;
+}
+
+export interface NewAttributes extends Ownership {
+  readonly kind: "file" | "directory";
+}
+
+export function mayCreate(caller: Caller | undefined, { mode, uid, gid }: Ownership): boolean {
+  if ((mode & setIdBits) !== 0 || Math.max(uid, gid) > greatestId) return false;
+  return caller === undefined || (uid === caller.uid && isMember(caller, gid));
+}
+
+export function statusOfNew(
+  parent: FileStatus,
+  inode: InodeId,
+  { kind, mode, uid, gid, umask = 0 }: NewAttributes,
+  now: Timestamp,
+): FileStatus {
+  const isDirectory = kind === "directory";
+  const inherited = parent.mode & setGroupId;
+  return {
+    inode,
+    kind,
+    mode: (mode & 0o7777 & ~(umask & 0o777)) | (isDirectory ? inherited : 0),
+    uid,
+    gid: inherited === 0 ? gid : parent.gid,
+    size: 0,
+    nlink: isDirectory ? 2 : 1,
+    atime: now,
+    mtime: now,
+    ctime: now,
+    version: 1,
+    mountId: parent.mountId,
+    persistence: "none",
+    loaded: isDirectory,
+    target: undefined,
+    lineageId: undefined,
+    writeType: undefined,
+    mountPoint: false,
+    parent: isDirectory ? parent.inode : undefined,
+  };
+}
+
+/** Returns a directory's status after `count` entries were added, or removed if it is negative. */
+export function withEntries(
+  directory: FileStatus,
+  count: number,
+  kind: FileStatus["kind"],
+  now: Timestamp,
+): FileStatus {
+  const nlink = directory.nlink + (kind === "directory" ? count : 0);
+  return { ...directory, size: directory.size + count, nlink, mtime: now, ctime: now };
+}
+
+/** Returns the status after a chmod, chown or utimens by the owner or the superuser. */
+export function withAttributes(
+  caller: Caller | undefined,
+  status: FileStatus,
+  changes: AttributeChanges,
+  now: Timestamp,
+): FileStatus | undefined {
+  const { mode = status.mode, uid = status.uid, gid = status.gid, touch } = changes;
+  const times = touch === true ? { atime: now, mtime: now } : changes;
+  const { atime = status.atime, mtime = status.mtime } = times;
+  const isPlainFile = status.kind === "file" && ((mode | status.mode) & setIdBits) === 0;
+  if (!isPlainFile && (status.kind !== "directory" || status.mountPoint)) return undefined;
+  if (status.hasAcl === true || !isOwner(caller, status)) return undefined;
+  if (Object.values(changes).every((each) => each === undefined)) return undefined;
+  if (Math.max(uid, gid) > greatestId || Math.max(atime.nsec, mtime.nsec) >= 1e9) return undefined;
+  const mayChown =
+    caller === undefined || (uid === status.uid && (gid === status.gid || isMember(caller, gid)));
+  if (!mayChown) return undefined;
+  const newMode = changes.mode === undefined ? mode : chmodMode(caller, mode & 0o7777, gid);
+  return { ...status, mode: newMode, uid, gid, atime, mtime, ctime: now };
+}

@@ -1,0 +1,197 @@
+/**
+ * Commits deferred changes: each one at once, or with `writeback` in order and in batches.
+ *
+ * Invariants of an ordered queue
+ * 1. One batch is in flight at a time, so a crash loses only the newest changes.
+ * 2. After a failure, no queued change removes or replaces a file: the program may have removed it
+ *    only because it took the failed change for done, as in `cp a b && rm a`.
+ */
+import { type Clock, waitAtMost } from "../../lib/clock.ts";
+import { toWeirError, WeirError } from "../../lib/errors.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { Operation } from "../commit/operations.ts";
+import type { InodeClient } from "../inode-client.ts";
+import type { Effects, Overlay } from "./overlay.ts";
+import { Salvage } from "./salvage.ts";
+
+/** How long the first change of a batch waits for others. */
+const batchDelayMs = 70;
+/** These limits bound memory, and the time that a recall has to wait. */
+const maxChanges = 512;
+const maxBytes = 16 * 1024 ** 2;
+
+export interface Change {
+  /** The client of the user who made the change. */
+  readonly client: InodeClient;
+  readonly operation: Operation;
+  /** They are removed from the overlay when the change has ended. */
+  readonly effects: Effects;
+  /** Commits the operation, if it cannot be part of a batch. */
+  readonly commitAlone?: (() => Promise<void>) | undefined;
+  readonly onEnded?: (outcome: FileStatus | WeirError | undefined) => void;
+}
+
+interface Queued extends Change {
+  readonly queuedMs: number;
+  readonly ended: Promise<void>;
+  readonly end: () => void;
+}
+
+interface QueueOptions {
+  readonly overlay: Overlay;
+  readonly clock: Clock;
+  readonly isOrdered: boolean;
+  readonly operationTimeoutMs: number;
+  readonly onFailure: (effects: Effects, error: WeirError) => void;
+  /** Called when the queue has become empty, or has ceased to be. */
+  readonly onEmptyChanged: () => void;
+}
+
+export class CommitQueue {
+  readonly isOrdered: boolean;
+  readonly #options: QueueOptions;
+  /** Oldest first, including those in flight. */
+  readonly #changes: Queued[] = [];
+  #bytes = 0;
+  #waiters = 0;
+  #isCommitting = false;
+  #cancelTimer: (() => void) | undefined;
+  /** Set from a failure until the ordered queue is empty. */
+  #salvage: Salvage | undefined;
+
+  constructor(options: QueueOptions) {
+    this.#options = options;
+    this.isOrdered = options.isOrdered;
+  }
+
+  get isEmpty(): boolean {
+    return this.#changes.length === 0;
+  }
+
+  get isFull(): boolean {
+    return this.#changes.length >= maxChanges || this.#bytes >= maxBytes;
+  }
+
+  /** The overlay may show the effects of a change that has failed. */
+  get hasFailed(): boolean {
+    return this.#salvage !== undefined;
+  }
+
+  push(change: Change): void {
+    let end!: () => void;
+    const ended = new Promise<void>((resolve) => (end = resolve));
+    const queued = { ...change, ended, end, queuedMs: this.#options.clock.monotonicMs() };
+    this.#bytes += bytesOf(change);
+    if (this.#changes.push(queued) === 1) this.#options.onEmptyChanged();
+    if (this.isOrdered) this.#schedule();
+    else void this.#commit([queued]);
+  }
+
+  /**
+   * Waits until the queued changes, or those that touch `inodes`, have been committed or failed.
+   * @throws WeirError `DeadlineExceeded` if an ordered queue makes no progress; it keeps trying
+   */
+  async wait(inodes?: readonly InodeId[]): Promise<void> {
+    const awaited = this.#changes.filter(
+      ({ effects }) =>
+        inodes === undefined || effects.statuses.some(({ inode }) => inodes.includes(inode)),
+    );
+    if (!this.isOrdered || awaited.length === 0) {
+      for (const { ended } of awaited) await ended;
+      return;
+    }
+    const last = awaited.at(-1)!;
+    this.#waiters++;
+    this.#schedule();
+    try {
+      while (this.#changes.includes(last)) {
+        const [oldest] = this.#changes;
+        await waitAtMost(this.#options.operationTimeoutMs, last.ended);
+        if (this.#changes[0] !== oldest) continue;
+        const text =
+          "Cannot commit the mount's queued changes: the cluster has not accepted them yet";
+        throw new WeirError("DeadlineExceeded", text, { outcome: "unknown" });
+      }
+    } finally {
+      this.#waiters--;
+    }
+  }
+
+  #schedule(isDue = false): void {
+    const { clock } = this.#options;
+    const [first] = this.#changes;
+    if (first === undefined || this.#isCommitting) return;
+    const delayMs = first.queuedMs + batchDelayMs - clock.monotonicMs();
+    const isHalfFull = this.#changes.length >= maxChanges / 2 || this.#bytes >= maxBytes / 2;
+    if (!isDue && !isHalfFull && delayMs > 0 && this.#waiters === 0) {
+      this.#cancelTimer ??= clock.after(delayMs, () => this.#schedule(true));
+      return;
+    }
+    this.#cancelTimer?.();
+    this.#cancelTimer = undefined;
+    this.#isCommitting = true;
+    // A request has one caller.
+    const end = this.#changes.findIndex(
+      (each) => this.hasFailed || each.client !== first.client || each.commitAlone !== undefined,
+    );
+    void this.#commit(this.#changes.slice(0, end < 0 ? undefined : Math.max(1, end))).then(() => {
+      this.#isCommitting = false;
+      this.#schedule();
+    });
+  }
+
+  /** Ends at least the first change of the batch. Never rejects. */
+  async #commit(batch: readonly Queued[]): Promise<void> {
+    const { client, operation, commitAlone } = batch[0]!;
+    let done = 0;
+    try {
+      if (this.hasFailed && removesFile(operation)) {
+        throw new WeirError(
+          "Cancelled",
+          "Cannot remove or replace a file: an earlier change failed",
+        );
+      }
+      if (commitAlone !== undefined) {
+        await commitAlone();
+        this.#end(batch[0]!, undefined);
+        return;
+      }
+      // Programs were told that queued changes succeeded, so an outage must not discard them.
+      const { commits } = this.isOrdered ? client.patient : client;
+      const { statuses, error } = await commits.commitInOrder(batch.map((each) => each.operation));
+      for (const status of statuses) this.#end(batch[done++]!, status);
+      if (error !== undefined) throw error;
+    } catch (error) {
+      await this.#fail(batch[done]!, toWeirError(error, "Cannot commit"));
+    }
+  }
+
+  async #fail(change: Queued, cause: WeirError): Promise<void> {
+    const { client, operation, effects } = change;
+    const salvage = this.isOrdered ? (this.#salvage ??= new Salvage()) : new Salvage();
+    if ("reserved" in operation) client.commits.discard(operation.reserved);
+    const error = await salvage.keep(this.isOrdered ? client.patient : client, operation, cause);
+    this.#options.onFailure(effects, error);
+    this.#end(change, error);
+  }
+
+  #end(change: Queued, outcome: FileStatus | WeirError | undefined): void {
+    this.#changes.splice(this.#changes.indexOf(change), 1);
+    this.#bytes -= bytesOf(change);
+    change.onEnded?.(outcome);
+    this.#options.overlay.remove(change.effects);
+    change.end();
+    if (!this.isEmpty) return;
+    this.#salvage = undefined;
+    this.#options.onEmptyChanged();
+  }
+}
+
+function bytesOf({ operation }: Change): number {
+  return operation.kind === "createFile" ? operation.data.length : 0;
+}
+
+function removesFile(operation: Operation): boolean {
+  return operation.kind === "unlink" || (operation.kind === "rename" && !operation.noReplace);
+}

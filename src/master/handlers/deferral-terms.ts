@@ -1,0 +1,23 @@
+/** Tells the holder of an exclusive lease what it needs in order to decide changes by itself. */
+import { maxKeyBytes } from "../../lib/s3-limits.ts";
+import type { DeferralTerms } from "../../rpc/protocol/directory-leases.ts";
+import type { Inode } from "../state/core/model.ts";
+import { Depths, maxDepth } from "../state/namespace/depths.ts";
+import { hasImmutablePaths } from "../state/policies/immutable.ts";
+import { keyBytesOf } from "../state/writeback/ufs-limits.ts";
+import type { MasterParts } from "./context.ts";
+
+export function deferralTermsOf(
+  { metastore, config }: MasterParts,
+  { id, mountId }: Inode,
+): DeferralTerms | undefined {
+  // A client's configuration need not mention that the masters remap its users.
+  const { squash, groupMapping } = config.security;
+  if (squash !== "none" || groupMapping !== "client") return undefined;
+  const depth = new Depths(metastore).of(id) ?? maxDepth;
+  const keyBytes = keyBytesOf(metastore, mountId, { parent: id, name: "x" }) ?? -Infinity;
+  return {
+    roomBytes: Math.max(0, Math.min(maxDepth - depth, maxKeyBytes - keyBytes)),
+    mayHaveImmutables: hasImmutablePaths(metastore),
+  };
+}

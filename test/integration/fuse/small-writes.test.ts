@@ -1,0 +1,131 @@
+/** Writes small files through real mounts, with and without the option `writeback`. */
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import { mkdir, mkdtemp, open, readdir, readFile, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
+import { text } from "node:stream/consumers";
+import { promisify } from "node:util";
+import { WeirClient } from "../../../src/client/client.ts";
+import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
+import { rootInodeId } from "../../../src/lib/ids.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
+import { eventually } from "../../support/eventually.ts";
+import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+import { weirIn } from "../support/weir-command.ts";
+
+/** The archive of bench/everyday: ten files of up to 32 KiB in each directory. */
+const fileCount = 1000;
+
+describe("small files written through a mount [needs: fuse]", function () {
+  this.timeout(300_000);
+  let directory: string;
+  let cluster: LocalCluster;
+  let client: WeirClient;
+  const mounts = new Map<string, ControlledProcess>();
+  const at = (path: string) => join(directory, path);
+  const sh = (script: string) => promisify(execFile)("sh", ["-ec", script], { cwd: directory });
+
+  before(async () => {
+    directory = await mkdtemp(join(tmpdir(), "weir-small-"));
+    cluster = await LocalCluster.start({ directory, masters: 1, startTimeoutMs: 60_000 });
+    for (const option of ["defaults", "writeback"]) {
+      const mount = cluster.process(option, "fuse", ["--mount", at(option), "-o", option]);
+      mounts.set(option, mount);
+      mount.start();
+      await mount.ready(60_000);
+    }
+    client = await WeirClient.connect({
+      config: cluster.config,
+      logger: silentLogger,
+      name: "test",
+    });
+    for (let i = 0; i < fileCount; i++) {
+      const path = at(`source/${Math.floor(i / 100)}/${Math.floor(i / 10)}/${i}.c`);
+      await mkdir(dirname(path), { recursive: true });
+      await writeFile(path, randomBytes(256 << (i % 8)), { mode: 0o640 });
+    }
+    await sh("cd source; find . -type f | tar -cf ../archive.tar --mtime=@1700000000 -T -");
+  });
+  after(async () => {
+    await client?.close();
+    for (const [name, mount] of mounts) {
+      await mount.kill();
+      if ((await mountedAt(at(name))) !== undefined) await unmount(at(name), { lazy: true });
+    }
+    await cluster?.close();
+    await rm(directory, { recursive: true, force: true });
+  });
+
+  /** Returns the log index once write-back to the UFS has ended. */
+  async function settledIndex(): Promise<number> {
+    await eventually("write-back", async () => (await client.writeback.count()) === 0, 120_000);
+    const request = { inode: rootInodeId, consistency: "linearizable" } as const;
+    const limits = { deadlineMs: 30_000, idempotent: true };
+    return (await client.masters.call(masterApi.getStatus, request, limits)).appliedIndex;
+  }
+
+  for (const [mount, other, limit] of [
+    ["defaults", "writeback", 1.3],
+    ["writeback", "defaults", 0.1],
+  ] as const) {
+    it(`cost at most ${limit} log entries for each untarred file with -o ${mount}`, async () => {
+      const tree = `tree-${mount}`;
+      const before = await settledIndex();
+      await sh(`mkdir ${mount}/${tree}; tar -xf archive.tar -C ${mount}/${tree}; sync ${mount}`);
+      const entries = ((await settledIndex()) - before) / fileCount;
+      await sh(`tar -df archive.tar -C ${other}/${tree}; diff -r source ufs/${tree}`);
+      assert.ok(entries <= limit, `${entries} entries for each file`);
+    });
+
+    it(`survive a restart of the mount while open with -o ${mount}`, async () => {
+      const path = `restart-${mount}`;
+      await mkdir(at(`${mount}/${path}`));
+      const restart = { isDone: false };
+      const restarted = weirIn({}, ["fuse", "restart", at(mount)]).finally(
+        () => (restart.isDone = true),
+      );
+      let count = 0;
+      // Some new file is open and has data at every moment.
+      for (let previous; !restart.isDone || previous !== undefined; ) {
+        const file = restart.isDone
+          ? undefined
+          : await open(at(`${mount}/${path}/${count++}`), "wx");
+        await file?.write("one");
+        await previous?.write("two");
+        await previous?.close();
+        previous = file;
+      }
+      assert.equal((await restarted).stderr, "");
+      const { stdout } = await sh(`sync ${mount}; cat ${other}/${path}/*`);
+      assert.equal(stdout, "onetwo".repeat(count));
+    });
+  }
+
+  it("lose only the newest files in a crash, which the next fsync reports", async () => {
+    const count = 150;
+    const pids = mounts.get("writeback")!.servers.map(({ pid }) => pid);
+    await sh(`mkdir writeback/crash; cd writeback/crash
+      for i in $(seq ${count}); do echo $i > $i; [ $i != 20 ] || sync .; done
+      kill -9 ${pids.join(" ")}`);
+    const isSynced = await sh("sync writeback/crash").then(
+      () => true,
+      () => false,
+    );
+    const kept = (await readdir(at("defaults/crash"))).length;
+    assert.ok(kept >= (isSynced ? count : 20), `${kept} files are left`);
+    for (let i = 1; i <= kept; i++)
+      assert.equal(await readFile(at(`defaults/crash/${i}`), "utf8"), `${i}\n`);
+  });
+
+  it("are committed when the mount stops", async () => {
+    await sh(
+      "cd writeback; mkdir -p last/gone; cd last; echo kept > gone/a; mv gone/a b; rmdir gone",
+    );
+    assert.equal(await mounts.get("writeback")!.stop(), 0);
+    assert.equal(await text(client.readFile("/last/b")), "kept\n");
+    assert.equal(await client.exists("/last/gone"), false);
+  });
+});

@@ -1,0 +1,209 @@
+/** `DeferredFiles` on a real cluster. Its model is a client that commits every call at once. */
+import assert from "node:assert/strict";
+import { mkdtemp, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { text } from "node:stream/consumers";
+import fc from "fast-check";
+import { WeirClient } from "../../../src/client/client.ts";
+import { DeferredFiles } from "../../../src/client/deferred/deferred-files.ts";
+import { systemClock } from "../../../src/lib/clock.ts";
+import { type InodeId, rootInodeId, type SessionId } from "../../../src/lib/ids.ts";
+import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import { eventually } from "../../support/eventually.ts";
+import { LocalCluster } from "../../support/local-cluster.ts";
+import { CallRunner, fileCall, treeOf } from "../support/file-calls.ts";
+
+const owner = { mode: 0o777, uid: 0, gid: 0, exclusive: true };
+
+describe("deferred changes", function () {
+  this.timeout(300_000);
+  let cluster: LocalCluster;
+  let other: WeirClient;
+  const clients: WeirClient[] = [];
+  let count = 0;
+
+  before(async () => {
+    const directory = await mkdtemp(join(tmpdir(), "weir-deferred-"));
+    cluster = await LocalCluster.start({ directory, masters: 1, startTimeoutMs: 60_000 });
+    other = await WeirClient.connect({ config: cluster.config, logger, name: "other" });
+  });
+  afterEach(() => Promise.all(clients.splice(0).map((each) => each.close())));
+  after(async () => {
+    await other?.close();
+    await cluster?.close();
+    await rm(cluster.directory, { recursive: true, force: true });
+  });
+
+  /** The layer's timers fire only in `tick`. With `isDeaf`, it is not told of recalls. */
+  async function mount({ writeback = false, isDeaf = false, operationTimeoutMs = 30_000 }) {
+    let session: SessionId;
+    const config = { ...cluster.config, client: { ...cluster.config.client, operationTimeoutMs } };
+    const client = await WeirClient.connect({
+      config,
+      logger,
+      name: "holder",
+      leases: true,
+      onSession: (ticket) => (session = ticket.session),
+    });
+    clients.push(client);
+    const leases = client.inodes.leases!;
+    if (isDeaf) leases.table.beforeRelease = () => undefined;
+    const timers = new Set<() => void>();
+    const after = (_delayMs: number, callback: () => void) => {
+      timers.add(callback);
+      return () => void timers.delete(callback);
+    };
+    const clock = { ...systemClock, monotonicMs: () => 0, after };
+    const files = DeferredFiles.over(client.inodes, {
+      clock,
+      logger,
+      writeback,
+      operationTimeoutMs,
+    });
+    const create = async (parent: InodeId, name: string, content: string) => {
+      const handle = await files.create(parent, name, owner);
+      await handle.write(0, Buffer.from(content));
+      return handle;
+    };
+    const lease = (inode: InodeId) =>
+      eventually("the lease", () => leases.acquire(inode, "exclusive"));
+    return {
+      ...{ client, files, create, lease },
+      put: async (parent: InodeId, name: string, content: string) =>
+        (await create(parent, name, content)).close(),
+      tick: () => [...timers].forEach((each) => each()),
+      expire: () => other.endSession({ session, clientName: "holder" }),
+      directory: async () => {
+        const name = `top-${count++}`;
+        const { inode } = await files.mkdir(rootInodeId, name, owner);
+        await lease(inode);
+        return { top: inode, path: `/${name}` };
+      },
+    };
+  }
+  const read = (path: string) => text(other.readFile(path));
+
+  for (const writeback of [false, true]) {
+    it(`answer like a client that defers nothing, writeback=${writeback}`, async () => {
+      const { files, directory, tick } = await mount({ writeback });
+      const calls = fc.array(fileCall, { maxLength: 40, size: "max" });
+      const property = fc.asyncProperty(calls, async (calls) => {
+        const { top } = await directory();
+        const modelTop = (await other.mkdir(`/model-${count++}`, owner)).inode;
+        await files.mkdir(top, "d", owner);
+        await other.inodes.mkdir(modelTop, "d", owner);
+        const [real, model] = [new CallRunner(files, top), new CallRunner(other.inodes, modelTop)];
+        const [seen, expected]: [unknown[], unknown[]] = [[], []];
+        for (const call of calls) {
+          seen.push([call.kind, await real.run(call)]);
+          if (call.byte % 11 === 10) tick();
+        }
+        for (const call of calls) expected.push([call.kind, await model.run(call)]);
+        seen.push(await real.closeAll(), await treeOf(other.inodes, top));
+        expected.push(await model.closeAll(), await treeOf(other.inodes, modelTop));
+        await files.close();
+        assert.deepEqual(seen, expected);
+      });
+      await fc.assert(property, { numRuns: 40 });
+    });
+
+    it(`commit an open file at a recall and by age, writeback=${writeback}`, async () => {
+      const { client, create, directory, tick } = await mount({ writeback });
+      const { top, path } = await directory();
+      const aged = await create(top, "aged", "old");
+      await assert.rejects(client.stat(`${path}/aged`), { code: "NotFound" });
+      await eventually("the commit", () => {
+        tick();
+        return aged.state?.isDirty === false;
+      });
+      const recalled = await create(top, "recalled", "one");
+      await assert.rejects(other.inodes.create(top, "recalled", owner), { code: "AlreadyExists" });
+      assert.equal(await read(`${path}/recalled`), "one");
+      await recalled.write(3, Buffer.from("two"));
+      await Promise.all([aged.close(), recalled.close()]);
+      assert.equal(await read(`${path}/recalled`), "onetwo");
+    });
+  }
+
+  it("keep both files if the name was taken after the lease was lost", async () => {
+    const { create, directory } = await mount({ isDeaf: true });
+    const { top, path } = await directory();
+    const handle = await create(top, "f", "ours");
+    await other.writeFile(`${path}/f`, Buffer.from("theirs"));
+    await assert.rejects(handle.flush(), { code: "Lost", message: /f\.conflict-1/ });
+    await assert.rejects(handle.close(), { code: "Lost" });
+    assert.deepEqual(
+      [await read(`${path}/f`), await read(`${path}/f.conflict-1`)],
+      ["theirs", "ours"],
+    );
+  });
+
+  it("remove no file that another client changed, and none after a failure", async () => {
+    const { files, put, directory } = await mount({ writeback: true, isDeaf: true });
+    const { top, path } = await directory();
+    for (const name of ["a", "b"]) await put(top, name, "ours");
+    await files.syncDirectory(top);
+    for (const name of ["a", "b"]) await files.unlink(top, name);
+    await other.writeFile(`${path}/a`, Buffer.from("theirs"));
+    await assert.rejects(files.syncDirectory(rootInodeId), { code: "Lost" });
+    await assert.rejects(files.syncDirectory(top), { code: "Lost" });
+    await files.syncDirectory(top);
+    assert.deepEqual([await read(`${path}/a`), await read(`${path}/b`)], ["theirs", "ours"]);
+  });
+
+  it("do not rename over a name that was taken after the lease was lost", async () => {
+    const { files, put, directory } = await mount({ writeback: true, isDeaf: true });
+    const { top, path } = await directory();
+    await put(top, "new", "ours");
+    await files.rename({ parent: top, name: "new" }, { parent: top, name: "f" });
+    await other.writeFile(`${path}/f`, Buffer.from("theirs"));
+    await assert.rejects(files.syncDirectory(top), { code: "Lost" });
+    assert.deepEqual([await read(`${path}/f`), await read(`${path}/new`)], ["theirs", "ours"]);
+  });
+
+  it("keep queued files when the session has ended", async () => {
+    const { files, put, directory, expire } = await mount({ writeback: true, isDeaf: true });
+    const { top, path } = await directory();
+    await put((await files.mkdir(top, "d", owner)).inode, "f", "kept");
+    await expire();
+    await assert.rejects(files.syncDirectory(top), { code: "Lost" });
+    assert.equal(await read(`${path}/d/f`), "kept");
+  });
+
+  it("check the UFS for a new name in a directory that Weir did not create", async () => {
+    const { files, client, lease, put } = await mount({ writeback: true });
+    const outside = await mkdtemp(join(cluster.directory, "outside-"));
+    await other.mounts.add("/outside", { uri: `file://${outside}` });
+    const { inode } = await client.stat("/outside");
+    await lease(inode);
+    await put(inode, "free", "ours");
+    await assert.rejects(client.stat("/outside/free"), { code: "NotFound" });
+    await writeFile(join(outside, "taken"), "theirs");
+    await assert.rejects(files.create(inode, "taken", owner), { code: "AlreadyExists" });
+    await files.close();
+  });
+
+  it("refuse a path that is too deep at the call", async () => {
+    const { files, directory } = await mount({ writeback: true });
+    let { top } = await directory();
+    const descend = async () => {
+      for (let i = 0; i < 40; i++) top = (await files.mkdir(top, "d".repeat(250), owner)).inode;
+    };
+    await assert.rejects(descend, { code: "NameTooLong" });
+    await files.close();
+  });
+
+  it("stay queued through an outage that is longer than the operation timeout", async () => {
+    const { files, put, directory } = await mount({ writeback: true, operationTimeoutMs: 3000 });
+    const { top, path } = await directory();
+    await put(top, "f", "kept");
+    await cluster.masters[0]!.kill();
+    for (let i = 0; i < 3; i++)
+      await assert.rejects(files.syncDirectory(top), { code: "DeadlineExceeded" });
+    cluster.masters[0]!.start();
+    await eventually("the commit", () => files.commitAll().then(() => true), 60_000);
+    await files.close();
+    assert.equal(await read(`${path}/f`), "kept");
+  });
+});

@@ -24,6 +24,7 @@ import {
 } from "../state/directory-leases/table.ts";
 import { freshSinceMs, syncIntervalOf } from "../state/mounts/sync-interval.ts";
 import { type MasterParts, readBarrier } from "./context.ts";
+import { deferralTermsOf } from "./deferral-terms.ts";
 
 export function serveDirectoryLeases(server: RpcServer, parts: MasterParts): void {
   const { metastore } = parts;
@@ -113,7 +114,15 @@ function grantOf(
   const inode = inodeOf(parts.metastore, directory);
   if (recall !== undefined || inode === undefined) return undefined;
   const mode = isExclusive ? "exclusive" : "shared";
-  return { directory, id, mode, index: parts.metastore.appliedIndex, ...lifetimesOf(parts, inode) };
+  const terms = isExclusive ? deferralTermsOf(parts, inode) : undefined;
+  return {
+    directory,
+    id,
+    mode,
+    terms,
+    index: parts.metastore.appliedIndex,
+    ...lifetimesOf(parts, inode),
+  };
 }
 
 function lifetimesOf(

@@ -19,7 +19,7 @@ import { weirIn } from "../support/weir-command.ts";
 /** The archive of bench/everyday: ten files of up to 32 KiB in each directory. */
 const fileCount = 1000;
 
-describe("small files written through a mount [needs: fuse]", function () {
+describe("small files written through a mount [needs: fuse] [needs: root]", function () {
   this.timeout(300_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -76,7 +76,7 @@ describe("small files written through a mount [needs: fuse]", function () {
       const before = await settledIndex();
       await sh(`mkdir ${mount}/${tree}; tar -xf archive.tar -C ${mount}/${tree}; sync ${mount}`);
       const entries = ((await settledIndex()) - before) / fileCount;
-      await sh(`tar -df archive.tar -C ${other}/${tree}; diff -r source ufs/${tree}`);
+      await sh(`tar -df archive.tar -C ${other}/${tree}; diff -r source root/${tree}`);
       assert.ok(entries <= limit, `${entries} entries for each file`);
     });
 

@@ -1,6 +1,7 @@
 /** `DeferredFiles` on a real cluster. Its model is a client that commits every call at once. */
 import assert from "node:assert/strict";
-import { mkdtemp, rm, writeFile } from "node:fs/promises";
+import { execFileSync } from "node:child_process";
+import { mkdtemp, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
@@ -32,7 +33,8 @@ describe("deferred changes", function () {
   after(async () => {
     await other?.close();
     await cluster?.close();
-    await rm(cluster.directory, { recursive: true, force: true });
+    // Node cannot remove paths that exceed PATH_MAX.
+    execFileSync("rm", ["-rf", cluster.directory]);
   });
 
   /** The layer's timers fire only in `tick`. With `isDeaf`, it is not told of recalls. */
@@ -174,7 +176,7 @@ describe("deferred changes", function () {
   it("check the UFS for a new name in a directory that Weir did not create", async () => {
     const { files, client, lease, put } = await mount({ writeback: true });
     const outside = await mkdtemp(join(cluster.directory, "outside-"));
-    await other.mounts.add("/outside", { uri: `file://${outside}` });
+    await other.mounts.add("/outside", `file://${outside}`);
     const { inode } = await client.stat("/outside");
     await lease(inode);
     await put(inode, "free", "ours");

@@ -3,7 +3,7 @@ import fc from "fast-check";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { maxPackedBytes } from "../../../src/worker/storage/block-file.ts";
 import { blockFileOf } from "../tools.ts";
-import { contentOf, range, World } from "./world.ts";
+import { contentOf, World } from "./world.ts";
 
 type Model = Map<number, { length: number; kept: boolean }>;
 
@@ -60,7 +60,7 @@ async function race(world: World, inode: number, { beside }: Step): Promise<void
 
 async function apply(world: World, model: Model, inode: number, what: Step): Promise<void> {
   const { kind, length } = what;
-  for (const _ of range(0, what.delayTurns)) await new Promise(setImmediate);
+  for (let turn = 0; turn < what.delayTurns; turn++) await new Promise(setImmediate);
   const id = blockFileOf(inode);
   const known = model.get(inode);
   if (known === undefined) {

@@ -127,6 +127,9 @@ export interface NodeOptions extends Ownership {
 export type SymlinkOptions = Readonly<{ target: string; uid: number; gid: number }>;
 export type XattrMode = "set" | "create" | "replace";
 
+/** Smaller files are not worth reading through a `LocalFile`. */
+export const minLocalFileBytes = 256 * 1024;
+
 /** A file on this machine that contains exactly one version of a Weir file. */
 export interface LocalFile {
   readonly version: number;

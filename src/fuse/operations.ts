@@ -118,7 +118,8 @@ export class PosixOperations {
       await this.#fileSystem.open(inode, {
         // Always allow reads on the handle. The kernel itself rejects reads on write-only
         // descriptors.
-        ...{ read: true, followsCuts: true },
+        read: true,
+        followsCuts: true,
         write,
         append: (flags & flagBits.append) !== 0,
         truncate,

@@ -11,6 +11,7 @@ import { mayAccess, permission } from "../../rpc/posix/access.ts";
 import type { LeaseMode } from "../../rpc/protocol/directory-leases.ts";
 import { type Caller, type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
 import { isSmallSize } from "../prefetch/small-file.ts";
+import { minLocalFileBytes } from "../file-system.ts";
 import { isMoved, type Layouts } from "../read/layouts.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
 import { type LeaseHolder, maxLeasedOpenBytes } from "./holder.ts";
@@ -170,10 +171,14 @@ export class DirectoryLeases {
     if (status.kind !== "file" || status.lineageId !== undefined) return undefined;
     if (status.size > maxLeasedOpenBytes || !this.#may(status, permission.read)) return undefined;
     if (this.#entry(inode) === undefined) return "missing";
-    if (status.size === 0 || layouts.cached(status, 0) !== undefined) return status;
-    const { layout } = entry;
+    if (status.size === 0) return status;
+    const cached = layouts.cached(status, 0);
+    const layout = cached ?? entry.layout;
     if (layout?.status.version !== status.version || isMoved(layout, status)) return "missing";
-    layouts.adopt(layout);
+    // Passthrough relies on the file being immutable now, which a lease does not cover.
+    const wasImmutable = (status.isImmutable ?? layout.status.isImmutable) === true;
+    if (wasImmutable && status.size >= minLocalFileBytes) return undefined;
+    if (cached === undefined) layouts.adopt(layout);
     return status;
   }
 

@@ -141,8 +141,8 @@ export class LeaseTable {
   onGrant(grant: LeaseGrant, requestedAtMs: number): boolean {
     const { directory, id, freshForMs = Infinity, createsForMs = Infinity } = grant;
     const known = this.#leases.get(directory);
-    if (this.#stop.signal.aborted || this.#released.covers(grant)) return false;
-    if (known !== undefined && id < known.id) return false;
+    const isOvertaken = known === undefined ? this.#released.covers(grant) : id < known.id;
+    if (isOvertaken || this.#stop.signal.aborted) return false;
     // The earlier lease may have been revoked before this grant, unless it is still trusted.
     if (known?.id !== id && this.remainingMs(directory) === 0) this.#drop(directory);
     const nowMs = this.#nowMs();

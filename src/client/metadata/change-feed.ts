@@ -50,7 +50,7 @@ export const feedSilenceMs = 1000;
  * How often to check that the feed is up to date. Several checks fit in `feedSilenceMs`, so a late
  * response does not end the subscription.
  */
-const confirmIntervalMs = 300;
+export const confirmIntervalMs = 300;
 const retryPauseMs = 200;
 /** Timeout of the first request, which may have to connect. */
 const firstAnswerMs = 3000;

@@ -86,7 +86,9 @@ export class PageCache {
     const mode = isFilling ? "filling" : isDivergent ? "divergent" : "cached";
     for (const each of others) each.isSoleWriter = false;
     this.#enter(handle, {
-      ...{ inode, version: () => reads?.(), writes: writes ? mode : undefined },
+      inode,
+      version: () => reads?.(),
+      writes: writes ? mode : undefined,
       isSoleWriter: isFilling && fillsEmptyFile,
     });
     if (isFilling) {

@@ -10,7 +10,7 @@
  * 1. All handles of a node use the same mode.
  * 2. A backing file has no writers and is held in place by a lease.
  */
-import type { LocalFile } from "../../client/file-system.ts";
+import { type LocalFile, minLocalFileBytes } from "../../client/file-system.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -21,11 +21,6 @@ import { SavedState, type SavedTable } from "../saved-state.ts";
 import type { BackingCalls } from "./backing-calls.ts";
 import { generations, type Node } from "./nodes.ts";
 
-/**
- * Minimum file size for passthrough. For smaller files, the page cache is as fast and cheaper to
- * set up.
- */
-const minBytes = 256 * 1024;
 /**
  * After an inode gets a new node id, it is opened without passthrough for this long. Otherwise the
  * open that the kernel retries after ESTALE could conflict with a new reader and fail again.
@@ -112,7 +107,7 @@ export class Passthrough {
   suits({ inode, size, isImmutable }: FileStatus): boolean {
     if (isImmutable !== true && !this.#options.includesMutable) return false;
     const isSettled = !this.#changedWithin(inode, settleMs);
-    return !this.#isRefused && size >= minBytes && !this.#locked.has(inode) && isSettled;
+    return !this.#isRefused && size >= minLocalFileBytes && !this.#locked.has(inode) && isSettled;
   }
 
   /**

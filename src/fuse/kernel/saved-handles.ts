@@ -109,7 +109,7 @@ export class SavedHandles {
   }
 
   opened(handle: number, opened: Omit<SavedHandle, "state">): void {
-    const saved = { ...opened, state: this.#operations.stateOf(handle)! };
+    const saved = { state: this.#operations.stateOf(handle)!, ...opened };
     this.#open.set(handle, { saved, writesInFlight: 0 });
     this.#table.set(handle, saved);
   }

@@ -453,8 +453,11 @@ export class Service {
     const isCached = this.#pages.isOpen(node) || this.#openRetries.isAwaited(node, { by: pid });
     const backing =
       passthrough?.enter(handle, {
-        ...{ node: { inode: node, generation }, version: this.#own.opened(handle).version },
-        ...{ isReader, isCached, local },
+        node: { inode: node, generation },
+        version: this.#own.opened(handle).version,
+        isReader,
+        isCached,
+        local,
       }) ?? "cached";
     if (typeof backing !== "number") {
       const open = this.#openFlags(handle, flags);
@@ -514,7 +517,10 @@ export class Service {
     const orphan = header.unique < 0 ? this.saved.openedBy(request) : undefined;
     const { inode, version } = this.#own.opened(handle);
     this.saved.opened(handle, {
-      ...{ request, flags, version, node: { inode, generation: header.generation } },
+      request,
+      flags,
+      version,
+      node: { inode, generation: header.generation },
       caller: this.#asCaller(header).caller,
       isDirect: this.#direct.has(handle),
       backing: this.#passthrough?.backingOf(handle),

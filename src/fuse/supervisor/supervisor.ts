@@ -29,6 +29,10 @@ import {
   type ToSupervisor,
 } from "./protocol.ts";
 
+const smallReadBytes = 16 * 1024;
+const accumulateMs = 4;
+const neverNotified = new Int32Array(new SharedArrayBuffer(4));
+
 /**
  * Delay before trying again when a replacement process fails to start. Until one succeeds, calls on
  * the mount fail with EIO.
@@ -102,6 +106,7 @@ export class Supervisor {
     this.#successor = server;
     const state = child.stdio[inheritedDescriptor.state] as Readable;
     state.setEncoding("utf8").on("data", collectInto(this.#entries));
+    state.on("data", letStateAccumulate);
     child.on("message", (message: ToSupervisor) => this.#onMessage(server, message));
     child.on("error", (error) => {
       server.failure ??= error.message;
@@ -269,4 +274,12 @@ export class Supervisor {
 function send({ process }: Server, message: ToServer): void {
   // Ignore send errors. They mean that the process has died, which its "close" event reports.
   process.send(message, () => undefined);
+}
+
+/**
+ * Blocks for a moment after a small read of saved state. Otherwise every open and close on the mount
+ * would wake this process. Unread lines are safe in the socket, even if their writer crashes.
+ */
+function letStateAccumulate(text: string): void {
+  if (text.length < smallReadBytes) Atomics.wait(neverNotified, 0, 0, accumulateMs);
 }

@@ -232,7 +232,8 @@ export function initReply(major: number, response: InitResponse): Buffer {
 
 /** Allocates a zero-filled reply with `size` bytes of payload. */
 function allocateReply(size: number): Buffer {
-  return Buffer.alloc(outHeader.bytes + size);
+  // Unlike `Buffer.alloc`, this takes small buffers from a pool.
+  return Buffer.allocUnsafe(outHeader.bytes + size).fill(0);
 }
 
 function writeEntry(reply: Buffer, at: number, status: FileStatus, lifetimes: Lifetimes): void {

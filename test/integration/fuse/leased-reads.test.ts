@@ -1,0 +1,205 @@
+/** Tests reads under directory leases on real mounts: their cost, and that they stay exact. */
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import * as fs from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { promisify } from "node:util";
+import pMap from "p-map";
+import { WeirClient } from "../../../src/client/client.ts";
+import { confirmIntervalMs } from "../../../src/client/metadata/change-feed.ts";
+import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
+import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import { eventually } from "../../support/eventually.ts";
+import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+
+const run = promisify(execFile);
+const range = (length: number) => Array.from({ length }, (_, i) => i);
+
+describe("reads under directory leases [needs: fuse]", function () {
+  this.timeout(120_000);
+  let home: string;
+  let cluster: LocalCluster;
+  const mounts = new Map<string, ControlledProcess>();
+  const a = (path: string) => join(home, "a", path);
+  const b = (path: string) => join(home, "b", path);
+  const read = (path: string) => fs.readFile(path, "utf8");
+  const connect = () =>
+    WeirClient.connect({ config: cluster.config, logger, name: "test", leases: true });
+  const samples = range(2000).map((i) => `set/${i % 20}/${i}`);
+
+  async function mount(name: string): Promise<ControlledProcess> {
+    const args = ["--mount", join(home, name), "-o", "allow_other"];
+    const process = cluster.process(`fuse-${name}`, "fuse", args);
+    mounts.set(name, process);
+    process.start();
+    await process.ready(60_000);
+    return process;
+  }
+
+  /** Counts the calls that the master has served, except those that timers send. */
+  async function callCounts(): Promise<Map<string, number>> {
+    const { metricsUrl } = await cluster.masters[0]!.ready();
+    const text = await (await fetch(new URL("/metrics", metricsUrl as string))).text();
+    const rows = text.matchAll(/^weir_rpc_duration_seconds_count\{.*method="(\w+)".*\} (\d+)$/gm);
+    const counts = [...rows].map(([, method, count]) => [method!, Number(count)] as const);
+    const periodic = /heartbeat|keepSession|pollRelay|traffic/i;
+    return new Map(counts.filter(([method]) => !periodic.test(method)));
+  }
+
+  /** Asserts the master requests of `work` on a fresh mount, up to the end of the unmount. */
+  async function assertRequests(limit: number, work: () => Promise<unknown>): Promise<void> {
+    const process = await mount("a");
+    const before = await callCounts();
+    const startMs = performance.now();
+    // Unmounting sends the remaining access times.
+    await work().finally(() => process.stop());
+    const confirmations = Math.ceil((performance.now() - startMs) / confirmIntervalMs);
+    const calls = [...(await callCounts())].flatMap(([method, total]) => {
+      const count =
+        total - (before.get(method) ?? 0) - (method === "getStatus" ? confirmations : 0);
+      return count > 0 ? [[method, count] as const] : [];
+    });
+    const sum = calls.reduce((all, [, count]) => all + count, 0);
+    if (globalThis.process.env["SHOW"]) console.log(limit, calls.join(" "));
+    assert.ok(sum > 0 && sum <= limit, `expected at most ${limit} calls: ${calls.join(" ")}`);
+  }
+
+  function readSamples(): Promise<unknown> {
+    const check = async (path: string) => assert.equal(await read(a(path)), path);
+    return pMap(samples, check, { concurrency: 4 });
+  }
+
+  before(async () => {
+    home = await fs.mkdtemp(join(tmpdir(), "weir-leased-"));
+    await fs.chmod(home, 0o755);
+    for (const i of range(20)) await fs.mkdir(join(home, `root/set/${i}`), { recursive: true });
+    for (const path of samples) await fs.writeFile(join(home, "root", path), path);
+    // On a slow machine, the default interval would end during an epoch and change the counts.
+    const overrides = { master: { syncIntervalMs: 3_600_000 } };
+    cluster = await LocalCluster.start({ directory: home, masters: 1, overrides });
+    const cli = cluster.process("load", "cli", ["fs", "load", "/set"]);
+    cli.start();
+    assert.equal(await cli.gone(), 0, await cli.log());
+  });
+  after(async () => {
+    for (const [name, process] of mounts) {
+      await process.kill();
+      const point = join(home, name);
+      if ((await mountedAt(point)) !== undefined) await unmount(point, { lazy: true });
+    }
+    await cluster?.close();
+    await fs.rm(home, { recursive: true, force: true });
+  });
+
+  it("cost at most 0.02 master requests per file in a cached epoch", () =>
+    assertRequests(0.02 * samples.length, async () => {
+      for (const name of await fs.readdir(a("set"))) await fs.readdir(a(`set/${name}`));
+      await readSamples();
+    }));
+
+  it("cost a few requests per directory for a program that lists nothing", () =>
+    assertRequests(0.1 * samples.length, readSamples));
+
+  describe("with two mounts", () => {
+    let client: WeirClient;
+
+    before(async () => {
+      await Promise.all([mount("a"), mount("b")]);
+      client = await connect();
+    });
+    after(() => client?.close());
+
+    /** Creates a directory with the file `f`, which mount A has just listed and read. */
+    async function leasedByA(name: string): Promise<void> {
+      await fs.mkdir(a(name));
+      await fs.writeFile(a(`${name}/f`), "old");
+      assert.deepEqual(await fs.readdir(a(name)), ["f"]);
+      for (const _ of range(3)) assert.equal(await read(a(`${name}/f`)), "old");
+    }
+
+    const changes: Record<string, (path: string) => Promise<unknown>> = {
+      append: (path) => fs.appendFile(path, " and new"),
+      overwrite: (path) => fs.writeFile(path, "new"),
+      truncate: (path) => fs.truncate(path, 1),
+      replace: (path) => run("sed", ["-i", "s/old/replaced/", path]),
+      "write through a new link": async (path) => {
+        await fs.link(path, b("link"));
+        await fs.appendFile(b("link"), " and linked");
+      },
+    };
+    for (const [name, change] of Object.entries(changes)) {
+      it(`see the other mount's change at the next open: ${name}`, async () => {
+        await leasedByA(name);
+        await change(b(`${name}/f`));
+        const seen = await read(a(`${name}/f`));
+        assert.notEqual(seen, "old");
+        assert.equal(seen, await read(b(`${name}/f`)));
+      });
+    }
+
+    it("see names that the other mount creates and removes", async () => {
+      await leasedByA("names");
+      await assert.rejects(read(a("names/g")), { code: "ENOENT" });
+      await fs.rename(b("names/f"), b("names/g"));
+      assert.equal(await read(a("names/g")), "old");
+      assert.deepEqual(await fs.readdir(a("names")), ["g"]);
+    });
+
+    it("see a change to a file that has just been moved out of the lease", async () => {
+      await leasedByA("unleased");
+      await fs.writeFile(b("unleased/g"), "");
+      await leasedByA("moved");
+      await fs.rename(a("moved/f"), a("unleased/h"));
+      await client.writeFile("/unleased/h", Buffer.from(" and new"), { append: true });
+      const { stdout } = await run("dd", [`if=${a("unleased/h")}`, "bs=100", "count=1"]);
+      assert.equal(stdout, "old and new");
+    });
+
+    it("see a change that was made while the holder was paused", async () => {
+      await leasedByA("paused");
+      mounts.get("a")!.pause();
+      await fs.appendFile(b("paused/f"), " and new").finally(() => mounts.get("a")!.resume());
+      assert.equal(await read(a("paused/f")), "old and new");
+    });
+
+    it("keep a directory complete through the holder's own changes", async () => {
+      const { inode } = await client.mkdir("/own");
+      for (const name of ["x", "y", "z"]) await client.writeFile(`/own/${name}`, Buffer.from(name));
+      await client.rename("/own/x", "/own/y");
+      await client.remove("/own/z");
+      await client.setAttributes("/own/y", { mode: 0o600 });
+      const leases = client.inodes.leases!;
+      await eventually("a trusted lease", () => leases.holds(inode, "shared") || undefined);
+      const [x, y, z] = ["x", "y", "z"].map((name) => leases.child(inode, name));
+      assert.deepEqual([x, z], ["absent", "absent"]);
+      assert.equal(typeof y === "number" && leases.status(y)?.mode, 0o600);
+    });
+
+    it("check each caller's permissions", async () => {
+      await client.mkdir("/private");
+      await client.writeFile("/private/f", Buffer.from("secret"), { mode: 0o600 });
+      await (await client.open("/private/f")).close();
+      const user = client.as({ uid: 1234, gid: 1234, groups: [] });
+      const denied = { code: "PermissionDenied" };
+      await assert.rejects(user.open("/private/f"), denied);
+      await client.setAttributes("/private", { mode: 0o711 });
+      await assert.rejects(user.list("/private", { namesOnly: true }).next(), denied);
+      await client.setAttributes("/private", { mode: 0o700 });
+      for (const name of ["f", "none"]) await assert.rejects(user.stat(`/private/${name}`), denied);
+    });
+
+    it("see changes in the UFS after the sync interval", async () => {
+      const ufs = join(home, "outside");
+      await fs.mkdir(ufs);
+      await fs.writeFile(join(ufs, "f"), "old");
+      const args = ["fs", "mount", "/outside", `file://${ufs}`, "--option", "syncIntervalMs=2000"];
+      const cli = cluster.process("mount", "cli", args);
+      cli.start();
+      assert.equal(await cli.gone(), 0, await cli.log());
+      assert.deepEqual(await fs.readdir(a("outside")), ["f"]);
+      await fs.writeFile(join(ufs, "g"), "new");
+      await eventually("the new file", () => read(a("outside/g")).catch(() => undefined), 30_000);
+    });
+  });
+});

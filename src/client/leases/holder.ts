@@ -7,7 +7,7 @@
  * 2. Nothing is cached while a command with an unknown outcome can still take effect.
  */
 import type { Clock } from "../../lib/clock.ts";
-import { type InodeId, indexOfPosition } from "../../lib/ids.ts";
+import { type InodeId, indexOfPosition, type Position } from "../../lib/ids.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import { timestampAt } from "../../rpc/posix/relatime.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
@@ -103,7 +103,7 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
     for (const inode of inodes) {
       const entry = this.listings.covered(inode);
       const isOlder = entry?.state === "current" && entry.position <= positionOfRead(index - 1);
-      if (isOlder) entry.state = "lagging";
+      if (isOlder && entry.touchedIndex < index) entry.state = "lagging";
     }
     // The result of a command does not identify a directory that it removed or replaced.
     for (const [, child] of links) {
@@ -173,7 +173,7 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
       const atime = timestampAt(wallMs - agoMs);
       // Keep the position, since the result of an earlier command may still be on its way.
       entry.update(fileStatus.with(entry.status, { atime }), entry.position);
-      entry.state = "lagging";
+      entry.touchedIndex = indexOfPosition(position as Position);
     }
   }
 

@@ -31,6 +31,8 @@ export class Entry {
   position = 0;
   /** With `lagging`, only fields that leases do not cover, such as atime, may have changed. */
   state: "current" | "lagging" | "unknown" = "unknown";
+  /** The log index at which this client last set the atime. */
+  touchedIndex = 0;
   /** Whether a layout was ever fetched or asked for. */
   isLocated = false;
   #status = "";

@@ -11,7 +11,7 @@ import { confirmIntervalMs } from "../../../src/client/metadata/change-feed.ts";
 import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
-import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+import { type ControlledProcess, LocalCluster, programOf } from "../../support/local-cluster.ts";
 
 const run = promisify(execFile);
 const range = (length: number) => Array.from({ length }, (_, i) => i);
@@ -26,6 +26,8 @@ describe("reads under directory leases [needs: fuse]", function () {
   const read = (path: string) => fs.readFile(path, "utf8");
   const connect = () =>
     WeirClient.connect({ config: cluster.config, logger, name: "test", leases: true });
+  const weir = (...args: string[]) =>
+    run(process.execPath, [...programOf("cli"), ...args, "--config", cluster.configPath]);
   const samples = range(2000).map((i) => `set/${i % 20}/${i}`);
 
   async function mount(name: string): Promise<ControlledProcess> {
@@ -37,13 +39,13 @@ describe("reads under directory leases [needs: fuse]", function () {
     return process;
   }
 
-  /** Counts the calls that the master has served, except those that timers send. */
+  /** Counts the calls that the master has served, except those of workers and timers. */
   async function callCounts(): Promise<Map<string, number>> {
     const { metricsUrl } = await cluster.masters[0]!.ready();
     const text = await (await fetch(new URL("/metrics", metricsUrl as string))).text();
     const rows = text.matchAll(/^weir_rpc_duration_seconds_count\{.*method="(\w+)".*\} (\d+)$/gm);
     const counts = [...rows].map(([, method, count]) => [method!, Number(count)] as const);
-    const periodic = /heartbeat|keepSession|pollRelay|traffic/i;
+    const periodic = /heartbeat|pinned|taskResults|keepSession|pollRelay|traffic/i;
     return new Map(counts.filter(([method]) => !periodic.test(method)));
   }
 
@@ -78,9 +80,7 @@ describe("reads under directory leases [needs: fuse]", function () {
     // On a slow machine, the default interval would end during an epoch and change the counts.
     const overrides = { master: { syncIntervalMs: 3_600_000 } };
     cluster = await LocalCluster.start({ directory: home, masters: 1, overrides });
-    const cli = cluster.process("load", "cli", ["fs", "load", "/set"]);
-    cli.start();
-    assert.equal(await cli.gone(), 0, await cli.log());
+    await weir("fs", "load", "/set");
   });
   after(async () => {
     for (const [name, process] of mounts) {
@@ -193,10 +193,7 @@ describe("reads under directory leases [needs: fuse]", function () {
       const ufs = join(home, "outside");
       await fs.mkdir(ufs);
       await fs.writeFile(join(ufs, "f"), "old");
-      const args = ["fs", "mount", "/outside", `file://${ufs}`, "--option", "syncIntervalMs=2000"];
-      const cli = cluster.process("mount", "cli", args);
-      cli.start();
-      assert.equal(await cli.gone(), 0, await cli.log());
+      await weir("fs", "mount", "/outside", `file://${ufs}`, "--option", "syncIntervalMs=2000");
       assert.deepEqual(await fs.readdir(a("outside")), ["f"]);
       await fs.writeFile(join(ufs, "g"), "new");
       await eventually("the new file", () => read(a("outside/g")).catch(() => undefined), 30_000);

@@ -50,8 +50,8 @@ export class Demand {
   }
 
   /** Stops asking for a lease of this mode, or a stronger one, for a while. */
-  refuse(directory: InodeId, mode: LeaseMode): void {
-    const untilMs = this.#clock.monotonicMs() + contendedMs;
+  refuse(directory: InodeId, mode: LeaseMode, forMs = contendedMs): void {
+    const untilMs = this.#clock.monotonicMs() + forMs;
     for (const each of [mode, "exclusive"]) {
       this.#refusedUntilMs.set(`${each} ${directory}`, untilMs);
     }

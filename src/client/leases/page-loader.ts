@@ -19,6 +19,8 @@ import { positionOfRead } from "./listings.ts";
 import type { ChangeLog } from "./own-changes.ts";
 
 export const pageSize = 500;
+/** The sync interval ends slightly later on the leader, so a first renewal may gain no time. */
+const renewAgainMs = 500;
 
 interface PageRequest {
   readonly lease?: LeaseMode;
@@ -109,7 +111,8 @@ export class PageLoader {
       const isGranted = page.lease !== undefined && table.onGrant(page.lease, requestedAtMs);
       if (!isGranted || !this.isHeld(directory, request.lease)) {
         const isShared = isGranted && this.isHeld(directory, "shared");
-        demand.refuse(directory, isShared ? request.lease : "shared");
+        if (isShared) demand.refuse(directory, request.lease);
+        else demand.refuse(directory, "shared", listings.of(directory) && renewAgainMs);
       }
       if (!isGranted) return false;
       listing = listings.of(directory) ?? listings.begin(page.status!, position);

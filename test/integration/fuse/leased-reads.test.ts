@@ -63,7 +63,6 @@ describe("reads under directory leases [needs: fuse]", function () {
       return count > 0 ? [[method, count] as const] : [];
     });
     const sum = calls.reduce((all, [, count]) => all + count, 0);
-    if (globalThis.process.env["SHOW"]) console.log(limit, calls.join(" "));
     assert.ok(sum > 0 && sum <= limit, `expected at most ${limit} calls: ${calls.join(" ")}`);
   }
 

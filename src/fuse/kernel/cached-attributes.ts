@@ -2,7 +2,7 @@
  * Lets the kernel cache the attributes of files in leased directories, which saves four or more
  * GETATTR requests for each file that a program reads.
  *
- * The kernel's copy can outlive the lease: this process may be paused before it replies, the machine
+ * The cached copy can outlive the lease: this process may be paused before it replies, the machine
  * may be suspended, or the file may be renamed out of the directory. Each open therefore checks the
  * copy, so close-to-open consistency does not depend on the kernel's timeouts.
  */

@@ -277,7 +277,7 @@ function send({ process }: Server, message: ToServer): void {
 }
 
 /**
- * Blocks for a moment after a small read of saved state. Otherwise every open and close on the mount
+ * Blocks for a moment after a small read of saved state. Otherwise every open and close
  * would wake this process. Unread lines are safe in the socket, even if their writer crashes.
  */
 function letStateAccumulate(text: string): void {

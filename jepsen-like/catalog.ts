@@ -1,5 +1,6 @@
 /** All workloads, by their names on the command line. */
 import { bytes } from "./bytes/run.ts";
+import { leases } from "./leases/run.ts";
 import { mastersWorkloads } from "./masters-workloads.ts";
 import { outside } from "./outside/run.ts";
 import { onMasters } from "./run.ts";
@@ -20,4 +21,5 @@ export const workloads: Readonly<Record<string, Workload>> = {
   descriptors: onMasters(mastersWorkloads.descriptors),
   bytes,
   outside,
+  leases,
 };

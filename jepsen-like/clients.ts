@@ -62,7 +62,8 @@ export async function runClient<Of extends Timed>(
   const [first, ...words] = [...command, process.execPath, path, JSON.stringify(order)];
   const child = spawn(first, words, {
     stdio: ["ignore", "pipe", "inherit"],
-    env: { ...process.env, ...environment },
+    // Each call that waits for a stalled mount occupies a thread.
+    env: { ...process.env, UV_THREADPOOL_SIZE: "32", ...environment },
     timeout: order.seconds * 1000 + longestEndMs,
     killSignal: "SIGKILL",
   });

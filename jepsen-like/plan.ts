@@ -22,7 +22,7 @@ export interface Plan {
 }
 
 /** The default workloads, short enough for the test suite. */
-const usual = ["creates", "names", "append", "sessions", "bytes", "pipeline"].filter(
+const usual = ["creates", "names", "append", "sessions", "bytes", "pipeline", "leases"].filter(
   (name) => !(workloads[name]!.needsMount && lacks("fuse")),
 );
 /** Default duration of each run. */
@@ -40,7 +40,7 @@ ${nemeses.map((name) => `${indent}${name.padEnd(11)}${kindsNamed(name)!.join(","
 ${indent}Prints a Markdown table; --workload and --nemesis select its rows and columns
   --soak HOURS         repeat all workloads under all faults, for ${soakSeconds} s each, with new seeds,
 ${indent}until the time is up or a run fails
-  --time SECONDS       duration of each run (default: 8 to 25, depending on the workload)
+  --time SECONDS       duration of each run (default: 8 to 30, depending on the workload)
   --seed N             seed for faults and operations (default: random)
   --clients N          concurrent clients (default: 2 to 5, depending on the workload)
   --rate N             operations per second per client (default: unlimited)

@@ -16,7 +16,7 @@ import { copyFaults, diskStrikes } from "./faults/disks.ts";
 import { type FaultKind, inLanes, longestMs, mastersFor, needing } from "./faults/kinds.ts";
 import { machineStrikes } from "./faults/machines.ts";
 import { memberStrikes } from "./faults/members.ts";
-import { type ClientMount, mountStrikes } from "./faults/mounts.ts";
+import { type ClientMount, holderStrikes, mountStrikes } from "./faults/mounts.ts";
 import { cutStrikes, packetStrikes } from "./faults/network.ts";
 import { longestStartMs, processStrikes, startAgain } from "./faults/processes.ts";
 import { rebootStrikes } from "./faults/reboots.ts";
@@ -41,6 +41,10 @@ export interface Setup {
   readonly mountsBucket?: boolean;
   /** Whether the host of a client has a FUSE mount. */
   readonly mounted?: (client: number) => boolean;
+  /** Returns extra environment variables for a client's FUSE mount. */
+  readonly mountEnvironment?: (client: number) => Readonly<Record<string, string>>;
+  /** Whether clock faults also strike the FUSE mounts. */
+  readonly skewsMounts?: boolean;
 }
 
 export interface World extends Victims {
@@ -99,7 +103,8 @@ export async function workUnderFaults<Of extends Timed>(
         program,
         { ...options, client, configPath: cluster.configPath, mountPoint: mountPoints.get(client) },
         {
-          command: hostIn(world, name).command,
+          // The history needs true times, so clients never get a faulty clock.
+          command: hostIn({ ...world, machines: new Map() }, name).command,
           environment: environmentIn(world, name, cluster.config),
           onFirst: () => {
             if (--idle === 0) begin();
@@ -127,6 +132,7 @@ async function inflictAll(world: World): Promise<InflictedFault[]> {
   const strikes: Strikes<FaultKind> = {
     ...processStrikes(world),
     ...mountStrikes(world.clientMounts),
+    ...holderStrikes(world, world.clientMounts),
     ...rebootStrikes(world, faults),
     ...cutStrikes(world),
     ...packetStrikes(world),
@@ -154,7 +160,8 @@ async function makeWorld(
   const { directory, faults } = options;
   const names = namesOf(options, setup);
   const hasBucket = setup.mountsBucket ?? needing("bucket", faults).length > 0;
-  const surroundings = await surround({ directory, faults, names, hasBucket, atTheEnd });
+  const { skewsMounts = false } = setup;
+  const surroundings = await surround({ directory, faults, names, hasBucket, skewsMounts, atTheEnd });
   const { links } = surroundings;
   const cluster = await LocalCluster.start({
     directory,
@@ -181,7 +188,8 @@ async function makeWorld(
   for (const [client, name] of names.clients.entries()) {
     if (setup.mounted?.(client) !== true) continue;
     mountPoints.set(client, join(directory, name));
-    const mount = cluster.process(name, "fuse", ["--mount", join(directory, name)]);
+    const environment = setup.mountEnvironment?.(client);
+    const mount = cluster.process(name, "fuse", ["--mount", join(directory, name)], environment);
     atTheEnd(() => mount.stop());
     clientMounts.push({ client, mountPoint: join(directory, name), supervisor: mount });
     await startAgain(mount);

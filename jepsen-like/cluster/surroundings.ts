@@ -32,6 +32,7 @@ export interface SurroundOptions {
   readonly faults: readonly string[];
   readonly names: Names;
   readonly hasBucket: boolean;
+  readonly skewsMounts: boolean;
   /** Registers a cleanup function to run after all processes have exited. */
   readonly atTheEnd: (close: () => unknown) => void;
 }
@@ -70,7 +71,7 @@ export async function surround(options: SurroundOptions): Promise<Surroundings> 
   await madeFor("workers' disks", () => mountFor(workers));
 
   const machines = await madeFor("machines", () =>
-    Machine.createAll(directory, [...masters, ...workers]),
+    Machine.createAll(directory, [...masters, ...workers, ...(options.skewsMounts ? clients : [])]),
   );
   const address = links instanceof Network ? bridgeAddress : "127.0.0.1";
   const bucket = hasBucket ? await makeBucket(address) : undefined;

@@ -14,7 +14,7 @@ export type Means =
   | "bucket";
 
 /** Faults in one lane run sequentially. Different lanes run concurrently. */
-const laneNames = ["masters", "around", "workers"] as const;
+const laneNames = ["masters", "around", "workers", "mounts"] as const;
 
 type Row = readonly [nemesis: string, lane: (typeof laneNames)[number], needs?: Means];
 
@@ -27,6 +27,7 @@ const table = {
   "cut-bridge": ["partition", "around"],
   "cut-one-way": ["partition", "around", "hosts"],
   "isolate-worker": ["partition", "workers", "hosts"],
+  "isolate-mount": ["partition", "mounts", "hosts"],
   "lose-packets": ["partition", "around", "shaping"],
   "delay-packets": ["partition", "around", "shaping"],
   "slow-links": ["partition", "around", "shaping"],
@@ -44,6 +45,7 @@ const table = {
   "pause-leader": ["pause", "masters"],
   "pause-some": ["pause", "masters"],
   "pause-worker": ["pause", "workers"],
+  "pause-mount": ["pause", "mounts"],
 
   "skip-clock": ["clock", "around", "machines"],
   "drift-clock": ["clock", "around", "machines"],
@@ -89,12 +91,15 @@ export const faultKinds = Object.keys(table) as readonly FaultKind[];
 /** These need a workload whose clients have mounts and expect them to be struck. */
 export const mountFaults: readonly FaultKind[] = ["kill-fuse", "restart-fuse"];
 
+/** These silence a mount for longer than its directory leases last. */
+export const holderFaults: readonly FaultKind[] = ["pause-mount", "isolate-mount"];
+
 /** The other clients' mounts are only restarted, so any failed call there is a violation. */
 export function mayBeKilled(client: number): boolean {
   return client % 2 === 0;
 }
 
-export const clusterFaults = faultKinds.filter((kind) => !mountFaults.includes(kind));
+export const clusterFaults = faultKinds.filter((kind) => !mountFaults.includes(kind) && !holderFaults.includes(kind));
 
 /** Excludes the fault that legitimately loses unpersisted data without lineage. */
 export const survivable = clusterFaults.filter((kind) => kind !== "lose-workers");

@@ -1,4 +1,6 @@
-/** Faults of the process that serves a client's FUSE mount. Its supervisor must replace it. */
+/** Faults of the process that serves a client's FUSE mount. */
+import { sleep } from "../../src/lib/clock.ts";
+import { revokeAfterMs } from "../../src/rpc/protocol/directory-leases.ts";
 import { requestRestart } from "../../src/lib/os/mount-control.ts";
 import { mountAt } from "../../src/lib/os/mount-table.ts";
 import { eventually } from "../../test/support/eventually.ts";
@@ -6,8 +8,9 @@ import type { ControlledProcess } from "../../test/support/local-cluster.ts";
 import { signalProcess } from "../../src/lib/os/process-identity.ts";
 import type { Strikes } from "../nemesis.ts";
 import { mayBeKilled } from "./kinds.ts";
+import { between } from "./partitions.ts";
 import { longestStartMs } from "./processes.ts";
-import { one } from "./victims.ts";
+import { one, type Victims } from "./victims.ts";
 
 export interface ClientMount {
   readonly client: number;
@@ -15,6 +18,25 @@ export interface ClientMount {
   readonly supervisor: ControlledProcess;
 }
 
+/** Each of these lasts `revokeAfterMs` longer than scheduled, so that leases are revoked. */
+export function holderStrikes({ links, names }: Victims, mounts: readonly ClientMount[]) {
+  return {
+    "pause-mount": async (random) => {
+      const { supervisor } = one(mounts, random);
+      supervisor.pause();
+      await sleep(revokeAfterMs);
+      return { victim: supervisor.name, heal: async () => supervisor.resume() };
+    },
+    "isolate-mount": async (random) => {
+      const { name } = one(mounts, random).supervisor;
+      const heal = await links.drop(between([name], names.masters));
+      await sleep(revokeAfterMs);
+      return { victim: `${name} from the masters`, heal };
+    },
+  } satisfies Strikes;
+}
+
+/** After each of these, the supervisor must replace the process. */
 export function mountStrikes(mounts: readonly ClientMount[]) {
   return {
     "kill-fuse": async (random) => {

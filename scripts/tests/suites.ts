@@ -36,7 +36,7 @@ export const suites: readonly Suite[] = [
     isDefault: true,
     command: ["sh", "scripts/check.sh"],
   },
-  { name: "simulation", summary: "Raft clusters under simulated faults", isDefault: true },
+  { name: "simulation", summary: "Raft and leases under simulated faults", isDefault: true },
   { name: "smoke", summary: "real clusters with a real mount", isDefault: true },
   {
     name: "short-faults",
@@ -51,7 +51,7 @@ export const suites: readonly Suite[] = [
   { name: "cluster", summary: "real masters, workers and NATS" },
   {
     name: "faults",
-    summary: "six workloads on real clusters under faults",
+    summary: "seven workloads on real clusters under faults",
     command: ["sh", "scripts/jepsen.sh"],
     needs: ["fuse", "s3", "netns"],
   },
@@ -91,7 +91,7 @@ export function testFilesOf({ name, speed }: Suite): string[] {
 function suiteOf(file: string): string {
   const text = readFileSync(file, "utf8");
   if (smokeFiles.includes(file)) return "smoke";
-  if (file === "test/sim/raft.sim.test.ts") return "simulation";
+  if (file.endsWith(".sim.test.ts")) return "simulation";
   if (file.startsWith("test/scripts/")) return "tooling";
   if (file.startsWith("test/scenarios/")) return "scenarios";
   if (text.includes("[needs: ") && file.includes("/engine")) return "engines";

@@ -1,0 +1,83 @@
+/** The operations of the "leases" workload, and the rules for their results. */
+import { directoryLeaseMs, revokeAfterMs } from "../../src/rpc/protocol/directory-leases.ts";
+import { groupBy, type Operation, type Violation } from "../history.ts";
+
+export type Action =
+  /** Gives a name new content, or removes it (null). Changes of one name never overlap. */
+  | {
+      readonly kind: "change";
+      readonly content: string | null;
+      /** True if a `writeback` mount was not asked to sync the change. */
+      readonly isQueued: boolean;
+    }
+  /** Creates a file with O_EXCL. The output is its content, or null for EEXIST. */
+  | { readonly kind: "claim"; readonly content: string }
+  /** The output is the content, or null for ENOENT. */
+  | { readonly kind: "read" }
+  /** The output is the empty string if the name exists, or null. */
+  | { readonly kind: "stat" | "list" }
+  /** Creates or opens a directory. */
+  | { readonly kind: "prepare" };
+
+export type Input = Action & { readonly path: string; readonly mount: number };
+export type LeaseOperation = Operation<Input, string | null>;
+
+const nsPerMs = 1_000_000n;
+/** Without a lease, `stat` may still find a name for a second after another mount removed it. */
+const removalDelayNs = 1100n * nsPerMs;
+/**
+ * A queued change is visible only as long as its mount answers recalls. For this long after the
+ * change, the lease cannot have been revoked. Half of the margin is left for clock drift.
+ */
+const unrevokedNs = BigInt(Math.floor((revokeAfterMs - directoryLeaseMs) / 2)) * nsPerMs;
+
+export function checkLeases(history: readonly LeaseOperation[]): Violation<LeaseOperation>[] {
+  return [...groupBy(history, ({ input }) => input.path).values()].flatMap((operations) => {
+    const changes = operations.filter((each) => "content" in each.input && !lostRace(each));
+    return [...wrongClaims(operations), ...operations.flatMap((each) => wrongRead(each, changes))];
+  });
+}
+
+function lostRace({ input, result }: LeaseOperation): boolean {
+  return input.kind === "claim" && result.kind === "ok" && result.output === null;
+}
+
+function wrongClaims(all: readonly LeaseOperation[]): Violation<LeaseOperation>[] {
+  const operations = all.filter(({ input }) => input.kind === "claim");
+  if (operations.length === 0 || operations.some(({ result }) => result.kind !== "ok")) return [];
+  const winners = operations.filter((each) => !lostRace(each)).length;
+  if (winners === 1) return [];
+  return [{ explanation: `${winners} mounts created the same file with O_EXCL`, operations }];
+}
+
+function wrongRead(
+  read: LeaseOperation,
+  changes: readonly LeaseOperation[],
+): Violation<LeaseOperation>[] {
+  const { input, result } = read;
+  if (result.kind !== "ok" || "content" in input || input.kind === "prepare") return [];
+  const begun = changes.filter(({ calledNs }) => calledNs < read.returnedNs);
+  const latest = begun.findLast((change) => mustSee(read, change));
+  // A claim that failed must never replace the winner's file.
+  const open =
+    latest?.input.kind === "claim" ? [] : begun.slice(latest ? begun.indexOf(latest) + 1 : 0);
+  // A file is empty between its creation or truncation and its first commit.
+  const allowed = [contentOf(latest), ...open.flatMap((change) => [contentOf(change), ""])];
+  const seen = (content: string | null) => (input.kind === "read" ? content : content && "");
+  if (allowed.map(seen).includes(result.output)) return [];
+  const explanation = `${input.kind} on mount ${input.mount} contradicts the last completed change`;
+  return [{ explanation, operations: [read, ...begun] }];
+}
+
+function contentOf(change: LeaseOperation | undefined): string | null {
+  return change !== undefined && "content" in change.input ? change.input.content : null;
+}
+
+function mustSee(read: LeaseOperation, change: LeaseOperation): boolean {
+  const { input, result, calledNs, returnedNs } = change;
+  const isQueued = input.kind === "change" && input.isQueued;
+  if (result.kind !== "ok" || (isQueued && read.returnedNs > calledNs + unrevokedNs)) return false;
+  const mayLag =
+    read.input.kind === "stat" && read.input.mount !== input.mount && contentOf(change) === null;
+  return returnedNs + (mayLag ? removalDelayNs : 0n) < read.calledNs;
+}

@@ -1,0 +1,76 @@
+/**
+ * A client of the "leases" workload. It makes its own mount lease a directory, and then causes a
+ * conflict through the next client's mount. Each round uses a new directory, because a contended
+ * one gets no leases.
+ */
+import { sleep } from "../../src/lib/clock.ts";
+import { clientStart } from "../client-start.ts";
+import { one } from "../faults/victims.ts";
+import { Directory } from "./directory.ts";
+
+/** With this many concurrent rounds, every fault finds some between the grant and the conflict. */
+const lanes = 6;
+const looks = ["read", "stat", "list"] as const;
+
+const start = clientStart();
+const { client, clients, random, untilNs } = start;
+
+/** The other mount changes a name that the holder has cached, or knows to be absent. */
+async function changeCached(holder: Directory, other: Directory): Promise<void> {
+  const [name, change] = one<[string, () => Promise<boolean>]>(
+    [
+      ["absent", () => other.write("absent", "created", "w")],
+      ["file", () => other.write("file", "new", "r+")],
+      ["file", () => other.write("file", "NEW", "w")],
+      ["file", () => other.replace("file", "replaced")],
+      ["file", () => other.remove("file")],
+    ],
+    random,
+  );
+  if (!(await holder.write("file", "old", "w")) || !(await other.open())) return;
+  for (const kind of looks.toReversed()) await holder.look(kind, name);
+  await sleep(random.below(2000));
+  // Reads during the recall must not put the old state back into a cache.
+  const changed = new AbortController();
+  const keepLooking = async () => {
+    while (!changed.signal.aborted) {
+      await holder.look(one(looks, random), name);
+      await sleep(random.below(300));
+    }
+  };
+  const looking = random.below(2) === 0 ? keepLooking() : undefined;
+  await change();
+  changed.abort();
+  await Promise.all(looks.map((kind) => holder.look(kind, name)));
+  await looking;
+}
+
+/** The other mount reads a file that the holder has just closed under its exclusive lease. */
+async function readNew(holder: Directory, other: Directory): Promise<void> {
+  await holder.writeUnsynced("file", "closed");
+  await other.look(one(looks, random), "file");
+}
+
+/** Both mounts create one name, which the holder may do without asking the masters. */
+async function race(holder: Directory, other: Directory): Promise<void> {
+  const spreadMs = one([5, 50, 800], random);
+  const claim = async (directory: Directory) => {
+    await sleep(random.below(spreadMs));
+    await directory.claim("lock", random.below(spreadMs));
+  };
+  await Promise.all([holder, other].map(claim));
+  await Promise.all([holder, other].map((each) => each.look("read", "lock")));
+}
+
+async function runLane(lane: number): Promise<void> {
+  for (let round = 0; process.hrtime.bigint() < untilNs; round++) {
+    const name = `${client}-${lane}-${round}`;
+    const holder = new Directory(start, client, name);
+    const other = new Directory(start, (client + 1) % clients, name);
+    const conflict = one([changeCached, changeCached, readNew, race], random);
+    if ((await holder.create()) && (await holder.open())) await conflict(holder, other);
+    await Promise.all([holder.close(), other.close()]);
+  }
+}
+
+await Promise.all(Array.from({ length: lanes }, (_, lane) => runLane(lane)));

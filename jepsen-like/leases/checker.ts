@@ -9,6 +9,8 @@ export type Action =
       readonly content: string | null;
       /** True if a `writeback` mount was not asked to sync the change. */
       readonly isQueued: boolean;
+      /** True if the name keeps its inode. */
+      readonly isInPlace: boolean;
     }
   /** Creates a file with O_EXCL. The output is its content, or null for EEXIST. */
   | { readonly kind: "claim"; readonly content: string }
@@ -23,8 +25,11 @@ export type Input = Action & { readonly path: string; readonly mount: number };
 export type LeaseOperation = Operation<Input, string | null>;
 
 const nsPerMs = 1_000_000n;
-/** Without a lease, `stat` may still find a name for a second after another mount removed it. */
-const removalDelayNs = 1100n * nsPerMs;
+/**
+ * Without a lease, a mount and its kernel may each cache a lookup for a second. Listings and the
+ * content of a file never lag.
+ */
+export const lookupLagMs = 2000;
 /**
  * A queued change is visible only as long as its mount answers recalls. For this long after the
  * change, the lease cannot have been revoked. Half of the margin is left for clock drift.
@@ -33,8 +38,7 @@ const unrevokedNs = BigInt(Math.floor((revokeAfterMs - directoryLeaseMs) / 2)) *
 
 export function checkLeases(history: readonly LeaseOperation[]): Violation<LeaseOperation>[] {
   return [...groupBy(history, ({ input }) => input.path).values()].flatMap((operations) => {
-    const changes = operations.filter((each) => "content" in each.input && !lostRace(each));
-    return [...wrongClaims(operations), ...operations.flatMap((each) => wrongRead(each, changes))];
+    return [...wrongClaims(operations), ...operations.flatMap((each) => wrongRead(each, operations))];
   });
 }
 
@@ -52,12 +56,14 @@ function wrongClaims(all: readonly LeaseOperation[]): Violation<LeaseOperation>[
 
 function wrongRead(
   read: LeaseOperation,
-  changes: readonly LeaseOperation[],
+  all: readonly LeaseOperation[],
 ): Violation<LeaseOperation>[] {
   const { input, result } = read;
   if (result.kind !== "ok" || "content" in input || input.kind === "prepare") return [];
+  const changes = all.filter((each) => "content" in each.input && !lostRace(each));
+  const own = all.filter((each) => each.input.mount === input.mount);
   const begun = changes.filter(({ calledNs }) => calledNs < read.returnedNs);
-  const latest = begun.findLast((change) => mustSee(read, change));
+  const latest = begun.findLast((change) => mustSee(read, change, own));
   // A claim that failed must never replace the winner's file.
   const open =
     latest?.input.kind === "claim" ? [] : begun.slice(latest ? begun.indexOf(latest) + 1 : 0);
@@ -73,11 +79,12 @@ function contentOf(change: LeaseOperation | undefined): string | null {
   return change !== undefined && "content" in change.input ? change.input.content : null;
 }
 
-function mustSee(read: LeaseOperation, change: LeaseOperation): boolean {
+/** `own` are all operations of the reading mount on this name. */
+function mustSee(read: LeaseOperation, change: LeaseOperation, own: readonly LeaseOperation[]): boolean {
   const { input, result, calledNs, returnedNs } = change;
   const isQueued = input.kind === "change" && input.isQueued;
   if (result.kind !== "ok" || (isQueued && read.returnedNs > calledNs + unrevokedNs)) return false;
-  const mayLag =
-    read.input.kind === "stat" && read.input.mount !== input.mount && contentOf(change) === null;
-  return returnedNs + (mayLag ? removalDelayNs : 0n) < read.calledNs;
+  const isExact = read.input.kind === "list" || read.input.mount === input.mount || (input.kind === "change" && input.isInPlace);
+  const mayLag = !isExact && own.some((each) => each.calledNs < returnedNs);
+  return returnedNs + (mayLag ? BigInt(lookupLagMs) * nsPerMs : 0n) < read.calledNs;
 }

@@ -6,10 +6,11 @@
 import { sleep } from "../../src/lib/clock.ts";
 import { clientStart } from "../client-start.ts";
 import { one } from "../faults/victims.ts";
+import { lookupLagMs } from "./checker.ts";
 import { Directory } from "./directory.ts";
 
 /** With this many concurrent rounds, every fault finds some between the grant and the conflict. */
-const lanes = 6;
+const lanes = 8;
 const looks = ["read", "stat", "list"] as const;
 
 const start = clientStart();
@@ -19,7 +20,7 @@ const { client, clients, random, untilNs } = start;
 async function changeCached(holder: Directory, other: Directory): Promise<void> {
   const [name, change] = one<[string, () => Promise<boolean>]>(
     [
-      ["absent", () => other.write("absent", "created", "w")],
+      ["absent", () => other.write("absent", "created", "wx")],
       ["file", () => other.write("file", "new", "r+")],
       ["file", () => other.write("file", "NEW", "w")],
       ["file", () => other.replace("file", "replaced")],
@@ -27,7 +28,7 @@ async function changeCached(holder: Directory, other: Directory): Promise<void> 
     ],
     random,
   );
-  if (!(await holder.write("file", "old", "w")) || !(await other.open())) return;
+  if (!(await holder.write("file", "old", "wx")) || !(await other.open())) return;
   for (const kind of looks.toReversed()) await holder.look(kind, name);
   await sleep(random.below(2000));
   // Reads during the recall must not put the old state back into a cache.
@@ -43,6 +44,9 @@ async function changeCached(holder: Directory, other: Directory): Promise<void> 
   changed.abort();
   await Promise.all(looks.map((kind) => holder.look(kind, name)));
   await looking;
+  if (random.below(4) > 0) return;
+  await sleep(lookupLagMs + 10);
+  for (const kind of looks) await holder.look(kind, name);
 }
 
 /** The other mount reads a file that the holder has just closed under its exclusive lease. */

@@ -43,13 +43,14 @@ export class Directory {
     await this.#handle?.close();
   }
 
-  write(name: string, content: string, flag: "w" | "r+"): Promise<boolean> {
-    return this.#change(name, content, (path) => fs.writeFile(path, content, { flag }));
+  /** Creates a file (`wx`), or overwrites an existing one. */
+  write(name: string, content: string, flag: "wx" | "w" | "r+"): Promise<boolean> {
+    return this.#change(name, content, (path) => fs.writeFile(path, content, { flag }), flag !== "wx");
   }
 
   /** Creates a file without syncing it, even on a `writeback` mount. */
   writeUnsynced(name: string, content: string): Promise<boolean> {
-    const action = { kind: "change", content, isQueued: hasWriteback(this.#mount) } as const;
+    const action = { kind: "change", content, isQueued: hasWriteback(this.#mount), isInPlace: false } as const;
     return this.#record(name, action, (path) => fs.writeFile(path, content));
   }
 
@@ -89,8 +90,8 @@ export class Directory {
     });
   }
 
-  #change(name: string, content: string | null, call: (path: string) => Promise<void>) {
-    return this.#record(name, { kind: "change", content, isQueued: false }, async (path) => {
+  #change(name: string, content: string | null, call: (path: string) => Promise<void>, isInPlace = false) {
+    return this.#record(name, { kind: "change", content, isQueued: false, isInPlace }, async (path) => {
       await call(path);
       await this.#sync();
     });

@@ -169,6 +169,27 @@ export const plantedBugs: readonly PlantedBug[] = [
     workload: "outside",
     nemesis: "slow-store",
   },
+  // Directory leases
+  {
+    bug: {
+      name: "skips the recall of a directory lease",
+      file: "src/master/state/machine.ts",
+      find: "recallsFor(scope.state, claims, request.session);",
+      replace: "recallsFor(scope.state, claims, request.session).filter((r) => r.keepsShared);",
+    },
+    workload: "leases",
+    nemesis: "none",
+  },
+  {
+    bug: {
+      name: "uses an expired directory lease",
+      file: "src/client/leases/table.ts",
+      find: "Math.max(0, this.#confirmedMs + directoryLeaseMs - suspendMs - nowMs)",
+      replace: "directoryLeaseMs",
+    },
+    workload: "leases",
+    nemesis: "isolate-mount,pause-mount",
+  },
 ];
 
 function mutant(name: string): Bug {

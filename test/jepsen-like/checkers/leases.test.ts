@@ -10,7 +10,7 @@ function at(ms: number, mount: number, action: Action, output?: string | null): 
   };
 }
 const change = (ms: number, content: string | null, isQueued = false) =>
-  at(ms, 1, { kind: "change", content, isQueued }, null);
+  at(ms, 1, { kind: "change", content, isQueued, isInPlace: content === "b" }, null);
 const read = (ms: number, output: string | null) => at(ms, 0, { kind: "read" }, output);
 const claim = (mount: number, output?: string | null) =>
   at(0, mount, { kind: "claim", content: String(mount) }, output);
@@ -28,6 +28,14 @@ describe("the checker of the leases workload", () => {
       assert(!accepts(change(0, "a"), at(20, 0, { kind }, null)));
       assert(!accepts(change(0, "a"), change(20, null), at(3000, 0, { kind }, "")));
     }
+  });
+
+  it("lets only a cached lookup lag, and only briefly", () => {
+    const start = [read(0, null), change(20, "a")];
+    assert(accepts(...start, read(40, null)));
+    assert(!accepts(...start, read(3000, null)));
+    assert(!accepts(...start, at(40, 0, { kind: "list" }, null)));
+    assert(!accepts(...start, change(40, "b"), read(60, "a")));
   });
 
   it("requires a queued change to be visible until its lease could have been revoked", () => {

@@ -161,7 +161,14 @@ async function makeWorld(
   const names = namesOf(options, setup);
   const hasBucket = setup.mountsBucket ?? needing("bucket", faults).length > 0;
   const { skewsMounts = false } = setup;
-  const surroundings = await surround({ directory, faults, names, hasBucket, skewsMounts, atTheEnd });
+  const surroundings = await surround({
+    directory,
+    faults,
+    names,
+    hasBucket,
+    skewsMounts,
+    atTheEnd,
+  });
   const { links } = surroundings;
   const cluster = await LocalCluster.start({
     directory,

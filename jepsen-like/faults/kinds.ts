@@ -99,7 +99,9 @@ export function mayBeKilled(client: number): boolean {
   return client % 2 === 0;
 }
 
-export const clusterFaults = faultKinds.filter((kind) => !mountFaults.includes(kind) && !holderFaults.includes(kind));
+export const clusterFaults = faultKinds.filter(
+  (kind) => !mountFaults.includes(kind) && !holderFaults.includes(kind),
+);
 
 /** Excludes the fault that legitimately loses unpersisted data without lineage. */
 export const survivable = clusterFaults.filter((kind) => kind !== "lose-workers");

@@ -38,7 +38,10 @@ const unrevokedNs = BigInt(Math.floor((revokeAfterMs - directoryLeaseMs) / 2)) *
 
 export function checkLeases(history: readonly LeaseOperation[]): Violation<LeaseOperation>[] {
   return [...groupBy(history, ({ input }) => input.path).values()].flatMap((operations) => {
-    return [...wrongClaims(operations), ...operations.flatMap((each) => wrongRead(each, operations))];
+    return [
+      ...wrongClaims(operations),
+      ...operations.flatMap((each) => wrongRead(each, operations)),
+    ];
   });
 }
 
@@ -80,11 +83,18 @@ function contentOf(change: LeaseOperation | undefined): string | null {
 }
 
 /** `own` are all operations of the reading mount on this name. */
-function mustSee(read: LeaseOperation, change: LeaseOperation, own: readonly LeaseOperation[]): boolean {
+function mustSee(
+  read: LeaseOperation,
+  change: LeaseOperation,
+  own: readonly LeaseOperation[],
+): boolean {
   const { input, result, calledNs, returnedNs } = change;
   const isQueued = input.kind === "change" && input.isQueued;
   if (result.kind !== "ok" || (isQueued && read.returnedNs > calledNs + unrevokedNs)) return false;
-  const isExact = read.input.kind === "list" || read.input.mount === input.mount || (input.kind === "change" && input.isInPlace);
+  const isExact =
+    read.input.kind === "list" ||
+    read.input.mount === input.mount ||
+    (input.kind === "change" && input.isInPlace);
   const mayLag = !isExact && own.some((each) => each.calledNs < returnedNs);
   return returnedNs + (mayLag ? BigInt(lookupLagMs) * nsPerMs : 0n) < read.calledNs;
 }

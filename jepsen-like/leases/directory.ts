@@ -45,12 +45,22 @@ export class Directory {
 
   /** Creates a file (`wx`), or overwrites an existing one. */
   write(name: string, content: string, flag: "wx" | "w" | "r+"): Promise<boolean> {
-    return this.#change(name, content, (path) => fs.writeFile(path, content, { flag }), flag !== "wx");
+    return this.#change(
+      name,
+      content,
+      (path) => fs.writeFile(path, content, { flag }),
+      flag !== "wx",
+    );
   }
 
   /** Creates a file without syncing it, even on a `writeback` mount. */
   writeUnsynced(name: string, content: string): Promise<boolean> {
-    const action = { kind: "change", content, isQueued: hasWriteback(this.#mount), isInPlace: false } as const;
+    const action = {
+      kind: "change",
+      content,
+      isQueued: hasWriteback(this.#mount),
+      isInPlace: false,
+    } as const;
     return this.#record(name, action, (path) => fs.writeFile(path, content));
   }
 
@@ -90,11 +100,20 @@ export class Directory {
     });
   }
 
-  #change(name: string, content: string | null, call: (path: string) => Promise<void>, isInPlace = false) {
-    return this.#record(name, { kind: "change", content, isQueued: false, isInPlace }, async (path) => {
-      await call(path);
-      await this.#sync();
-    });
+  #change(
+    name: string,
+    content: string | null,
+    call: (path: string) => Promise<void>,
+    isInPlace = false,
+  ) {
+    return this.#record(
+      name,
+      { kind: "change", content, isQueued: false, isInPlace },
+      async (path) => {
+        await call(path);
+        await this.#sync();
+      },
+    );
   }
 
   async #sync(): Promise<void> {

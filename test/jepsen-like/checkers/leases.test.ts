@@ -1,12 +1,17 @@
 import assert from "node:assert/strict";
-import { type Action, checkLeases, type LeaseOperation } from "../../../jepsen-like/leases/checker.ts";
+import {
+  type Action,
+  checkLeases,
+  type LeaseOperation,
+} from "../../../jepsen-like/leases/checker.ts";
 
 /** An operation that takes 10 ms. It has failed if there is no output. */
 function at(ms: number, mount: number, action: Action, output?: string | null): LeaseOperation {
   return {
     ...{ client: 0, calledNs: BigInt(ms * 1e6), returnedNs: BigInt((ms + 10) * 1e6) },
     input: { ...action, mount, path: "d/f" },
-    result: output === undefined ? { kind: "unknown", code: "EIO" } : { kind: "ok", output, position: 0 },
+    result:
+      output === undefined ? { kind: "unknown", code: "EIO" } : { kind: "ok", output, position: 0 },
   };
 }
 const change = (ms: number, content: string | null, isQueued = false) =>

@@ -20,7 +20,8 @@ import { callerOf, linkTo } from "./rpc.ts";
 
 const names = ["a", "b", "c"];
 const creation = {
-  ...{ kind: "create", mode: 0o755, uid: 0, gid: 0, target: undefined },
+  kind: "create",
+  ...{ mode: 0o755, uid: 0, gid: 0, target: undefined },
   ...{ lease: false, exclusive: true, writeType: undefined },
 } as const;
 
@@ -89,7 +90,7 @@ export class Client {
       inode === undefined
         ? { ...creation, parent, name, fileKind: "file" }
         : one<ClientCommand>([
-            { kind: "unlink", parent, name },
+            { kind: "unlink", parent, name, held: false },
             { kind: "rename", sourceParent: parent, sourceName: name, ...target },
             { kind: "link", inode, parent: targetParent, name: one(names) },
             { kind: "setAttributes", inode, mode: random.below(0o1000), ...unchanged },
@@ -118,7 +119,8 @@ export class Client {
         if (answer === undefined) continue;
         this.answers++;
         const actual = edgeOf(committed, directory, name)?.child ?? "absent";
-        require(answer === actual, () => `stale name ${directory}/${name}: ${answer}, not ${actual}`);
+        require(answer === actual, () =>
+          `stale name ${directory}/${name}: ${answer}, not ${actual}`);
         if (answer === "absent" || pending.includes(answer)) continue;
         const status = this.#leases.status(answer);
         const { mode, nlink } = inodeOf(committed, answer)!;

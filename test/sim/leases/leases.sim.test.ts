@@ -24,7 +24,8 @@ const bugs: Record<string, LeaseBug> = {
     client: ({ holder }) => (holder.table.onGap = () => undefined),
   },
   "a release before the kernel's cache has expired": {
-    client: ({ holder: { table } }) => (table.promise = (id, ms) => Math.min(ms, table.freshMs(id))),
+    client: ({ holder: { table } }) =>
+      (table.promise = (id, ms) => Math.min(ms, table.freshMs(id))),
   },
   "a listing that outlives its lease": {
     client: ({ holder }) => (holder.listings.drop = () => undefined),

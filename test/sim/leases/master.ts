@@ -66,7 +66,9 @@ export class Master {
       lastClusterTimeMs: () => clockOf(metastore).clusterTimeMs,
       onLeaderTerm: (leaderTerm) => {
         const propose = this.proposer.propose.bind(this.proposer);
-        this.terms.push(new LeaseRecalls({ reader: metastore, propose, leaderTerm, clock, logger }));
+        this.terms.push(
+          new LeaseRecalls({ reader: metastore, propose, leaderTerm, clock, logger }),
+        );
         leaderTerm.signal.addEventListener("abort", () => this.proposer.leadershipLost());
       },
     });
@@ -106,7 +108,10 @@ export class Master {
 
   #serve(): void {
     const { metastore, leadership, proposer, feed, host: clock } = this;
-    const withoutUfs = { revalidation: { namesFor: () => [] }, attributes: { load: () => undefined } };
+    const withoutUfs = {
+      revalidation: { namesFor: () => [] },
+      attributes: { load: () => undefined },
+    };
     const leading = () => this.#leases && { ...withoutUfs, leases: this.#leases };
     const parts = {
       ...{ config, metastore, leadership, proposer, feed, clock, logger, leading },
@@ -114,7 +119,8 @@ export class Master {
       raft: { readIndex: () => this.#readIndex() },
       leader: (signal: AbortSignal) => leadership.whenLeading(signal).then(leading),
     } as unknown as MasterParts;
-    const handle = ({ name }: { name: string }, handler: Handler) => this.#handlers.set(name, handler);
+    const handle = ({ name }: { name: string }, handler: Handler) =>
+      this.#handlers.set(name, handler);
     const server = { handle, handleStream: handle } as unknown as RpcServer;
     for (const serve of [serveSessions, serveNamespace, serveDirectoryLeases]) serve(server, parts);
   }

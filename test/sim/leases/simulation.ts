@@ -45,7 +45,9 @@ export async function simulateLeases(seed: number, bug: LeaseBug = {}) {
   const clients = Array.from({ length: 3 }, () => new Client(host(20), random, masters));
   for (const client of clients) bug.client?.(client);
   const committed = () =>
-    masters.map((each) => each.metastore).reduce((a, b) => (a.appliedIndex < b.appliedIndex ? b : a));
+    masters
+      .map((each) => each.metastore)
+      .reduce((a, b) => (a.appliedIndex < b.appliedIndex ? b : a));
 
   const crashes: unknown[] = [];
   const repeat = (on: Host | Timeline, longestPauseMs: number, action: () => Promise<unknown>) => {
@@ -57,9 +59,12 @@ export async function simulateLeases(seed: number, bug: LeaseBug = {}) {
   };
   const directories: InodeId[] = [];
   for (const client of clients) {
-    repeat(client.host, 5000, async () => directories.push(await client.mkdir(`d${timeline.steps}`)));
+    repeat(client.host, 5000, async () =>
+      directories.push(await client.mkdir(`d${timeline.steps}`)),
+    );
     repeat(client.host, 250, async () => {
-      if (directories.length > 0) await client.act(directories.slice(-activeDirectories), committed());
+      if (directories.length > 0)
+        await client.act(directories.slice(-activeDirectories), committed());
     });
   }
   repeat(timeline, 5000, () => strike(random, timeline, masters, clients));
@@ -68,7 +73,8 @@ export async function simulateLeases(seed: number, bug: LeaseBug = {}) {
     timeline.step();
     await settle();
     if (crashes.length > 0) throw crashes[0];
-    for (const client of clients) client.check(directories.slice(-2 * activeDirectories), committed());
+    for (const client of clients)
+      client.check(directories.slice(-2 * activeDirectories), committed());
   }
   const open = openRecalls(directories.flatMap((directory) => leasesOn(committed(), directory)));
   require(open.length === 0, () => `recalls stay open: ${JSON.stringify(open)}`);
@@ -98,7 +104,10 @@ async function strike(
   else if (kind === "transfer") leader.step({ kind, to: undefined });
   else if (kind === "expire") {
     const session = await one(clients).session.ensure();
-    await leader.proposer.propose([{ kind: "closeSession", session }], new AbortController().signal);
+    await leader.proposer.propose(
+      [{ kind: "closeSession", session }],
+      new AbortController().signal,
+    );
   } else {
     // An isolated master still reaches the clients, which must not believe it.
     for (const { host: other } of masters) {

@@ -6,6 +6,8 @@ export class Host implements Clock {
   /** Messages to these hosts are held back, as TCP does, until the given simulated time. */
   readonly cutUntilMs = new Map<Host, number>();
   pausedUntilMs = 0;
+  /** The last step of the timeline in which this host ran. */
+  lastStep = 0;
   readonly #timeline: Timeline;
   readonly #random: Random;
   readonly #rate: number;
@@ -44,7 +46,10 @@ export class Host implements Clock {
       const pausedMs = this.pausedUntilMs - this.#timeline.nowMs;
       // After a pause, overdue timers and messages run in any order.
       if (pausedMs > 0) this.#schedule(pausedMs + 1 + this.#random.below(5), action);
-      else action();
+      else {
+        this.lastStep = this.#timeline.steps;
+        action();
+      }
     });
   }
 }

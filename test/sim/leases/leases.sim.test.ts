@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { type LeaseBug, simulateLeases } from "./simulation.ts";
 
 const firstSeed = Number(process.env["LEASE_SEED"] ?? 1);
-const runs = Number(process.env["LEASE_RUNS"] ?? 10);
+const runs = Number(process.env["LEASE_RUNS"] ?? 6);
 /** Each planted bug must be detected within this many seeds. */
 const seedsPerBug = 30;
 

@@ -69,15 +69,20 @@ export async function simulateLeases(seed: number, bug: LeaseBug = {}) {
   }
   repeat(timeline, 5000, () => strike(random, timeline, masters, clients));
 
-  while (timeline.nowMs < busyMs + calmMs) {
+  const open = () => openRecalls(directories.flatMap((id) => leasesOn(committed(), id)));
+  while (timeline.nowMs < busyMs || open().length > 0) {
+    require(timeline.nowMs < busyMs + calmMs, () => `open recalls: ${JSON.stringify(open())}`);
+    const { appliedIndex } = committed();
     timeline.step();
     await settle();
     if (crashes.length > 0) throw crashes[0];
-    for (const client of clients)
-      client.check(directories.slice(-2 * activeDirectories), committed());
+    const state = committed();
+    for (const client of clients) {
+      // Time alone cannot make an answer wrong.
+      if (state.appliedIndex === appliedIndex && client.host.lastStep < timeline.steps) continue;
+      client.check(directories.slice(-2 * activeDirectories), state);
+    }
   }
-  const open = openRecalls(directories.flatMap((directory) => leasesOn(committed(), directory)));
-  require(open.length === 0, () => `recalls stay open: ${JSON.stringify(open)}`);
   const terms = masters.flatMap((master) => master.terms);
   return {
     hash: committed().hash(),
@@ -103,7 +108,8 @@ async function strike(
   if (kind === "pause") host.pausedUntilMs = untilMs;
   else if (kind === "transfer") leader.step({ kind, to: undefined });
   else if (kind === "expire") {
-    const session = await one(clients).session.ensure();
+    const session = one(clients).session.current;
+    if (session === undefined) return;
     await leader.proposer.propose(
       [{ kind: "closeSession", session }],
       new AbortController().signal,

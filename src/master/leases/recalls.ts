@@ -81,7 +81,11 @@ export class LeaseRecalls {
 
   async #propose(command: Command): Promise<number | undefined> {
     const { propose, leaderTerm } = this.#context;
-    const [result] = await propose([command], leaderTerm.signal);
+    const [result] = await propose([command], leaderTerm.signal).catch((error: unknown) => {
+      // The proposer reports an aborted wait as a timeout, which a waiting reader would not retry.
+      leaderTerm.signal.throwIfAborted();
+      throw error;
+    });
     return unwrap(result!, "Cannot recall a directory lease").id;
   }
 

@@ -3,6 +3,8 @@
  * conflict through the next client's mount. Each round uses a new directory, because a contended
  * one gets no leases.
  */
+import { mkdir } from "node:fs/promises";
+import { join } from "node:path";
 import { sleep } from "../../src/lib/clock.ts";
 import { clientStart } from "../client-start.ts";
 import { one } from "../faults/victims.ts";
@@ -67,8 +69,11 @@ async function race(holder: Directory, other: Directory): Promise<void> {
 }
 
 async function runLane(lane: number): Promise<void> {
+  // The kernel locks the parent during mkdir, so lanes that shared one would wait for each other.
+  const parent = `${client}-${lane}`;
+  await mkdir(join(start.mountPoint!, parent));
   for (let round = 0; process.hrtime.bigint() < untilNs; round++) {
-    const name = `${client}-${lane}-${round}`;
+    const name = `${parent}/${round}`;
     const holder = new Directory(start, client, name);
     const other = new Directory(start, (client + 1) % clients, name);
     const conflict = one([changeCached, changeCached, readNew, race], random);

@@ -25,11 +25,14 @@ export class Directory {
   }
 
   create(): Promise<boolean> {
-    return this.#record("", { kind: "prepare" }, (path) => fs.mkdir(path));
+    return this.#record("", { kind: "prepare" }, async (path) => {
+      await fs.mkdir(path);
+      await this.#sync();
+    });
   }
 
   /**
-   * Makes later calls start at a descriptor of the directory. The parent is contended, so a path
+   * Makes later calls start at a descriptor of the directory. The root is contended, so a path
    * through it would wait out every partition instead of using the lease.
    */
   open(): Promise<boolean> {

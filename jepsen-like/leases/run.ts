@@ -20,7 +20,7 @@ const maxFailedShare = 0.05;
 
 const usualFaults: readonly FaultKind[] = [
   ...holderFaults,
-  ...(["kill-leader", "pause-leader", "cut-leader", "drift-clock"] as const),
+  ...(["kill-leader", "pause-leader", "drift-clock"] as const),
 ];
 
 const setup: Setup = {
@@ -30,7 +30,15 @@ const setup: Setup = {
 };
 
 export const leases: Workload = {
-  faults: [...usualFaults, "kill-masters", "pause-some", "cut-one", "cut-one-way", "move-lead"],
+  faults: [
+    ...usualFaults,
+    "kill-masters",
+    "pause-some",
+    "cut-leader",
+    "cut-one",
+    "cut-one-way",
+    "move-lead",
+  ],
   usualFaults,
   seconds: 30,
   clients: 2,
@@ -54,12 +62,18 @@ async function runIn(world: World): Promise<Verdict> {
   const { history, faults } = await working.finally(() => feed.close());
 
   const wrong = [...(await wrongWith(world, { mayLose: false }))];
-  const directories = new Set(history.map(({ input }) => input.path.split("/")[0])).size;
+  const directories = new Set(history.map(({ input }) => input.path.split("/", 2).join())).size;
   const remark = `leases on ${recalled.size} of ${directories} directories granted and recalled`;
   if (recalled.size < minRecalledShare * directories) wrong.push(`inconclusive: only ${remark}`);
   const errors = history.flatMap(({ result }) => (result.kind === "ok" ? [] : result.code));
   if (errors.length > maxFailedShare * history.length) {
     wrong.push(`${errors.length} calls failed, the first with ${errors[0]!}`);
+  }
+  const soonNs = BigInt(world.cluster.config.client.operationTimeoutMs) * 500_000n;
+  for (const { result, calledNs, returnedNs } of history) {
+    // EIO reports a change that was lost with its lease. Anything else must have been retried.
+    if (result.kind === "ok" || result.code.startsWith("EIO")) continue;
+    if (returnedNs - calledNs < soonNs) wrong.push(`a call gave up early: ${result.code}`);
   }
   const violations = checkLeases(history);
   const isWrite = ({ input }: { readonly input: unknown }) => "content" in (input as Input);

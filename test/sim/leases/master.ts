@@ -4,7 +4,7 @@
  */
 import type { Random } from "../../../src/lib/clock.ts";
 import { loadConfig } from "../../../src/lib/config/config.ts";
-import { WeirError } from "../../../src/lib/errors.ts";
+import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import type { MasterParts } from "../../../src/master/handlers/context.ts";
 import { serveDirectoryLeases } from "../../../src/master/handlers/directory-leases.ts";
@@ -38,6 +38,8 @@ export class Master {
   readonly proposer: Proposer;
   /** The revocation service of each term in which this master has led. */
   readonly terms: LeaseRecalls[] = [];
+  /** Errors of handlers from which a client would not recover by itself. */
+  readonly unexpected: unknown[] = [];
   readonly #peers: readonly Master[];
   readonly #core: RaftCore;
   readonly #machine: MachineHost;
@@ -94,7 +96,13 @@ export class Master {
   async handle(method: string, request: unknown): Promise<unknown> {
     const { signal } = new AbortController();
     const call = { signal, aborted: false, principal: insecurePrincipal };
-    return await this.#handlers.get(method)!(request, call);
+    try {
+      return await this.#handlers.get(method)!(request, call);
+    } catch (error) {
+      if (!hasCode(error, "NotLeader", "Unavailable", "Busy", "SessionExpired"))
+        this.unexpected.push(error);
+      throw error;
+    }
   }
 
   step(input: Input): void {
@@ -112,7 +120,8 @@ export class Master {
       revalidation: { namesFor: () => [] },
       attributes: { load: () => undefined },
     };
-    const leading = () => this.#leases && { ...withoutUfs, leases: this.#leases };
+    const leading = () =>
+      this.#leases && { ...withoutUfs, leases: this.#leases, leaderTerm: leadership.leaderTerm };
     const parts = {
       ...{ config, metastore, leadership, proposer, feed, clock, logger, leading },
       machine: this.#machine,

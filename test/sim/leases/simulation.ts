@@ -75,6 +75,7 @@ export async function simulateLeases(seed: number, bug: LeaseBug = {}) {
     const { appliedIndex } = committed();
     timeline.step();
     await settle();
+    for (const { unexpected } of masters) crashes.push(...unexpected);
     if (crashes.length > 0) throw crashes[0];
     const state = committed();
     for (const client of clients) {

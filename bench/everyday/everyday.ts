@@ -2,7 +2,7 @@
  * `everyday`: small-file work through a mount, on the cluster of `weir start` with its default
  * settings. Systems run one after the other, and each figure is the median of three rounds.
  */
-import { mkdtemp, readdir, readFile, rm } from "node:fs/promises";
+import { mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { crc32 } from "node:zlib";
@@ -92,7 +92,11 @@ async function coldEpoch(directory: string): Promise<Figure[]> {
   const sdk = await clientOf(library, options, `s3://${Bucket}`);
   try {
     await uploadDataset(sdk, Bucket, join(directory, "dataset"));
-    const flags = Object.entries(options).flatMap((option) => ["--option", option.join("=")]);
+    const flags: string[] = [];
+    for (const [name, value] of Object.entries(options)) {
+      await writeFile(join(directory, name), value, { mode: 0o600 });
+      flags.push("--option", `${name}=@file:${join(directory, name)}`);
+    }
     const samples: Sample[] = [];
     for (const round of rounds) {
       await using(new Weir(join(directory, `weir-${round}`)), async (weir) => {

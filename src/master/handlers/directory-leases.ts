@@ -2,11 +2,15 @@
  * Reports directory leases to their holders. Grants are built from the current state, so the
  * response to a retry never revives a lease that has ended.
  */
-import { undefinedOn } from "../../lib/errors.ts";
+import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId, Position, SessionId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Request } from "../../rpc/protocol/commands.ts";
-import type { LeaseGrant, LeaseMode } from "../../rpc/protocol/directory-leases.ts";
+import {
+  type LeaseGrant,
+  type LeaseMode,
+  maxLeasesPerSession,
+} from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
@@ -21,21 +25,39 @@ import {
   leaseOf,
   leasesHeldBy,
   openRecalls,
+  recallOf,
 } from "../state/directory-leases/table.ts";
 import { freshSinceMs, syncIntervalOf } from "../state/mounts/sync-interval.ts";
-import { type MasterParts, readBarrier } from "./context.ts";
 import { deferralTermsOf } from "./deferral-terms.ts";
+import { type MasterParts, confirmedLeader } from "./context.ts";
 
 export function serveDirectoryLeases(server: RpcServer, parts: MasterParts): void {
   const { metastore } = parts;
   server.handle(masterApi.directoryLeases, async ({ session }, call) => {
-    await readBarrier(parts, "linearizable", call);
+    // The cluster time of a follower lags, which would overstate how long listings stay fresh.
+    await confirmedLeader(parts, call.signal);
     const held = isKnownOwner(parts, call.principal, session)
       ? leasesHeldBy(metastore, session)
       : [];
     const leases = held.flatMap((lease) => grantOf(parts, lease) ?? []);
-    return { appliedIndex: metastore.appliedIndex, leases, recalls: openRecalls(held) };
+    const removed = held.filter(({ directory }) => inodeOf(metastore, directory) === undefined);
+    const recalls = [...openRecalls(held), ...removed.map((lease) => recallOf(lease, false))];
+    return { appliedIndex: metastore.appliedIndex, leases, recalls };
   });
+}
+
+/** Bounds the work of applying a request. @throws WeirError `InvalidArgument` */
+export function checkLeaseCount({ commands }: Request): void {
+  let count = 0;
+  for (const command of commands) {
+    if (command.kind === "acquireDirectories") count += command.inodes.length;
+    else if (command.kind === "releaseDirectories") count += command.leases.length;
+  }
+  if (count <= maxLeasesPerSession) return;
+  throw new WeirError(
+    "InvalidArgument",
+    `Cannot change ${count} directory leases in one request: expected at most ${maxLeasesPerSession}`,
+  );
 }
 
 /** Returns the leases that a request at `position` acquired, if it asked for any. */

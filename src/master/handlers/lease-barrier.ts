@@ -9,6 +9,7 @@ import { abortable } from "../runtime/signals.ts";
 import { readClaims, recallsFor } from "../state/directory-leases/claims.ts";
 import { hasOtherHolders } from "../state/directory-leases/table.ts";
 import { type MasterParts, withReadBarrier } from "./context.ts";
+import { undefinedOn } from "../../lib/errors.ts";
 
 interface Read {
   readonly consistency: "linearizable" | "stale";
@@ -31,8 +32,10 @@ export function leaseBarrier(
   const claims = readClaims(metastore, typeof target === "function" ? target() : [target]);
   const recalls = recallsFor(metastore, claims, holder);
   if (recalls.length === 0) return undefined;
-  return recall(parts, recalls, true, call.signal).then(() =>
-    leaseBarrier(parts, request, target, call),
+  // Reads continue while the journal is full. The holder could not commit anything then.
+  return recall(parts, recalls, true, call.signal).then(
+    () => leaseBarrier(parts, request, target, call),
+    undefinedOn("DiskFull"),
   );
 }
 

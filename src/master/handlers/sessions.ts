@@ -24,7 +24,7 @@ import { checkDescendantKeys, lengthenedDirectories } from "./rename-check.ts";
 import { hasRole } from "../../security/principal.ts";
 import { isKnownOwner, ownsSession, sessionOwnerOf } from "../auth/session-owners.ts";
 import { writeTokensOf } from "./block-tokens.ts";
-import { grantsOfRequest } from "./directory-leases.ts";
+import { checkLeaseCount, grantsOfRequest } from "./directory-leases.ts";
 import { holdingsOf } from "../state/directory-leases/table.ts";
 
 /**
@@ -94,6 +94,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
         `Cannot accept request sequence number ${request.sequence}: expected one below ${sequencesEnd}`,
       );
     }
+    checkLeaseCount(request);
     const isReady =
       isKnownOwner(parts, call.principal, request.session) &&
       parts.leading()?.revalidation.namesFor(request.commands).length === 0 &&

@@ -106,7 +106,9 @@ import {
   recordRecalls,
   releaseDirectories,
   revokeDirectories,
-  updateOwnLeases,
+  affectsCreates,
+  leaseCreated,
+  reviewOwnLeases,
 } from "./directory-leases/commands.ts";
 import { ClaimTracker } from "./directory-leases/conflicts.ts";
 import { hasOtherHolders } from "./directory-leases/table.ts";
@@ -210,6 +212,9 @@ function serve(scope: RequestScope, request: Request): Outcome {
         : executeAll(scope, request);
       if (!Array.isArray(results)) {
         return { ...results, results: forAll(commands, leased), position, replayed: false };
+      }
+      if (commands.some((command, i) => affectsCreates(command, results[i]!))) {
+        reviewOwnLeases(contextOf(scope, request, 0));
       }
       cacheResponse(scope.state, request, { position, results });
       return { results, position, replayed: false };
@@ -347,7 +352,7 @@ function execute(
     const before = isLimited ? context.usage.mark() : undefined;
     const result = dispatch(context, command.kind, command);
     if (before !== undefined) requireQuotas(context, before);
-    if (result.ok) updateOwnLeases(context, command, result.status?.inode);
+    leaseCreated(context, command, result);
     return { result: result.ok ? result : refused(result), undo: false };
   } catch (thrown) {
     if (!(thrown instanceof Refusal)) throw thrown;

@@ -14,6 +14,8 @@ export class ProposerFixture {
   refusal: Error | undefined;
   isMetastoreFull = false;
   isHandingOver = false;
+  /** Each function ends the wait of a request for directory leases. */
+  readonly blocked: (() => void)[] = [];
   /** Last index of the Raft log. */
   lastIndex = 0;
   readonly leadership: Leadership;
@@ -41,6 +43,7 @@ export class ProposerFixture {
       },
       contentOf: (command) => (command.kind === "truncate" ? command.inode : undefined),
       isMetastoreFull: () => this.isMetastoreFull,
+      untilAnswered: () => new Promise((resolve) => this.blocked.push(resolve)),
       isHandingOver: () => this.isHandingOver,
       beforeTurn: (callback) => setImmediate(callback),
     });

@@ -151,34 +151,30 @@ function isRecalled(lease: DirectoryLease | undefined, { keepsShared }: LeaseRec
   return lease?.recall === "release" || (keepsShared && lease?.recall === "downgrade");
 }
 
-/**
- * Updates a session's own leases after its command succeeded: grants the lease on a new directory,
- * or asks for a downgrade where the command has made creates unpredictable.
- */
-export function updateOwnLeases(
-  context: Context,
-  command: Command,
-  created: InodeId | undefined,
-): void {
-  const { state, session } = context;
-  if (command.kind === "create" && command.leaseDirectory === true) {
-    acquireDirectories(context, { inodes: [created!], mode: "exclusive" });
-  } else if (changesCreates(context, command)) {
-    const unfit = leasesHeldBy(state, session, "exclusive").filter(
-      ({ directory }) => !allowsLocalCreates(state, directory),
-    );
-    recordRecalls(
-      context,
-      unfit.map((lease) => recallOf(lease, true)),
-    );
-  }
+/** Grants the lease that a successful `create` asks for. */
+export function leaseCreated(context: Context, command: Command, result: CommandResult): void {
+  if (command.kind !== "create" || command.leaseDirectory !== true || !result.ok) return;
+  acquireDirectories(context, { inodes: [result.status!.inode], mode: "exclusive" });
 }
 
-function changesCreates({ usage }: Context, command: Command): boolean {
+/** Returns whether a command may have changed `allowsLocalCreates` for some directory. */
+export function affectsCreates(command: Command, result: CommandResult): boolean {
+  if (!result.ok) return false;
   if (command.kind === "setXattr") return command.name === defaultAclName;
   if (command.kind !== "rename")
     return command.kind === "setPathPolicy" || command.kind === "updateMount";
-  return (
-    command.sourceParent !== command.targetParent && usage.tree.quotas + usage.tree.defaults > 0
+  const movesDirectory = command.exchange === true || result.status?.kind === "directory";
+  return movesDirectory && command.sourceParent !== command.targetParent;
+}
+
+/** Asks the requesting session to downgrade where it can no longer predict a create. */
+export function reviewOwnLeases(context: Context): void {
+  const { state, session } = context;
+  const unfit = leasesHeldBy(state, session, "exclusive").filter(
+    ({ directory }) => !allowsLocalCreates(state, directory),
+  );
+  recordRecalls(
+    context,
+    unfit.map((lease) => recallOf(lease, true)),
   );
 }

@@ -152,8 +152,14 @@ function applyTo(state: MemoryMetastore, index: number, entry: EntryPayload): vo
 const nothing: Command = { kind: "release", inode: 0 as never };
 
 /** Replaces an entry's rejected commands with plain rejections and drops trailing retries. */
-function withoutRefused(entry: EntryPayload, { results, replayed }: AppliedEntry): EntryPayload {
-  const requests = entry.requests.map((request, i) => withoutRefusals(request, results[i]!));
+function withoutRefused(
+  entry: EntryPayload,
+  { results, replayed, blockedBy }: AppliedEntry,
+): EntryPayload {
+  // A blocked request records recalls by design.
+  const requests = entry.requests.map((request, i) =>
+    blockedBy?.[i] === undefined ? withoutRefusals(request, results[i]!) : request,
+  );
   while (replayed[requests.length - 1] === true) requests.pop();
   return { ...entry, requests };
 }

@@ -1,0 +1,126 @@
+/** Tests the masters' side of directory leases, with holders that speak the protocol by hand. */
+import assert from "node:assert/strict";
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { WeirClient } from "../../../src/client/client.ts";
+import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import type { LeaseMode } from "../../../src/rpc/protocol/directory-leases.ts";
+import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
+import { LocalCluster } from "../../support/local-cluster.ts";
+import { configOfUser } from "../../support/users.ts";
+import { TestSession } from "../support/master-cluster.ts";
+
+const within = { deadlineMs: 30_000, idempotent: true };
+const consistency = "linearizable";
+
+describe("The directory lease protocol", () => {
+  const directory = mkdtempSync(join(tmpdir(), "weir-lease-protocol-"));
+  let cluster: LocalCluster;
+  let admin: WeirClient;
+  let user: WeirClient;
+
+  before(async () => {
+    cluster = await LocalCluster.start({ directory, masters: 3, workers: 1 });
+    admin = await WeirClient.connect({ config: cluster.config, logger, name: "admin" });
+    const config = await configOfUser(cluster, { uid: 15_001 });
+    user = await WeirClient.connect({ config, logger, name: "user" });
+  });
+
+  after(async () => {
+    await Promise.all([user.close(), admin.close()]);
+    await cluster.close();
+    rmSync(directory, { recursive: true, force: true });
+  });
+
+  /** Lists a directory with a lease for a new session. */
+  async function hold(path: string, lease: LeaseMode, { masters } = admin) {
+    const { inode } = await admin.stat(path);
+    const session = await TestSession.open(masters);
+    const request = {
+      directory: inode,
+      after: undefined,
+      limit: 500,
+      consistency,
+      withLayouts: true,
+      holder: session.id,
+      lease,
+    } as const;
+    const page = await masters.call(masterApi.list, request, within);
+    assert.equal(page.lease?.mode, lease);
+    const state = () => masters.call(masterApi.directoryLeases, { session: session.id }, within);
+    const recalled = async () => {
+      const signal = AbortSignal.timeout(30_000);
+      for await (const item of masters.leader.stream(
+        masterApi.subscribe,
+        { after: page.appliedIndex },
+        { signal },
+      )) {
+        if (item.kind === "change" && item.leaseRecalls !== undefined) return item.leaseRecalls;
+      }
+      throw new Error("the feed ended");
+    };
+    return { inode, session, request, page, state, recalled };
+  }
+
+  it("loads, leases and lists a cold directory in one request", async () => {
+    mkdirSync(join(directory, "cold"));
+    for (let i = 0; i < 100; i++) writeFileSync(join(directory, "cold", `f${i}`), "data");
+    await admin.mounts.add("/cold", `file://${directory}/cold`);
+    const { page, state } = await hold("/cold", "shared");
+    assert.deepEqual([page.layouts?.length, page.status?.size, page.more], [100, 100, false]);
+    assert.ok(page.token !== undefined && page.lease!.freshForMs! > 0);
+    assert.equal(page.lease!.createsForMs, 0);
+    await admin.readFile("/cold/f0");
+    assert.equal((await state()).leases[0]?.id, page.lease!.id);
+  });
+
+  it("lets an exclusive holder commit before another client reads, also on a follower", async () => {
+    await admin.mkdir("/own");
+    const { inode, session, state, recalled } = await hold("/own", "exclusive");
+    const lookup = { parent: inode, name: "late", consistency } as const;
+    await assert.rejects(
+      admin.masters.call(masterApi.lookup, { ...lookup, holder: session.id }, within),
+      { code: "NotFound" },
+    );
+    assert.deepEqual((await state()).recalls, []);
+    const follower = admin.masters.each.find((each) => each !== admin.masters.leader)!;
+    await assert.rejects(follower.call(masterApi.lookup, lookup, within), { code: "NotLeader" });
+    const found = admin.stat("/own/late");
+    const leases = await recalled();
+    await session.create(inode, "late");
+    await session.do({ kind: "releaseDirectories", leases });
+    await found;
+    assert.equal((await state()).leases[0]?.mode, "shared");
+  });
+
+  it("recalls a user's lease before an ancestor becomes private", async () => {
+    for (const path of ["/top", "/top/sub"]) await admin.mkdir(path, { mode: 0o755 });
+    const { session, recalled } = await hold("/top/sub", "shared", user);
+    const closed = admin.setAttributes("/top", { mode: 0o700 });
+    await session.do({ kind: "releaseDirectories", leases: await recalled() });
+    await closed;
+  });
+
+  it("neither grants nor shows leases in the name of another's session", async () => {
+    const { request, session } = await hold("/cold", "shared");
+    assert.equal((await user.masters.call(masterApi.list, request, within)).lease, undefined);
+    const { leases } = await user.masters.call(
+      masterApi.directoryLeases,
+      { session: session.id },
+      within,
+    );
+    assert.deepEqual(leases, []);
+  });
+
+  it("completes a blocked change although its holder is silent and the leader changes", async () => {
+    await admin.mkdir("/silent");
+    const { state, recalled } = await hold("/silent", "shared");
+    const made = admin.mkdir("/silent/new");
+    await recalled();
+    await admin.masters.call(masterApi.transferLeadership, { to: undefined }, within);
+    await made;
+    const { leases, recalls } = await state();
+    assert.deepEqual([leases, recalls], [[], []]);
+  });
+});

@@ -46,6 +46,21 @@ export function serveDirectoryLeases(server: RpcServer, parts: MasterParts): voi
   });
 }
 
+/** An open under a lease reaches no master, so it would be missing from the audit log. */
+function isAudited({ config }: MasterParts): boolean {
+  return config.security.audit.fileOperations;
+}
+
+/** Returns the request without its wishes for leases, if this master grants none. */
+export function withPermittedLeases(parts: MasterParts, request: Request): Request {
+  if (!isAudited(parts)) return request;
+  const commands = request.commands.map((command) => {
+    if (command.kind === "acquireDirectories") return { ...command, inodes: [] };
+    return command.kind === "create" ? { ...command, leaseDirectory: undefined } : command;
+  });
+  return { ...request, commands };
+}
+
 /** Bounds the work of applying a request. @throws WeirError `InvalidArgument` */
 export function checkLeaseCount({ commands }: Request): void {
   let count = 0;
@@ -102,6 +117,7 @@ export async function acquireForListing(
   const { metastore, leadership, proposer } = parts;
   if (lease === undefined || session === undefined || !isKnownOwner(parts, principal, session))
     return undefined;
+  if (isAudited(parts)) return undefined;
   const mode = principal.role === "read-only" ? "shared" : lease;
   const isUntrusted = ordinaryUserOf(principal) !== undefined;
   const applicant = { session, caller, isUntrusted, clusterTimeMs: leadership.clusterTimeMs() };

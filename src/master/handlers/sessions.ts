@@ -24,7 +24,7 @@ import { checkDescendantKeys, lengthenedDirectories } from "./rename-check.ts";
 import { hasRole } from "../../security/principal.ts";
 import { isKnownOwner, ownsSession, sessionOwnerOf } from "../auth/session-owners.ts";
 import { writeTokensOf } from "./block-tokens.ts";
-import { checkLeaseCount, grantsOfRequest } from "./directory-leases.ts";
+import { checkLeaseCount, withPermittedLeases, grantsOfRequest } from "./directory-leases.ts";
 import { holdingsOf } from "../state/directory-leases/table.ts";
 
 /**
@@ -83,7 +83,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.mutate, (received, call) => {
-    const request = sealed(parts, received);
+    const request = withPermittedLeases(parts, sealed(parts, received));
     if (request.commands.length === 0) {
       throw new WeirError("InvalidArgument", "Cannot accept a request without commands");
     }

@@ -9,7 +9,8 @@ import type { LeaseMode } from "../../../src/rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { configOfUser } from "../../support/users.ts";
-import { TestSession } from "../support/master-cluster.ts";
+import { TestSession, createCommand } from "../support/master-cluster.ts";
+import { rootInodeId } from "../../../src/lib/ids.ts";
 
 const within = { deadlineMs: 30_000, idempotent: true };
 const consistency = "linearizable";
@@ -122,5 +123,37 @@ describe("The directory lease protocol", () => {
     await made;
     const { leases, recalls } = await state();
     assert.deepEqual([leases, recalls], [[], []]);
+  });
+
+  it("grants no leases while file operations are audited", async () => {
+    const overrides = { security: { audit: { fileOperations: true } } };
+    const audited = await LocalCluster.start({
+      directory: mkdtempSync(join(directory, "audited-")),
+      masters: 1,
+      workers: 1,
+      overrides,
+    });
+    const client = await WeirClient.connect({ config: audited.config, logger, name: "admin" });
+    try {
+      const session = await TestSession.open(client.masters);
+      const mkdir = { ...createCommand(rootInodeId, "d", "directory"), leaseDirectory: true };
+      await session.do(mkdir);
+      await session.do({ kind: "acquireDirectories", inodes: [rootInodeId], mode: "shared" });
+      const page = { directory: rootInodeId, after: undefined, limit: 1, consistency } as const;
+      await client.masters.call(
+        masterApi.list,
+        { ...page, holder: session.id, lease: "shared" },
+        within,
+      );
+      const { leases } = await client.masters.call(
+        masterApi.directoryLeases,
+        { session: session.id },
+        within,
+      );
+      assert.deepEqual(leases, []);
+    } finally {
+      await client.close();
+      await audited.close();
+    }
   });
 });

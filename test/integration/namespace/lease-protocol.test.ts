@@ -72,7 +72,7 @@ describe("The directory lease protocol", () => {
     assert.deepEqual([page.layouts?.length, page.status?.size, page.more], [100, 100, false]);
     assert.ok(page.token !== undefined && page.lease!.freshForMs! > 0);
     assert.equal(page.lease!.createsForMs, 0);
-    await admin.readFile("/cold/f0");
+    for await (const chunk of admin.readFile("/cold/f0")) assert.equal(chunk.length, 4);
     assert.equal((await state()).leases[0]?.id, page.lease!.id);
   });
 

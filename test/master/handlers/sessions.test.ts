@@ -41,7 +41,7 @@ describe("a mount with an unreadable UFS", () => {
         propose: (commands: readonly Command[]) =>
           Promise.resolve(apply(requestOf(commands)).results),
       },
-      config: { master: { syncIntervalMs: -1 } },
+      config: { security: { audit: {} }, master: { syncIntervalMs: -1 } },
       leader: () =>
         Promise.resolve({
           dispatcher,

@@ -7,7 +7,7 @@
  * `writeback` include the whole queue, and then runs as it would without this layer.
  */
 import { isDeepStrictEqual } from "node:util";
-import { undefinedOn } from "../../lib/errors.ts";
+import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { RequestedLock } from "../../rpc/posix/locks.ts";
 import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
@@ -104,7 +104,8 @@ export class DeferredFiles extends OverlaidFiles {
   override async open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {
     const { client, pending } = this;
     const handle = await pending.excluding([inode], async () => {
-      await (options.truncate === true ? pending.barrier([inode]) : pending.settle(inode));
+      if (options.truncate === true) await pending.barrier([inode]).then(pending.guardRemoval());
+      else await pending.settle(inode);
       return client.open(inode, options);
     });
     return pending.queue.isOrdered ? new DeferredHandle(pending, inode, handle) : handle;
@@ -128,9 +129,11 @@ export class DeferredFiles extends OverlaidFiles {
   }
 
   override async unlink(parent: InodeId, name: string): Promise<void> {
+    const guard = this.pending.guardRemoval();
     await this.#queuePlanner?.prepare(parent);
+    guard();
     if (this.#enqueue(this.#queuePlanner?.remove("unlink", { parent, name }))) return;
-    await this.#direct([parent], () => this.client.unlink(parent, name));
+    await this.#direct([parent], () => this.client.unlink(parent, name), guard);
   }
 
   override async rmdir(parent: InodeId, name: string): Promise<void> {
@@ -145,12 +148,16 @@ export class DeferredFiles extends OverlaidFiles {
     options: RenameOptions = {},
   ): Promise<void> {
     const planner = this.#queuePlanner;
+    const guard = this.pending.guardRemoval();
+    if (this.pending.incomplete.size > 0) await this.#requireComplete(source);
     await planner?.prepare(source.parent);
     const isPrepared = (await planner?.prepareName(target)) === true;
+    guard();
     if (isPrepared && this.#enqueue(planner?.rename(source, target, options))) return;
     const moved = await this.lookup(source.parent, source.name).catch(undefinedOn("NotFound"));
     const movesTree = moved?.kind === "directory" || options.exchange === true;
     await this.#direct(movesTree ? "all" : [source.parent, target.parent], async () => {
+      guard();
       // The directories below a moved one have new paths, and may inherit other policies.
       try {
         await this.client.rename(source, target, options);
@@ -198,7 +205,8 @@ export class DeferredFiles extends OverlaidFiles {
   }
 
   override truncate(inode: InodeId, size: number): Promise<FileStatus> {
-    return this.#direct([inode], () => this.client.truncate(inode, size));
+    const guard = this.pending.guardRemoval();
+    return this.#direct([inode], () => this.client.truncate(inode, size), guard);
   }
 
   override async lock(
@@ -234,9 +242,19 @@ export class DeferredFiles extends OverlaidFiles {
     return plan.statuses[0];
   }
 
-  #direct<T>(scope: Scope, change: () => Promise<T>): Promise<T> {
+  /** A program that saves by renaming must not publish a file whose data was lost after close. */
+  async #requireComplete({ parent, name }: PathPlace): Promise<void> {
+    const { inode, kind, size } = await this.lookup(parent, name);
+    const cause = this.pending.incomplete.get(inode);
+    if (cause === undefined || kind !== "file" || size > 0) return;
+    const text = `Cannot rename "${name}": its data could not be stored; write it again`;
+    throw new WeirError("Lost", text, { cause });
+  }
+
+  #direct<T>(scope: Scope, change: () => Promise<T>, guard?: () => void): Promise<T> {
     return this.pending.excluding(scope, async () => {
       await this.pending.barrier(scope);
+      guard?.();
       return change();
     });
   }

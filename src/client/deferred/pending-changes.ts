@@ -34,10 +34,13 @@ export class PendingChanges {
   readonly buffering = new Set<BufferedFile>();
   /** The number of changes that were made in each directory without a lease. */
   readonly demand = lru<InodeId, number>(maxTracked);
+  /** Queued files whose commit failed. They may exist without their data. */
+  readonly incomplete = lru<InodeId, WeirError>(maxTracked);
   readonly #options: DeferralOptions;
   readonly #busy = new CountedMap<InodeId | "all", true>();
   readonly #failures = lru<InodeId, WeirError>(maxTracked);
   #unreported: WeirError | undefined;
+  #lastFailure: WeirError | undefined;
 
   constructor(options: DeferralOptions) {
     const { clock, operationTimeoutMs, writeback, unsynced } = options;
@@ -93,6 +96,19 @@ export class PendingChanges {
     await this.queue.wait(scope === "all" || this.queue.isOrdered ? undefined : scope);
   }
 
+  /**
+   * Extends invariant 2 of the queue to a call that destroys data after waiting for the queue.
+   * Returns a check that throws `Lost` if a change has failed ahead of that call.
+   */
+  guardRemoval(): () => void {
+    const known = this.queue.hasFailed ? undefined : this.#lastFailure;
+    return () => {
+      if (this.#lastFailure === known) return;
+      const text = "Cannot remove or replace a file: an earlier change failed";
+      throw new WeirError("Lost", text, { cause: this.#lastFailure });
+    };
+  }
+
   /** Defers no change in the scope while `call` runs, since its outcome cannot be predicted. */
   async excluding<T>(scope: Scope, call: () => Promise<T>): Promise<T> {
     const keys = scope === "all" ? [scope] : scope;
@@ -117,11 +133,13 @@ export class PendingChanges {
     throw error;
   }
 
-  #onFailure({ statuses }: Effects, error: WeirError): void {
+  #onFailure({ statuses, created }: Effects, error: WeirError): void {
     this.#options.logger.error({ error: error.message }, "a deferred change failed");
     // Without `writeback`, the file is still open and its handle reports the error.
     if (!this.queue.isOrdered) return;
     this.#unreported ??= error;
+    this.#lastFailure = error;
+    if (created !== undefined) this.incomplete.set(created.inode, error);
     for (const { inode } of statuses) this.#failures.set(inode, error);
   }
 

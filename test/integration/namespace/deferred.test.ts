@@ -9,6 +9,7 @@ import fc from "fast-check";
 import { WeirClient } from "../../../src/client/client.ts";
 import { DeferredFiles } from "../../../src/client/deferred/deferred-files.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId, type SessionId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
@@ -171,6 +172,61 @@ describe("deferred changes", function () {
     await expire();
     await assert.rejects(files.syncDirectory(top), { code: "Lost" });
     assert.equal(await read(`${path}/d/f`), "kept");
+  });
+
+  it("keep the permissions of what they create again", async () => {
+    const { files, put, directory, expire } = await mount({ writeback: true, isDeaf: true });
+    const { top, path } = await directory();
+    await files.setAttributes(top, { mode: 0o750 });
+    const { inode } = await files.mkdir(top, "d", owner);
+    await files.setAttributes(inode, { mode: 0o700 });
+    await put(inode, "f", "secret");
+    await files.setAttributes((await files.lookup(inode, "f")).inode, { mode: 0o600 });
+    await expire();
+    await assert.rejects(files.syncDirectory(top), { code: "Lost" });
+    const modes = ["", "/d", "/d/f"].map(async (each) => (await other.stat(path + each)).mode);
+    assert.deepEqual(await Promise.all(modes), [0o750, 0o700, 0o600]);
+  });
+
+  describe("after a queued file has lost its data", () => {
+    /** Queues a file that no worker accepts, and creates `old` in a directory without a lease. */
+    async function failingCopy() {
+      const { client, files, put, directory } = await mount({ writeback: true });
+      const { top } = await directory();
+      const old = { parent: rootInodeId, name: `old-${count++}` };
+      await other.writeFile(`/${old.name}`, Buffer.from("precious"));
+      const { inode } = await files.lookup(old.parent, old.name);
+      const { commits } = client.inodes.patient;
+      const commitInOrder = commits.commitInOrder.bind(commits);
+      commits.commitInOrder = async ([file]) => {
+        commits.commitInOrder = commitInOrder;
+        assert.ok(file?.kind === "createFile");
+        await commitInOrder([{ ...file, data: new Uint8Array() }]);
+        return { statuses: [], error: new WeirError("NoSpace", "the tiers are full") };
+      };
+      await put(top, "copy", "precious");
+      return { files, old, inode, copy: { parent: top, name: "copy" } };
+    }
+    type Call = (setup: Awaited<ReturnType<typeof failingCopy>>) => Promise<unknown>;
+    const calls: Record<string, Call> = {
+      "a waiting rename": ({ files, copy, old }) => files.rename(copy, old),
+      "a later rename": ({ files, copy, old }) =>
+        files.commitAll().then(() => files.rename(copy, old)),
+      "a waiting unlink": ({ files, old }) => files.unlink(old.parent, old.name),
+      "a waiting truncate": ({ files, inode }) => files.truncate(inode, 0),
+      "a waiting O_TRUNC": ({ files, inode }) =>
+        files.open(inode, { read: false, write: true, truncate: true }),
+    };
+    for (const [name, call] of Object.entries(calls)) {
+      it(`${name} does not destroy the original`, async () => {
+        const setup = await failingCopy();
+        const { files, old, copy } = setup;
+        await assert.rejects(call(setup), { code: "Lost" });
+        assert.equal(await read(`/${old.name}`), "precious");
+        await files.unlink(copy.parent, copy.name);
+        await assert.rejects(files.close(), { code: "NoSpace" });
+      });
+    }
   });
 
   it("check the UFS for a new name in a directory that Weir did not create", async () => {

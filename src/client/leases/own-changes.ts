@@ -93,11 +93,20 @@ export class OwnChanges {
 
   #apply(change: Change, position: number): void {
     const listings = this.#listings;
-    if (change.kind === "status") return listings.update(change.inode, change.status, position);
-    if (change.directory === undefined) return listings.clear();
+    if (change.kind === "status") {
+      listings.update(change.inode, change.status, position);
+      return;
+    }
+    if (change.directory === undefined) {
+      listings.clear();
+      return;
+    }
     const listing = listings.of(change.directory);
     if (listing === undefined || position < listing.since) return;
-    if (change.kind === "unknown") return listings.drop(change.directory);
+    if (change.kind === "unknown") {
+      listings.drop(change.directory);
+      return;
+    }
     const { directory, name, status } = change;
     listing.self.update(undefined, position);
     const former = listing.entries.get(name);
@@ -119,6 +128,7 @@ function changesOf(command: ClientCommand, result: CommandResult): Change[] {
   const changed: Change[] = status ? [{ kind: "status", inode: status.inode, status }] : [];
   const named = (directory: InodeId, name: string): Change =>
     status ? { kind: "name", directory, name, status } : { kind: "unknown" };
+  // oxlint-disable-next-line typescript/switch-exhaustiveness-check -- the default is always safe
   switch (command.kind) {
     case "create":
       return command.unnamed === true ? [] : [named(command.parent, command.name)];

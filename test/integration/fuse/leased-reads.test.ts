@@ -114,7 +114,7 @@ describe("reads under directory leases [needs: fuse]", function () {
       await fs.mkdir(a(name));
       await fs.writeFile(a(`${name}/f`), "old");
       assert.deepEqual(await fs.readdir(a(name)), ["f"]);
-      for (const _ of range(3)) assert.equal(await read(a(`${name}/f`)), "old");
+      for (let i = 0; i < 3; i++) assert.equal(await read(a(`${name}/f`)), "old");
     }
 
     const changes: Record<string, (path: string) => Promise<unknown>> = {

@@ -46,7 +46,7 @@ export class DeferredFiles extends OverlaidFiles {
   /** Wraps `client`, which must make no changes except through the result. */
   static over(client: InodeClient, options: DeferralOptions): DeferredFiles {
     const pending = new PendingChanges(options);
-    client.leases?.table.beforeRelease((directory) => pending.barrier([directory], "visible"));
+    client.leases?.table.beforeRelease((directory) => pending.beforeRelease(directory));
     return new DeferredFiles(client, pending);
   }
 

@@ -72,15 +72,24 @@ export class PendingChanges {
   }
 
   /** Queues the open files that are in the scope, or whose directory is. */
-  queueOpenFiles(scope: Scope, as: "draft" | "visible" = "draft"): void {
+  queueOpenFiles(scope: Scope): void {
     for (const file of this.buffering) {
       const { inode, parent } = file.creation.effects.created!;
-      // An uncommitted directory may not get a lease of its own after a recall.
-      const isUnleased = as === "visible" && this.overlay.originOf(parent) !== undefined;
-      if (scope === "all" || isUnleased || scope.includes(inode) || scope.includes(parent)) {
-        file.commit(as);
-      }
+      if (scope === "all" || scope.includes(inode) || scope.includes(parent)) file.commit("draft");
     }
+  }
+
+  /** Commits the changes that rest on a directory's lease, which is about to be released. */
+  async beforeRelease(directory: InodeId): Promise<void> {
+    for (const file of this.buffering) {
+      if (this.#isNewBelow(file.status.inode, directory)) file.commit("visible");
+    }
+    await this.barrier([directory]);
+  }
+
+  #isNewBelow(inode: InodeId, directory: InodeId): boolean {
+    const parent = this.overlay.originOf(inode)?.parent;
+    return parent !== undefined && (parent === directory || this.#isNewBelow(parent, directory));
   }
 
   /** Commits the changes that touch an inode, so that the masters can answer a read of it. */
@@ -90,9 +99,9 @@ export class PendingChanges {
     await this.queue.wait([inode]);
   }
 
-  /** Commits everything that must precede a change of the scope, here or by another client. */
-  async barrier(scope: Scope, as?: "visible"): Promise<void> {
-    this.queueOpenFiles(scope, as);
+  /** Commits everything that must precede a change of the scope. */
+  async barrier(scope: Scope): Promise<void> {
+    this.queueOpenFiles(scope);
     await this.queue.wait(scope === "all" || this.queue.isOrdered ? undefined : scope);
   }
 

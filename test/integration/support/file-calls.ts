@@ -91,7 +91,7 @@ export class CallRunner {
         });
       case "link": {
         const target = await this.#place(call, call.other);
-        return void (await files.link(await inode(), target.parent, target.name));
+        return (await files.link(await inode(), target.parent, target.name)).nlink;
       }
       case "chmod": {
         // A write clears setgid when it is committed, and that moment differs by design.

@@ -21,7 +21,7 @@ import {
 import { maxXattrs } from "../../rpc/posix/xattr.ts";
 import { type PathPolicy, pathPolicy } from "../../rpc/protocol/path-policy.ts";
 import { isInodeUnused, type BlockFileName } from "../state/content/block-files.ts";
-import { decodeExtent, extentsFrom } from "../state/content/extent-rows.ts";
+import { soleExtentRows, decodeExtent, extentsFrom } from "../state/content/extent-rows.ts";
 import { endOf } from "../state/content/extents.ts";
 import {
   allLeasesRange,
@@ -241,7 +241,9 @@ export async function extentsOf(
   // At offset 0, skip the search for a preceding extent, which needs an extra cursor.
   const before = from === 0 ? {} : { since: extentsFrom(node, from, blockSizeBytes).from };
   const extents: Extent[] = [];
-  for await (const stored of keysOf(reader, { ...extentRange(node, from, end), ...before })) {
+  const rows =
+    soleExtentRows(reader, node) ?? keysOf(reader, { ...extentRange(node, from, end), ...before });
+  for await (const stored of rows) {
     const extent = decodeExtent(stored);
     const isOfFormer = extent.writeId === node.source?.named;
     if (endOf(extent) > from) {

@@ -16,7 +16,12 @@ import type { Command, EntryPayload } from "../../rpc/protocol/commands.ts";
 import type { PointReader, ScanRange } from "../metastore/types.ts";
 import { clearingStep } from "./content/truncation.ts";
 import { rangesOfCompaction } from "./content/compaction.ts";
-import { type ContentChange, isClearedAtOnce, rangesOfChange } from "./content/extent-rows.ts";
+import {
+  soleExtentRows,
+  type ContentChange,
+  isClearedAtOnce,
+  rangesOfChange,
+} from "./content/extent-rows.ts";
 import { validationErrorOf } from "./content/extents.ts";
 import { holeIn, rangesOfHole } from "./content/holes.ts";
 import {
@@ -103,6 +108,8 @@ class RangeCollector {
    * such as its leases or locks.
    */
   #areSessionsTouched = false;
+  /** True if an earlier command may have changed extents without loading them. */
+  #areExtentsTouched = false;
 
   constructor(reader: PointReader, blockSizeBytes: number) {
     this.#reader = reader;
@@ -111,6 +118,7 @@ class RangeCollector {
 
   add(command: Command): void {
     this.#add(command);
+    if (!keepsExtents(command)) this.#areExtentsTouched = true;
     // Any other command may delete a session's rows, so a later `closeSession` must load them all.
     // `closeSession` itself is exempt, because it deletes only its own session's rows.
     if (command.kind !== "closeSession") this.#areSessionsTouched = true;
@@ -146,7 +154,7 @@ class RangeCollector {
       }
     } else if (command.kind === "ufsDone" && command.fingerprint !== undefined) {
       const action = writebackOpOf(this.#reader, command.op)?.action;
-      if (action?.kind === "persist") this.#extents(action.inode, rangesOfAll);
+      if (action?.kind === "persist") this.#extents(action.inode, (file) => this.#uploaded(file));
     } else if (command.kind === "closeSession") {
       this.#session(command.session);
     } else if (command.kind === "updateMount") {
@@ -174,6 +182,12 @@ class RangeCollector {
     this.#extents(inode, () =>
       from === undefined ? [] : [clearingStep({ inode, generation, from })],
     );
+  }
+
+  /** The first upload of a file with a single extent needs no scan: see `allExtentRows`. */
+  #uploaded(file: Inode): readonly ScanRange[] {
+    const isPlain = !this.#areExtentsTouched && (file.source ?? file.pendingRestore) === undefined;
+    return isPlain && soleExtentRows(this.#reader, file) !== undefined ? none : rangesOfAll(file);
   }
 
   #extents(id: InodeId, partOf: (inode: Inode) => readonly ScanRange[]): void {
@@ -221,6 +235,12 @@ class RangeCollector {
  */
 function rangesOfAll(inode: Inode): readonly ScanRange[] {
   return isClearedAtOnce(inode) ? [extentRange(inode)] : [];
+}
+
+/** Recognizes the frequent commands that are known to leave other files' extents alone. */
+function keepsExtents(command: Command): boolean {
+  if (command.kind === "create") return command.fileKind === "directory";
+  return ["ufsDone", "ufsAttempt", "createFile", "unlink"].includes(command.kind);
 }
 
 function blockSizeOf(commands: readonly Command[], reader: PointReader): number {

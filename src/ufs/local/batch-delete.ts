@@ -48,6 +48,7 @@ async function removeAll(
   control: OperationControl,
 ): Promise<readonly FileDeleteResult[]> {
   const errors = new Map<FileToRemove, WeirError | "changed">();
+  const moved = new Set<string>();
   const directories = new Map<string, FileToRemove[]>();
   for (const file of files) {
     const { parent } = splitPath(file.path);
@@ -58,7 +59,7 @@ async function removeAll(
   for (const [directory, group] of directories) {
     const removal = changes.changing(directory, async (anchor) => {
       for (const file of group) {
-        const error = await removeOne(anchor, file, { validate, unlinkedDir, control });
+        const error = await removeOne(anchor, file, { validate, unlinkedDir, control }, moved);
         if (error !== undefined) errors.set(file, error);
       }
       if (unlinkedDir !== undefined) await syncPath(unlinkedDir.self);
@@ -74,26 +75,35 @@ async function removeAll(
     const retained = file.aside && unlinkedDir?.child(splitPath(file.aside.path).name);
     // Look for the file in the hidden directory even if this call did not move it there. An earlier
     // attempt, whose response was lost, may have done so.
-    const aside = retained !== undefined && (await lstatIfAny(retained)) !== undefined;
+    const aside =
+      retained !== undefined &&
+      ((error === undefined && moved.has(file.path)) || (await lstatIfAny(retained)) !== undefined);
     if (error === "changed") results.push({ aside, isChanged: true });
     else results.push(error === undefined ? { aside } : { aside: false, error });
   }
   return results;
 }
 
-/** Deletes one file. Returns undefined on success, or the reason why the file remains. */
+/**
+ * Deletes one file. Returns undefined on success, or the reason why the file remains. A file that
+ * it moves to the hidden directory is added to `moved`.
+ */
 async function removeOne(
   anchor: Anchor,
   { path, fingerprint, aside }: FileToRemove,
   { validate, unlinkedDir, control }: Omit<Batch, "files"> & { readonly control: OperationControl },
+  moved: Set<string>,
 ): Promise<WeirError | "changed" | undefined> {
   const { name } = splitPath(path);
   const retained = aside && unlinkedDir?.child(splitPath(aside.path).name);
-  const keep = retained && ((put: PutAway) => tryIfPermitted(() => put(retained)));
+  let isKept = false;
+  const keep =
+    retained && (async (put: PutAway) => (isKept = await tryIfPermitted(() => put(retained))));
   let operation = `Cannot delete "${path}"`;
   try {
     operation = validate(path);
     const isRemoved = await unlinkOrRetain({ anchor, name, fingerprint, keep }, control, operation);
+    if (isRemoved && isKept) moved.add(path);
     return isRemoved || fingerprint === undefined ? undefined : "changed";
   } catch (thrown) {
     const isGone =

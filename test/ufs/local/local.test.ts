@@ -42,6 +42,26 @@ describe("a local directory as UFS", () => {
     });
   });
 
+  it("creates a batch of files, but only under free, safe and permitted names", async () => {
+    const [directory, outside] = [await freshDirectory(), await freshDirectory()];
+    const ufs = await openAt(directory);
+    await put(ufs, "taken", "theirs");
+    await symlink(outside, join(directory, "link"));
+    const attributes = { mode: 0o4750, uid: 0, gid: 0, mtime: { sec: 1000, nsec: 0 } };
+    const fileAt = (path: string) => ({ path, attributes, bytes: Buffer.from("ours") });
+    const files = ["new", "taken", "link", "link/f", "../f", "missing/f"].map(fileAt);
+    const [created, ...refused] = await ufs.createFiles!(files, { concurrency: 2 });
+    const { fingerprint, mode, mtime } = (await ufs.stat("new"))!;
+    assert.deepEqual([fingerprint, mode, mtime], [created, 0o750, attributes.mtime]);
+    assert.deepEqual(new Set(refused), new Set([undefined]));
+    let permits = 1;
+    const permit = () => assert.ok(permits-- > 0);
+    await ufs.createFiles!([fileAt("fenced")], { concurrency: 1, permit });
+    assert.deepEqual((await readdir(directory)).sort(), ["link", "new", "taken"]);
+    assert.deepEqual(await readdir(outside), []);
+    assert.equal(await readFile(join(directory, "taken"), "utf8"), "theirs");
+  });
+
   it("deletes a directory with over 1,000 hidden files only if it has no others", async () => {
     const directory = await freshDirectory();
     const ufs = await openAt(directory);

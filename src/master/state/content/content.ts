@@ -20,6 +20,7 @@ import { compactionAfter, withoutRunning } from "./compaction.ts";
 import { type Context, patchInode, patchInternal, refuse } from "../core/context.ts";
 import { blockFileGcAfter } from "./block-file-gc.ts";
 import {
+  allExtentRows,
   clearStepLimit,
   type ContentChange,
   cutRanges,
@@ -41,7 +42,7 @@ import {
   partBefore,
   singleWriteOf,
 } from "./extents.ts";
-import { extentRange, offsetOfExtent } from "../core/keys.ts";
+import { offsetOfExtent } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
 import { oldObjectOf } from "../writeback/old-objects.ts";
 import { blockFileOf, holesOf, referencedSourceId, visibleSource } from "../core/queries.ts";
@@ -56,7 +57,7 @@ const rowsPerRange = 3;
 /** All stored extents of a file. */
 function storedExtents(context: Context, inode: Inode): Extent[] {
   if (inode.extentCount === 0) return [];
-  return context.state.scan(extentRange(inode)).map(decodeExtent);
+  return allExtentRows(context, inode).map(decodeExtent);
 }
 
 interface Affected {

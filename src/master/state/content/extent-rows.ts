@@ -9,7 +9,7 @@
 import type { WriteId } from "../../../lib/ids.ts";
 import { decode } from "../../../lib/codec/schema.ts";
 import type { Extent } from "../../../rpc/protocol/namespace.ts";
-import type { KeyRange, KeyValue, ScanRange } from "../../metastore/types.ts";
+import type { KeyRange, KeyValue, PointReader, ScanRange } from "../../metastore/types.ts";
 import { addReferences } from "./block-files.ts";
 import type { Context } from "../core/context.ts";
 import { type ByteRange, coveredBy } from "./extents.ts";
@@ -107,6 +107,22 @@ export function rangesOfChange(
 /** Returns whether a single command may scan and delete all of the file's extents. */
 export function isClearedAtOnce(inode: Inode): boolean {
   return inode.extentCount <= clearStepLimit && inode.cleared?.tailFrom === undefined;
+}
+
+/**
+ * Returns the rows of a file whose only extent starts at offset 0, and otherwise undefined. Most
+ * small files qualify, and a point read costs far less than a LevelDB scan.
+ */
+export function soleExtentRows(reader: PointReader, inode: Inode): readonly KeyValue[] | undefined {
+  if (inode.extentCount !== 1 || !isClearedAtOnce(inode)) return undefined;
+  const key = extentKey(inode, 0);
+  const value = reader.get(key);
+  return value === undefined ? undefined : [[key, value]];
+}
+
+/** Returns all extent rows of a file that has some. */
+export function allExtentRows({ state }: Context, inode: Inode): readonly KeyValue[] {
+  return soleExtentRows(state, inode) ?? state.scan(extentRange(inode));
 }
 
 /** Edits a file's extent rows during one command and tracks the reference count changes. */

@@ -13,7 +13,13 @@ import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { dropBlockFile } from "./block-files.ts";
 import { type Context, patchInternal } from "../core/context.ts";
-import { clearStepLimit, decodeExtent, ExtentRows, isClearedAtOnce } from "./extent-rows.ts";
+import {
+  allExtentRows,
+  clearStepLimit,
+  decodeExtent,
+  ExtentRows,
+  isClearedAtOnce,
+} from "./extent-rows.ts";
 import { clearingKey, extentRange, offsetOfExtent } from "../core/keys.ts";
 import { clearing, type Inode } from "../core/model.ts";
 import { inodeOf } from "../core/queries.ts";
@@ -48,7 +54,7 @@ export function clearExtents(context: Context, inode: Inode, except?: WriteId): 
   if (!isClearedAtOnce(inode)) return startClearing(context, inode, 0);
   const rows = new ExtentRows(context, inode);
   if (inode.extentCount > 0) {
-    for (const row of context.state.scan(extentRange(inode))) rows.delete(decodeExtent(row));
+    for (const row of allExtentRows(context, inode)) rows.delete(decodeExtent(row));
   }
   rows.settle();
   return inode.cleared;

@@ -4,8 +4,8 @@
  * share log entries with the clients' commands. None of this is replicated.
  *
  * Invariants
- * 1. An operation is held for at most `maxHoldMs`, and not delayed at all from the age of
- *    `maxDelayMs`. A chain of dependent operations therefore does not add up delays.
+ * 1. An operation is held for at most `maxHoldMs`. From the age of `maxDelayMs` it waits only
+ *    in a batch with others, so a chain of dependent operations does not add up delays.
  * 2. All delays end when the burst pauses, or when somebody waits for write-back.
  */
 import type { Clock } from "../../lib/clock.ts";
@@ -18,6 +18,8 @@ const burstGapMs = 1000;
 const quietMs = 250;
 const maxHoldMs = 2000;
 const maxDelayMs = 5000;
+/** How long the commands of an older batch may wait, for each operation besides the first. */
+const delayPerOpMs = 25;
 /** Below `fullQueue`, so that held operations never stall a recursive removal. */
 const maxHeldOps = 4096;
 
@@ -80,9 +82,10 @@ export class WritebackPacer {
   }
 
   /** Resolves when the commands of a batch should be proposed, given its oldest operation. */
-  async untilCommit(id: WritebackOpId, ageMs: number): Promise<void> {
+  async untilCommit(id: WritebackOpId, ageMs: number, opCount = 1): Promise<void> {
     const { clock, mayDelay } = this.#options;
-    const waitMs = Math.min(this.#lastMs + quietMs - clock.monotonicMs(), maxDelayMs - ageMs);
+    const allowedMs = Math.max(maxDelayMs - ageMs, (opCount - 1) * delayPerOpMs);
+    const waitMs = Math.min(this.#lastMs + quietMs - clock.monotonicMs(), allowedMs);
     if (!this.isInBurst || id <= this.#awaitedId || waitMs <= 0 || !mayDelay()) return;
     await new Promise<void>((resolve) => {
       const proceed = () => {

@@ -420,7 +420,7 @@ export class WritebackQueue {
         ...this.#options,
         separate,
         commit: async (ended, commands) => {
-          await this.#untilCommit(batch[0]!.op);
+          await this.#untilCommit(batch);
           await this.#propose(ended, commands);
           for (const { op } of ended) this.#forgetInterruption(op);
         },
@@ -435,8 +435,10 @@ export class WritebackQueue {
     }
   }
 
-  async #untilCommit({ id, queuedMs = 0 }: WritebackOp): Promise<void> {
-    await this.#options.pacer?.untilCommit(id, this.#options.clusterTimeMs() - queuedMs);
+  async #untilCommit(batch: readonly PendingWriteback[]): Promise<void> {
+    const { pacer, clusterTimeMs } = this.#options;
+    const { id, queuedMs = 0 } = batch[0]!.op;
+    await pacer?.untilCommit(id, clusterTimeMs() - queuedMs, batch.length);
   }
 
   #startFiles(queue: MountState, now: number, barred: ReadonlySet<WritebackOpId>): void {
@@ -589,7 +591,7 @@ export class WritebackQueue {
       const { errors, aside, skipped } = await deleteFileBatch(ops, mount, this.#options);
       this.#setReachable(first!.op, true);
       const gone = files.filter(({ op }) => !errors.has(op.id));
-      await this.#untilCommit(first!.op);
+      await this.#untilCommit(files);
       for (const batch of batchesOf(gone, resultsPerEntry)) {
         const removed = batch.map(({ op: { id } }) => ({
           op: id,

@@ -33,13 +33,14 @@ describe("WritebackPacer", () => {
     assert.equal(afterOps(30, { gapMs: 100 }).pacer.heldFrom, 26);
   });
 
-  it("commits with the next client request, unless the operation is old", async () => {
+  it("commits with the next client request, unless the operation is old and alone", async () => {
     const { pacer } = afterOps(10);
     const commit = pacer.untilCommit(op, 0);
     assert.equal(await isPending(commit), true);
     pacer.commitNow();
     assert.equal(await isPending(commit), false);
     assert.equal(await isPending(pacer.untilCommit(op, 5000)), false);
+    assert.equal(await isPending(pacer.untilCommit(op, 5000, 10)), true);
   });
 
   it("delays no operation that somebody waits for", async () => {

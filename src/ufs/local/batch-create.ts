@@ -6,6 +6,7 @@
  * 2. A fingerprint is returned only after the file's directory has been synced.
  */
 import * as fs from "node:fs";
+import { link, unlink } from "node:fs/promises";
 import { promisify } from "node:util";
 import pMap from "p-map";
 import { ignoring, syncPath } from "../../lib/os/file-io.ts";
@@ -26,8 +27,6 @@ const fchmod = promisify(fs.fchmod);
 const futimes = promisify(fs.futimes);
 const fsync = promisify(fs.fsync);
 const fstat = promisify(fs.fstat);
-const link = promisify(fs.link);
-const unlink = promisify(fs.unlink);
 const close = promisify(fs.close);
 
 /** See `UnderFileSystem.createFiles`. `nameOf` validates a path and returns its last component. */

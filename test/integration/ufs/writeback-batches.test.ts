@@ -38,8 +38,12 @@ describe("write-back of 1,000 files in 110 directories", function () {
 
   async function appliedIndex(): Promise<number> {
     const request = { consistency: "linearizable" } as const;
-    return (await client.masters.call(masterApi.workers, request, { deadlineMs: 10_000 }))
-      .appliedIndex;
+    return (
+      await client.masters.call(masterApi.workers, request, {
+        deadlineMs: 10_000,
+        idempotent: true,
+      })
+    ).appliedIndex;
   }
 
   async function check(top: string, uri: string, options: Record<string, string> = {}) {
@@ -60,7 +64,6 @@ describe("write-back of 1,000 files in 110 directories", function () {
     await eventually("write-back", async () => (await client.writeback.count()) === 0, 120_000);
     // The client takes one entry per inode. The rest includes its reservations and renewals.
     const others = (await appliedIndex()) - before - 110 - paths.length;
-    console.log("OTHERS", others);
     assert.ok(others >= 0 && others <= 100, `${others} entries besides the client's`);
     const ufs = await openUfs({ uri, readOnly: true, options });
     for (const path of paths)

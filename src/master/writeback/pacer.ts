@@ -14,8 +14,7 @@ import type { WritebackOpId } from "../../lib/ids.ts";
 /** A burst begins with this many operations, and ends with a gap of `burstGapMs`. */
 const burstOps = 6;
 const burstGapMs = 1000;
-/** A pause of this length releases the held operations. */
-const quietMs = 250;
+const minQuietMs = 250;
 const maxHoldMs = 2000;
 const maxDelayMs = 5000;
 /** How long the commands of an older batch may wait, for each operation besides the first. */
@@ -35,6 +34,8 @@ export class WritebackPacer {
   /** Number of operations in the current burst, and the time of the last one. */
   #count = 0;
   #lastMs = -Infinity;
+  /** A pause of this length ends the delays. It grows with the gaps of a slow client. */
+  #quietMs = minQuietMs;
   #lastId = 0;
   /** Somebody waits for the operations up to this id. */
   #awaitedId = 0;
@@ -58,7 +59,11 @@ export class WritebackPacer {
   /** Records a newly queued operation. Ids must increase. */
   queued(id: WritebackOpId): void {
     const nowMs = this.#options.clock.monotonicMs();
-    this.#count = nowMs - this.#lastMs < burstGapMs ? this.#count + 1 : 1;
+    const gapMs = nowMs - this.#lastMs;
+    this.#count = gapMs < burstGapMs ? this.#count + 1 : 1;
+    this.#quietMs = this.isInBurst
+      ? Math.min(Math.max(this.#quietMs, 2 * gapMs), burstGapMs)
+      : minQuietMs;
     this.#lastMs = nowMs;
     this.#lastId = id;
     if (!this.isInBurst) return;
@@ -85,7 +90,7 @@ export class WritebackPacer {
   async untilCommit(id: WritebackOpId, ageMs: number, opCount = 1): Promise<void> {
     const { clock, mayDelay } = this.#options;
     const allowedMs = Math.max(maxDelayMs - ageMs, (opCount - 1) * delayPerOpMs);
-    const waitMs = Math.min(this.#lastMs + quietMs - clock.monotonicMs(), allowedMs);
+    const waitMs = Math.min(this.#lastMs + this.#quietMs - clock.monotonicMs(), allowedMs);
     if (!this.isInBurst || id <= this.#awaitedId || waitMs <= 0 || !mayDelay()) return;
     await new Promise<void>((resolve) => {
       const proceed = () => {
@@ -100,7 +105,7 @@ export class WritebackPacer {
 
   #holdUntil(latestMs: number): void {
     const { clock, mayDelay } = this.#options;
-    const waitMs = Math.min(this.#lastMs + quietMs, latestMs) - clock.monotonicMs();
+    const waitMs = Math.min(this.#lastMs + this.#quietMs, latestMs) - clock.monotonicMs();
     if (waitMs <= 0 || !mayDelay()) this.#release();
     else this.#cancelTimer = clock.after(waitMs, () => this.#holdUntil(latestMs));
   }

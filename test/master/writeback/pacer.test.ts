@@ -33,6 +33,10 @@ describe("WritebackPacer", () => {
     assert.equal(afterOps(30, { gapMs: 100 }).pacer.heldFrom, 26);
   });
 
+  it("does not mistake the gaps of a slow client for pauses", () => {
+    assert.equal(afterOps(9, { gapMs: 400 }).pacer.heldFrom, 6);
+  });
+
   it("commits with the next client request, unless the operation is old and alone", async () => {
     const { pacer } = afterOps(10);
     const commit = pacer.untilCommit(op, 0);

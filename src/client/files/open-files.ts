@@ -245,7 +245,7 @@ export class OpenFiles {
     const reads = access === undefined || (access & permission.read) !== 0;
     if (!reads || this.#isLocated(inode)) return this.#metadata.freshStatus(inode, access);
     if (this.#metadata.caller === undefined) {
-      return (await this.#layouts.fetch(inode, 0, { access })).status;
+      return (await this.#layouts.fetch(inode, 0, { access, opening: true })).status;
     }
     // A layout request checks only read permission; other permissions need a separate call.
     const asksMore = access !== undefined && access !== permission.read;

@@ -251,7 +251,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
         : Math.max(1, Math.min(request.max ?? maxUserExtents, maxUserExtents));
     await readBarrier(parts, consistency, { signal });
     // Only an open waits. Workers fetch layouts on behalf of the holder itself.
-    if (access !== undefined) await leaseBarrier(parts, request, inode, { signal });
+    const isOpening = access !== undefined || opened === false;
+    if (isOpening) await leaseBarrier(parts, request, inode, { signal });
     if (isForWriting(access)) await revalidateOpened(parts, inode, signal);
     await loadAttributes(parts, [inode], signal);
     const node = access === undefined ? undefined : inodeOf(metastore, inode);

@@ -175,6 +175,30 @@ describe("reads under directory leases [needs: fuse]", function () {
       assert.equal(typeof y === "number" && leases.status(y)?.mode, 0o600);
     });
 
+    for (const uid of [0, 1234]) {
+      it(`make an open by uid ${uid} wait for the changes that a holder has deferred`, async () => {
+        const { inode: directory } = await client.mkdir(`/deferred-${uid}`);
+        const path = `/deferred-${uid}/f`;
+        await client.writeFile(path, Buffer.from("old"));
+        const { inode } = await client.stat(path);
+        const reader = await connect();
+        try {
+          const leases = client.inodes.leases!;
+          const acquire = async () => (await leases.acquire(directory, "exclusive")) || undefined;
+          await eventually("an exclusive lease", acquire);
+          leases.table.beforeRelease(async (released) => {
+            if (released === directory) await client.remove(path);
+          });
+          // The kernel opens a name that it has cached by inode, without a lookup.
+          const { inodes } = reader.as({ uid, gid: uid, groups: [] });
+          const opening = inodes.open(inode, { read: true, write: false, named: true });
+          await assert.rejects(opening, { code: "NotFound" });
+        } finally {
+          await reader.close();
+        }
+      });
+    }
+
     it("check each caller's permissions", async () => {
       await client.mkdir("/private");
       await client.writeFile("/private/f", Buffer.from("secret"), { mode: 0o600 });

@@ -108,6 +108,7 @@ import {
   revokeDirectories,
   affectsCreates,
   leaseCreated,
+  recallMoved,
   reviewOwnLeases,
 } from "./directory-leases/commands.ts";
 import { ClaimTracker } from "./directory-leases/conflicts.ts";
@@ -353,6 +354,7 @@ function execute(
     const result = dispatch(context, command.kind, command);
     if (before !== undefined) requireQuotas(context, before);
     leaseCreated(context, command, result);
+    recallMoved(context, command, result);
     return { result: result.ok ? result : refused(result), undo: false };
   } catch (thrown) {
     if (!(thrown instanceof Refusal)) throw thrown;

@@ -14,7 +14,9 @@ import {
   maxLeaseBatch,
 } from "../../../rpc/protocol/directory-leases.ts";
 import { type Context, requireAtMost } from "../core/context.ts";
-import { markContended, readClaims } from "./claims.ts";
+import { edgeOf } from "../core/queries.ts";
+import { syncIntervalOf } from "../mounts/sync-interval.ts";
+import { markContended, readClaims, recallsFor } from "./claims.ts";
 import { allowsLocalCreates, grantableMode, leasesLeft } from "./eligibility.ts";
 import {
   type DirectoryLease,
@@ -155,6 +157,23 @@ function isRecalled(lease: DirectoryLease | undefined, { keepsShared }: LeaseRec
 export function leaseCreated(context: Context, command: Command, result: CommandResult): void {
   if (command.kind !== "create" || command.leaseDirectory !== true || !result.ok) return;
   acquireDirectories(context, { inodes: [result.status!.inode], mode: "exclusive" });
+}
+
+/**
+ * Recalls the leases in a subtree that a rename has put under another sync interval, including the
+ * requester's, because their grants state the old interval. The rename does not wait for them.
+ */
+export function recallMoved(context: Context, command: Command, result: CommandResult): void {
+  if (command.kind !== "rename" || !affectsCreates(command, result)) return;
+  const { state } = context;
+  const { sourceParent, sourceName, targetParent, targetName } = command;
+  // The cluster's default is not replicated, so a value that no policy has stands for it.
+  const intervalOf = (id: InodeId) => syncIntervalOf(state, id, Infinity).intervalMs;
+  if (intervalOf(sourceParent) === intervalOf(targetParent)) return;
+  const claims = [edgeOf(state, sourceParent, sourceName), edgeOf(state, targetParent, targetName)]
+    .filter((edge) => edge !== undefined)
+    .map(({ child }) => ({ directory: child, isTree: true, against: "all" }) as const);
+  recordRecalls(context, recallsFor(state, claims, undefined));
 }
 
 /** Returns whether a command may have changed `allowsLocalCreates` for some directory. */

@@ -111,6 +111,15 @@ describe("directory leases in the state machine", () => {
     });
   }
 
+  for (const mover of ["the holder", "another session"]) {
+    it(`is recalled when ${mover} moves an ancestor under another sync interval`, () => {
+      send({ kind: "setPathPolicy", inode: id("/b"), policy: { ...noPolicy, syncIntervalMs: 0 } });
+      acquire("shared");
+      const { changes } = send(moveAncestor(), mover === "the holder" ? holder : other);
+      assert.deepEqual(changes.leaseRecalls, [recallOf(held("/b/a/d")!, false)]);
+    });
+  }
+
   it("executes a blocked request once, and keeps new leases out of its way", () => {
     acquire("shared");
     const commands = [createCommand(id("/b"), "g"), createCommand(id("/a/d"), "g")];

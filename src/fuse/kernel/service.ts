@@ -139,7 +139,7 @@ export class Service {
       passing && new Passthrough({ ...passing, clock, nameMs: lifetimes.nameMs, onNewNode }, state);
     this.#passthrough = passthrough;
     const generationOf = passthrough && ((inode: InodeId) => passthrough.generationOf(inode));
-    this.#cachedAttributes = new CachedAttributes(operations, lifetimes.attributesMs);
+    this.#cachedAttributes = new CachedAttributes(operations, lifetimes.attributesMs, clock, state);
     const fileMsOf = (status: FileStatus) => this.#cachedAttributes.grant(status);
     this.#lifetimes = { ...lifetimes, generationOf, fileMsOf };
     const onLocked = async (handle: number, status: FileStatus) => {
@@ -156,6 +156,7 @@ export class Service {
     await this.saved.reopenAll(failedHandles, (handle, saved) => {
       if (!this.#restored(handle, saved)) stale.add(saved.node.inode);
     });
+    await this.#cachedAttributes.untilInheritedExpire();
     for (const inode of stale) this.#dropPages(inode);
   }
 
@@ -424,7 +425,7 @@ export class Service {
     let reply: Buffer;
     try {
       if ((flags & truncates) === 0 && !this.#openRetries.isRetry(header.pid, header.node)) {
-        this.#cachedAttributes.check(header.node, handle);
+        this.#cachedAttributes.check(header.node, handle, header.pid);
       }
       if (killsSetId) await this.#privileges.drop(header.node);
       reply = await this.#opened(header, handle, flags);

@@ -11,7 +11,7 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 const maxTracked = 10_000;
 /** Misses further apart than this do not add up. */
 const windowMs = 60_000;
-const missesPerPage = 4;
+export const missesPerPage = 4;
 /** Once this many subdirectories of a directory were in demand, the others are leased at once. */
 const leadingSiblings = 3;
 /** Fields that leases do not cover are refreshed for one inode in this time, in short bursts. */

@@ -14,6 +14,7 @@ import { isSmallSize } from "../prefetch/small-file.ts";
 import { minLocalFileBytes } from "../file-system.ts";
 import { isMoved, type Layouts } from "../read/layouts.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
+import { missesPerPage } from "./demand.ts";
 import { type LeaseHolder, maxLeasedOpenBytes } from "./holder.ts";
 import type { Entry, Listing } from "./listings.ts";
 import { PageLoader, pageSize } from "./page-loader.ts";
@@ -22,6 +23,8 @@ import type { LeaseTable } from "./table.ts";
 const listAccess = permission.read | permission.execute;
 /** `acquire` fetches at most this many pages in one call. */
 const maxPagesAtOnce = 4;
+/** A listing that has changed must be sorted again. Each miss pays for this many of its names. */
+const sortedPerMiss = 100;
 
 export class DirectoryLeases {
   readonly table: LeaseTable;
@@ -186,7 +189,9 @@ export class DirectoryLeases {
   async #reloadPageOf({ listing, name, status }: Entry): Promise<void> {
     const { demand, loading } = this.#holder;
     const { directory } = listing;
-    if (!loading.has(directory) && !demand.miss(directory)) return;
+    const unsorted = listing.sorted === undefined ? listing.entries.size : 0;
+    const needed = Math.max(missesPerPage, unsorted / sortedPerMiss);
+    if (!loading.has(directory) && !demand.miss(directory, needed)) return;
     const { names, entries } = listing;
     const place = bisect(names.length, (at) => names[at]! < name);
     const start = place - (place % pageSize);

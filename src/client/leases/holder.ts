@@ -147,7 +147,8 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
       }
       if (command.kind !== "create" || !command.exclusive || this.#inDoubt !== undefined) continue;
       const grant = granted.find(({ directory }) => directory === result.status?.inode);
-      if (grant !== undefined && indexOfPosition(grant.id) === index) {
+      if (grant === undefined || indexOfPosition(grant.id) !== index) continue;
+      if (!this.ownChanges.hasChangedAfter(grant.directory, position + place)) {
         this.listings.begin(result.status!, position + place).isComplete = true;
       }
     }

@@ -57,6 +57,7 @@ export class OwnChanges {
       if (change.kind === "status") this.#isLatest(change.inode, position);
       if (change.kind === "name") {
         const { directory, name, status } = change;
+        this.#isLatest(`${directory}/`, position);
         const isInOrder = this.#isLatest(`${directory}/${name}`, position);
         if ((status && !this.#isLatest(status.inode, position)) || !isInOrder) {
           this.#record({ kind: "unknown", directory }, position);
@@ -64,6 +65,11 @@ export class OwnChanges {
       }
       this.#record(change, position);
     }
+  }
+
+  /** Returns whether a result may have arrived that changed the directory after `position`. */
+  hasChangedAfter(directory: InodeId, position: number): boolean {
+    return position < (this.#latest.peek(`${directory}/`) ?? this.#floor);
   }
 
   /** Discards all listings, including the pages that are being fetched. */
@@ -120,8 +126,8 @@ export class OwnChanges {
 function changesOf(command: ClientCommand, result: CommandResult): Change[] {
   if (isHarmless(command)) return [];
   if (!result.ok) {
-    // Only a punch can fail after it has done part of its work.
-    if (command.kind !== "punch") return [];
+    // Only these can fail after they have done part of their work.
+    if (command.kind !== "punch" && command.kind !== "commit") return [];
     return [{ kind: "status", inode: command.inode, status: undefined }];
   }
   const { status } = result;

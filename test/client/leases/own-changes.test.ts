@@ -60,4 +60,13 @@ describe("a session's own changes to a leased directory", () => {
     });
     fc.assert(property, { numRuns: 3000 });
   });
+
+  it("forget a file's attributes after a commit that was partly applied", () => {
+    const listings = new Listings();
+    const file = statusOfFile(10);
+    listings.set(listings.begin({ ...statusOfFile(parent), kind: "directory" }, 1), "f", file, 1);
+    const commit = { kind: "commit", inode: file.inode } as ClientCommand;
+    new OwnChanges(listings, 100).onResult(commit, { ok: false, code: "Busy", detail: "" }, 2);
+    assert.equal(listings.covered(file.inode)?.state, "unknown");
+  });
 });

@@ -1,0 +1,63 @@
+import assert from "node:assert/strict";
+import { DirectoryLeases } from "../../../src/client/leases/directory-leases.ts";
+import { LeaseHolder } from "../../../src/client/leases/holder.ts";
+import { type InodeId, positionOf, type SessionId } from "../../../src/lib/ids.ts";
+import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts";
+import type { LeaseGrant } from "../../../src/rpc/protocol/directory-leases.ts";
+import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
+import { statusOfFile } from "../../fuse/status.ts";
+import { ManualClock } from "../../support/manual-clock.ts";
+
+describe("a directory that its lease holder has created", () => {
+  const [session, directory] = [1 as SessionId, 2 as InodeId];
+  const unused = () => assert.fail("expected no request");
+  let holder: LeaseHolder;
+  let leases: DirectoryLeases;
+
+  beforeEach(() => {
+    const clock = new ManualClock();
+    const parts = {
+      clock,
+      masters: { call: unused },
+      session: { current: session, mutate: unused },
+    };
+    holder = new LeaseHolder({ ...parts, capacity: 100_000 });
+    holder.onConfirmed(clock.monotonicMs());
+    const config = { client: { prefetchBytes: 0 } };
+    leases = new DirectoryLeases({ ...parts, config } as never, holder, undefined);
+  });
+
+  /** Delivers the response to a create. The inode id is also its name and its log index. */
+  function created(parent: number, status: FileStatus, leases: LeaseGrant[] = []): void {
+    const index = status.inode;
+    const command = { kind: "create", parent, name: `${index}`, exclusive: true } as ClientCommand;
+    const results = [{ ok: true, status }] as const;
+    holder.onResponse(
+      { session, sequence: index, acknowledgedBelow: 0, commands: [command] },
+      { index, position: positionOf(index, 0), requestedAtMs: 0, results, leases },
+    );
+  }
+
+  function mkdir(): void {
+    const grant = { directory, id: positionOf(directory, 0), index: 2, mode: "exclusive" };
+    created(1, { ...statusOfFile(directory), kind: "directory" }, [grant as LeaseGrant]);
+  }
+
+  it("is not taken for empty if a create in it has overtaken the mkdir's response", () => {
+    created(directory, statusOfFile(3));
+    mkdir();
+    assert.notEqual(leases.child(directory, "3"), "absent");
+  });
+
+  it("is rarely sorted when it is large and each new file is read back", async () => {
+    mkdir();
+    let sorts = 0;
+    for (let inode = 3; inode < 5200; inode++) {
+      created(directory, { ...statusOfFile(inode), size: 1 });
+      if (inode < 5000) continue;
+      await leases.open(inode as InodeId, { cached: () => undefined } as never);
+      if (holder.listings.of(directory)!.sorted !== undefined) sorts++;
+    }
+    assert.ok(sorts > 0 && sorts <= 4, `sorted ${sorts} times`);
+  });
+});

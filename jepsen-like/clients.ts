@@ -63,7 +63,7 @@ export async function runClient<Of extends Timed>(
   const child = spawn(first, words, {
     stdio: ["ignore", "pipe", "inherit"],
     // Each call that waits for a stalled mount occupies a thread.
-    env: { ...process.env, UV_THREADPOOL_SIZE: "32", ...environment },
+    env: { ...process.env, UV_THREADPOOL_SIZE: "128", ...environment },
     timeout: order.seconds * 1000 + longestEndMs,
     killSignal: "SIGKILL",
   });

@@ -18,19 +18,21 @@ export interface ClientMount {
   readonly supervisor: ControlledProcess;
 }
 
-/** Each of these lasts `revokeAfterMs` longer than scheduled, so that leases are revoked. */
+/** Added to the scheduled duration, so that conflicting changes commit during the fault. */
+const extraSilenceMs = revokeAfterMs + 2000;
+
 export function holderStrikes({ links, names }: Victims, mounts: readonly ClientMount[]) {
   return {
     "pause-mount": async (random) => {
       const { supervisor } = one(mounts, random);
       supervisor.pause();
-      await sleep(revokeAfterMs);
+      await sleep(extraSilenceMs);
       return { victim: supervisor.name, heal: async () => supervisor.resume() };
     },
     "isolate-mount": async (random) => {
       const { name } = one(mounts, random).supervisor;
       const heal = await links.drop(between([name], names.masters));
-      await sleep(revokeAfterMs);
+      await sleep(extraSilenceMs);
       return { victim: `${name} from the masters`, heal };
     },
   } satisfies Strikes;

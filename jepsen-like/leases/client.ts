@@ -11,8 +11,12 @@ import { one } from "../faults/victims.ts";
 import { lookupLagMs } from "./checker.ts";
 import { Directory } from "./directory.ts";
 
-/** With this many concurrent rounds, every fault finds some between the grant and the conflict. */
-const lanes = 8;
+/**
+ * A lane starts rounds without waiting for earlier ones. Otherwise most would still be waiting out
+ * one fault when the next begins, and none would be between its grant and its conflict.
+ */
+const lanes = 6;
+const longestPauseMs = 3000;
 const looks = ["read", "stat", "list"] as const;
 
 const start = clientStart();
@@ -32,7 +36,11 @@ async function changeCached(holder: Directory, other: Directory): Promise<void> 
   );
   if (!(await holder.write("file", "old", "wx")) || !(await other.open())) return;
   for (const kind of looks.toReversed()) await holder.look(kind, name);
-  await sleep(random.below(2000));
+  // Write-back changes the file's status. Unless it is refreshed, the next look asks a master.
+  for (let left = random.below(10); left > 0; left--) {
+    await holder.look("read", name);
+    await sleep(random.below(800));
+  }
   // Reads during the recall must not put the old state back into a cache.
   const changed = new AbortController();
   const keepLooking = async () => {
@@ -72,14 +80,18 @@ async function runLane(lane: number): Promise<void> {
   // The kernel locks the parent during mkdir, so lanes that shared one would wait for each other.
   const parent = `${client}-${lane}`;
   await mkdir(join(start.mountPoint!, parent));
+  const rounds: Promise<unknown>[] = [];
   for (let round = 0; process.hrtime.bigint() < untilNs; round++) {
     const name = `${parent}/${round}`;
     const holder = new Directory(start, client, name);
     const other = new Directory(start, (client + 1) % clients, name);
     const conflict = one([changeCached, changeCached, readNew, race], random);
-    if ((await holder.create()) && (await holder.open())) await conflict(holder, other);
-    await Promise.all([holder.close(), other.close()]);
+    if ((await holder.create()) && (await holder.open())) {
+      rounds.push(conflict(holder, other).then(() => Promise.all([holder.close(), other.close()])));
+    }
+    await sleep(random.below(longestPauseMs));
   }
+  await Promise.all(rounds);
 }
 
 await Promise.all(Array.from({ length: lanes }, (_, lane) => runLane(lane)));

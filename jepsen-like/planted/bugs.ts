@@ -188,7 +188,7 @@ export const plantedBugs: readonly PlantedBug[] = [
       replace: "directoryLeaseMs",
     },
     workload: "leases",
-    nemesis: "isolate-mount,pause-mount",
+    nemesis: "isolate-mount",
   },
 ];
 

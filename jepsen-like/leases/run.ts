@@ -14,7 +14,7 @@ import { checkLeases, type Input, type LeaseOperation } from "./checker.ts";
 import { hasWriteback } from "./directory.ts";
 
 /** A run proves little unless this share of its directories was leased and then recalled. */
-const minRecalledShare = 0.3;
+const minRecalledShare = 0.5;
 /** Faults are shorter than the mounts' timeouts, so few calls have a reason to fail. */
 const maxFailedShare = 0.05;
 
@@ -62,7 +62,8 @@ async function runIn(world: World): Promise<Verdict> {
   const { history, faults } = await working.finally(() => feed.close());
 
   const wrong = [...(await wrongWith(world, { mayLose: false }))];
-  const directories = new Set(history.map(({ input }) => input.path.split("/", 2).join())).size;
+  const paths = history.map(({ input }) => input.path.split("/", 2));
+  const directories = new Set(paths.flatMap((names) => ["", names[0], names.join()])).size;
   const remark = `leases on ${recalled.size} of ${directories} directories granted and recalled`;
   if (recalled.size < minRecalledShare * directories) wrong.push(`inconclusive: only ${remark}`);
   const errors = history.flatMap(({ result }) => (result.kind === "ok" ? [] : result.code));

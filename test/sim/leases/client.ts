@@ -28,6 +28,7 @@ const creation = {
 export class Client {
   readonly host: Host;
   readonly session: Session;
+  readonly feed: ChangeFeed;
   readonly holder: LeaseHolder;
   /** The number of lookups that were answered from a lease and checked. */
   answers = 0;
@@ -48,7 +49,7 @@ export class Client {
     const holder = new LeaseHolder({ masters, session, clock, capacity: 10_000 });
     session.observe(holder);
     session.whenExpired(() => holder.onExpired());
-    void new ChangeFeed({ masters: masters.each, listener: holder, clock, logger });
+    this.feed = new ChangeFeed({ masters: masters.each, listener: holder, clock, logger });
     const options = { masters, session, clock, config, cache: new MetadataCache(clock, 100) };
     this.#leases = new DirectoryLeases(options as unknown as InodeClientOptions, holder, undefined);
     this.host = clock;
@@ -74,8 +75,11 @@ export class Client {
     const { table } = this.holder;
     const mode = one(["shared", "shared", "exclusive"] as const);
     const choice = random.below(40);
-    if (choice === 0) return table.releaseIdle(0, mode);
-    if (choice < 18) return void (await this.#leases.acquire(parent, mode));
+    if (choice < 18) {
+      if (choice === 0) table.releaseIdle(0, mode);
+      else await this.#leases.acquire(parent, mode);
+      return;
+    }
     if (choice < 26) {
       const untilMs = this.host.monotonicMs() + table.promise(parent, 1000);
       this.#promises.push({ directory: parent, session: this.session.current!, untilMs });

@@ -20,7 +20,7 @@ const maxFailedShare = 0.05;
 
 const usualFaults: readonly FaultKind[] = [
   ...holderFaults,
-  ...(["kill-leader", "pause-leader", "drift-clock"] as const),
+  ...(["kill-leader", "pause-leader", "cut-leader", "drift-clock"] as const),
 ];
 
 const setup: Setup = {
@@ -30,15 +30,7 @@ const setup: Setup = {
 };
 
 export const leases: Workload = {
-  faults: [
-    ...usualFaults,
-    "kill-masters",
-    "pause-some",
-    "cut-leader",
-    "cut-one",
-    "cut-one-way",
-    "move-lead",
-  ],
+  faults: [...usualFaults, "kill-masters", "pause-some", "cut-one", "cut-one-way", "move-lead"],
   usualFaults,
   seconds: 30,
   clients: 2,

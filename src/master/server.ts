@@ -22,6 +22,7 @@ import { authorize } from "./auth/gate.ts";
 import { isRevoked, verifyToken } from "./auth/tokens.ts";
 import { serveUsers } from "./handlers/users.ts";
 import { Identities } from "./auth/identities.ts";
+import { RecallTimers } from "./leases/recall-timers.ts";
 import { LeaderServices } from "./runtime/leader-services.ts";
 import { Leadership, type LeaderTerm } from "./runtime/leadership.ts";
 import { Locations } from "./workers/locations.ts";
@@ -168,6 +169,7 @@ async function start(
   const locations = new Locations();
   const registry = new WorkerRegistry({ clock, locations });
   const moves = new PendingMoves(metastore);
+  const recallTimers = new RecallTimers(metastore, clock);
   /** Components that are created after the callbacks that refer to them. */
   const late: { services?: LeaderServices | undefined; raft?: RaftNode } = {};
 
@@ -178,6 +180,7 @@ async function start(
       leadership.applied(term);
       if (applied !== undefined) feed.publish(index, applied.changes);
       moves.applied(applied?.events ?? []);
+      recallTimers.seen(applied?.changes.leaseRecalls);
       proposer.applied(event);
       late.services?.applied(event);
     },
@@ -203,6 +206,7 @@ async function start(
         locations,
         registry,
         moves,
+        recallTimers,
         leaderTerm,
         clock,
         logger,

@@ -15,7 +15,7 @@ import {
   openRecalls,
   recallOf,
 } from "../state/directory-leases/table.ts";
-import { RecallTimers } from "./recall-timers.ts";
+import type { RecallTimers } from "./recall-timers.ts";
 
 const checkIntervalMs = 100;
 
@@ -23,13 +23,14 @@ export class LeaseRecalls {
   /** Totals of this leader term. */
   readonly counts = { recalled: 0, revoked: 0 };
   readonly #context: LeaderContext;
-  readonly #timers = new RecallTimers();
+  readonly #timers: RecallTimers;
   readonly #waiting = new Set<{ readonly open: LeaseRecall[]; readonly resolve: () => void }>();
   #hasTakenOver = false;
   #isRunning = false;
 
-  constructor(context: LeaderContext) {
+  constructor(context: LeaderContext, timers: RecallTimers) {
     this.#context = context;
+    this.#timers = timers;
     context.leaderTerm.signal.addEventListener("abort", () => this.#wake());
     this.#run();
   }
@@ -44,7 +45,7 @@ export class LeaseRecalls {
     if (this.#waiting.size > 0) this.#wake();
     if (recalls.length === 0) return;
     this.counts.recalled += recalls.length;
-    this.#startTimers(recalls);
+    this.#timers.seen(recalls);
     this.#run();
   }
 
@@ -105,10 +106,6 @@ export class LeaseRecalls {
     return open.length === 0;
   }
 
-  #startTimers(recalls: readonly LeaseRecall[]): void {
-    for (const recall of recalls) this.#timers.seen(recall, this.#context.clock.monotonicMs());
-  }
-
   /** Runs the periodic check for as long as any recall is open. */
   #run(): void {
     if (this.#isRunning) return;
@@ -125,23 +122,24 @@ export class LeaseRecalls {
   }
 
   async #step(): Promise<void> {
-    const { reader, clock, logger } = this.#context;
+    const { reader, logger } = this.#context;
     if (!this.#hasTakenOver) {
+      // Recalls that came in a snapshot, or before a restart, have no timer yet.
       for await (const [key, value] of keysOf(reader, directoryLeasesRange)) {
-        this.#startTimers(openRecalls(decode(directoryLeases, value, key)));
+        this.#timers.seen(openRecalls(decode(directoryLeases, value, key)));
       }
       this.#hasTakenOver = true;
     }
-    this.#timers.prune((recall) => isAnswered(reader, recall));
+    this.#timers.prune();
     const others = this.#timers
-      .unresponsive(clock.monotonicMs())
+      .unresponsive()
       .flatMap((session) => leasesHeldBy(reader, session))
       .filter(({ recall }) => recall !== "release");
     await this.#record(
       others.map((lease) => recallOf(lease, false)),
       false,
     );
-    for (const recalls of batchesOf(this.#timers.due(clock.monotonicMs()), maxLeaseBatch)) {
+    for (const recalls of batchesOf(this.#timers.due(), maxLeaseBatch)) {
       const sessions = [...new Set(recalls.map(({ session }) => session))];
       logger.info(
         { sessions, leases: recalls.length },

@@ -45,6 +45,7 @@ import { WritebackDelay } from "../writeback/coalescing.ts";
 import { WritebackPacer } from "../writeback/pacer.ts";
 import { UfsChecks } from "../problems/ufs-checks.ts";
 import { UfsFreeSpace } from "../workers/ufs-free-space.ts";
+import type { RecallTimers } from "../leases/recall-timers.ts";
 import { LeaseRecalls } from "../leases/recalls.ts";
 
 /** Polling interval while waiting for a worker's first heartbeat. */
@@ -71,6 +72,7 @@ export interface LeaderServicesOptions {
   readonly locations: Locations;
   readonly registry: WorkerRegistry;
   readonly moves: PendingMoves;
+  readonly recallTimers: RecallTimers;
   readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -120,7 +122,7 @@ export class LeaderServices {
       clusterTimeMs: () => leadership.clusterTimeMs(),
       workerTimeoutMs: config.master.workerTimeoutMs,
     };
-    this.leases = new LeaseRecalls(shared);
+    this.leases = new LeaseRecalls(shared, options.recallTimers);
     const pacer = new WritebackPacer({
       clock,
       mayDelay: () => config.master.writebackDelayMs > 0 && !isCrowded(),

@@ -10,6 +10,7 @@ import type { MasterParts } from "../../../src/master/handlers/context.ts";
 import { serveDirectoryLeases } from "../../../src/master/handlers/directory-leases.ts";
 import { serveNamespace } from "../../../src/master/handlers/namespace.ts";
 import { serveSessions } from "../../../src/master/handlers/sessions.ts";
+import { RecallTimers } from "../../../src/master/leases/recall-timers.ts";
 import { LeaseRecalls } from "../../../src/master/leases/recalls.ts";
 import { ChangeFeed } from "../../../src/master/reads/change-feed.ts";
 import { Leadership } from "../../../src/master/runtime/leadership.ts";
@@ -53,12 +54,14 @@ export class Master {
     this.host = clock;
     this.#peers = peers;
     this.#core = makeCore({ id, voters, random, electionTicks: 6 });
+    const timers = new RecallTimers(metastore, clock);
     this.#machine = new MachineHost({
       metastore,
       onInstalled: () => undefined,
       onApplied: (event) => {
         this.leadership.applied(event.term);
         if (event.applied !== undefined) this.feed.publish(event.index, event.applied.changes);
+        timers.seen(event.applied?.changes.leaseRecalls);
         this.proposer.applied(event);
         this.#leases?.applied(event.applied?.changes.leaseRecalls);
       },
@@ -69,7 +72,7 @@ export class Master {
       onLeaderTerm: (leaderTerm) => {
         const propose = this.proposer.propose.bind(this.proposer);
         this.terms.push(
-          new LeaseRecalls({ reader: metastore, propose, leaderTerm, clock, logger }),
+          new LeaseRecalls({ reader: metastore, propose, leaderTerm, clock, logger }, timers),
         );
         leaderTerm.signal.addEventListener("abort", () => this.proposer.leadershipLost());
       },

@@ -12,6 +12,7 @@ import { WeirError } from "../../../src/lib/errors.ts";
 import { rootInodeId, type SessionId, type WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { decode } from "../../../src/lib/codec/schema.ts";
+import { RecallTimers } from "../../../src/master/leases/recall-timers.ts";
 import { LeaderServices } from "../../../src/master/runtime/leader-services.ts";
 import type { Leadership } from "../../../src/master/runtime/leadership.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
@@ -81,6 +82,7 @@ class Master {
     const proposer = { propose } as unknown as Proposer;
     const clusterTimeMs = () => machine.clusterTimeMs;
     this.services = new LeaderServices({
+      recallTimers: new RecallTimers(state, clock),
       ...{ config, reader: state, proposer, locations, registry, leaderTerm, clock },
       ...{ moves: this.#moves, logger: silentLogger },
       appliedIndex: () => state.appliedIndex,

@@ -38,6 +38,8 @@ export async function runWorkload(
 ): Promise<Sample[]> {
   const options = { env: { ...process.env, ...environment }, timeout: 3_600_000 };
   const { stdout } = await run("python3", [sibling("workload.py"), step, directory], options);
+  // A whole run takes many minutes, so show each round as it ends.
+  process.stderr.write(`${step} ${directory}\n${stdout}`);
   return stdout.split("\n").flatMap((line) => (line === "" ? [] : (JSON.parse(line) as Sample)));
 }
 

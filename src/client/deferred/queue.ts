@@ -16,7 +16,7 @@ import type { Effects, Overlay } from "./overlay.ts";
 import { Salvage } from "./salvage.ts";
 
 /** How long the first change of a batch waits for others. */
-const batchDelayMs = 85;
+export const batchDelayMs = 85;
 /** These limits bound memory, and the time that a recall has to wait. */
 const maxChanges = 512;
 const maxBytes = 16 * 1024 ** 2;

@@ -62,7 +62,7 @@ async function epochs(system: System): Promise<Sample[]> {
   await runWorkload("dataset", dataset);
   await system.settle();
   const samples: Sample[] = [];
-  for (const _ of rounds) {
+  for (let left = rounds.length; left > 0; left--) {
     await system.remount();
     for (const name of ["epoch-cached", "epoch-warm"]) {
       samples.push({ ...(await runWorkload("epoch", dataset))[0]!, figure: name });
@@ -155,7 +155,7 @@ function largeEpoch(directory: string, files: number): Promise<Figure[]> {
       await weir.command("fs", "mount", `/${name}`, `file://${join(directory, name)}`);
       await weir.command("fs", "load", `/${name}`);
       const samples: Sample[] = [];
-      for (const _ of rounds) {
+      for (let left = rounds.length; left > 0; left--) {
         await weir.remount();
         samples.push(...(await runWorkload("epoch", join(weir.mountPoint, name), size)));
         peakMib = Math.max(peakMib, (await memoryOf(weir.mount.servers[0]!.pid)).peak);

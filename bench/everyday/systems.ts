@@ -13,9 +13,9 @@ type Environment = Readonly<Record<string, string>>;
 
 export interface System {
   readonly mountPoint: string;
-  start(): Promise<void>;
+  start(): Promise<unknown>;
   /** Replaces the mount, which empties the caches of the client and of the kernel. */
-  remount(): Promise<void>;
+  remount(): Promise<unknown>;
   /** Waits for background work, so that it does not slow down the next measurement. */
   settle(): Promise<void>;
   /** Ends all processes and deletes the data. Synchronous, so that a signal handler can call it. */
@@ -99,8 +99,8 @@ export function seaweedFs(directory: string): System {
   const argsOf = (verb: string) => [sibling("seaweedfs.sh"), verb, directory];
   return {
     mountPoint: join(directory, "mnt"),
-    start: async () => void (await run("bash", argsOf("start"))),
-    remount: async () => void (await run("bash", argsOf("remount"))),
+    start: () => run("bash", argsOf("start")),
+    remount: () => run("bash", argsOf("remount")),
     settle: () => Promise.resolve(),
     destroy: () => void execFileSync("bash", argsOf("stop")),
   };

@@ -35,7 +35,8 @@ describe("A master whose journal fails", function () {
 
   /**
    * Limits the process's file size to `fileBytes` (EFBIG). The default of 128 KiB affects the
-   * journal but not the log file.
+   * journal but not the log file. Leaves the master paused, because a background write could
+   * otherwise end it before the test has sent its calls.
    */
   async function failJournal(session: TestSession, fileBytes = 131_072): Promise<void> {
     for (let round = 0; round < 10; round++) {
@@ -43,6 +44,7 @@ describe("A master whose journal fails", function () {
       await session.send(names.map((name) => createCommand(rootInodeId, name)));
     }
     const { pid } = cluster.masters[0]!;
+    cluster.masters[0]!.pause();
     await promisify(execFile)("prlimit", ["--pid", String(pid), `--fsize=${fileBytes}`]);
   }
 
@@ -60,6 +62,9 @@ describe("A master whose journal fails", function () {
     try {
       const session = await TestSession.open(connection);
       const gone = cluster.masters[0]!.gone();
+      // Connect first. Calls that fail before the connection exists are known not to be applied.
+      const read = { path: "/", consistency: "linearizable" } as const;
+      await client.call(masterApi.resolve, read, { deadlineMs });
       await failJournal(session);
 
       // Start a feed, and send commands before, during and after the failing journal write.
@@ -70,8 +75,8 @@ describe("A master whose journal fails", function () {
         const request = { session: session.id, sequence, acknowledgedBelow: 0, atomic: false };
         held.push(client.call(masterApi.mutate, { ...request, commands }, { deadlineMs }));
       }
-      const read = { path: "/", consistency: "linearizable" } as const;
       held.push(client.call(masterApi.resolve, read, { deadlineMs }));
+      cluster.masters[0]!.resume();
       const ends = await Promise.allSettled(held);
 
       const commands = ends.slice(1, -1);
@@ -107,6 +112,7 @@ describe("A master whose journal fails", function () {
       const session = await TestSession.open(connection);
       const gone = cluster.masters[0]!.gone();
       await failJournal(session, 16);
+      cluster.masters[0]!.resume();
       await assert.rejects(session.send([createCommand(rootInodeId, "more")], 5000));
       const status = await gone;
       assert(status !== null && status !== 0, `status ${String(status)}`);

@@ -24,7 +24,7 @@ export interface ConnectBlocksOptions extends NatsAccess {
   readonly credit?: Partial<CreditOptions> | undefined;
 }
 
-/** Callbacks for the events of an inbox. */
+/** Callbacks for the messages and failures that arrive on a stream's NATS reply subject. */
 export interface InboxHandler {
   message(body: Uint8Array): void;
   /** The destination subject has no subscriber. */

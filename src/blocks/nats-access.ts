@@ -20,7 +20,7 @@ interface NatsSecurity {
 
 const connectTimeoutMs = 2000;
 
-/** Returns the library's options for one connection attempt, with the CAs trusted right now. */
+/** Returns the NATS client options for one connection attempt, using the currently trusted CAs. */
 export function natsOptions(
   urls: readonly string[],
   credentials: Credentials | undefined,

@@ -12,7 +12,7 @@ import type { BatchContents, BatchRead, BlockService } from "./types.ts";
 /** Limits of one batch. The header of the response must fit in `headerReserveBytes`. */
 export const maxReadBatchFiles = 128;
 export const maxReadBatchBytes = 512 * 1024;
-/** Batches that a worker serves at once, which bounds their buffers. */
+/** Maximum number of batch reads that a worker serves concurrently. This limits buffer memory. */
 const maxRunning = 128;
 const operation = "Cannot read a batch of block files";
 
@@ -39,7 +39,10 @@ export async function readBatch(
   });
 }
 
-/** Returns the function that answers a worker's batches. It rejects a batch that it refuses. */
+/**
+ * Returns the worker's handler for batch reads. The handler throws if a batch has too many files,
+ * or if too many batches are already running.
+ */
 export function batchReadServer(service: BlockService) {
   let running = 0;
   return async ({ files, token }: BatchRead, stream: ServerStream): Promise<void> => {

@@ -14,7 +14,7 @@ const aliveMs = 1000;
 const defaultAttemptTimeoutMs = 300_000;
 
 export class ServerStream {
-  /** Receives the messages after the request, except keep-alives and cancellations. */
+  /** Called for each further message from the client, except keep-alives and cancellations. */
   onMessage: (message: Message) => void = () => undefined;
   readonly #connection: BlockConnection;
   readonly #inbox: string;

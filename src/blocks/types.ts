@@ -62,7 +62,10 @@ export interface WholeBlockFile {
   readonly bytes: Uint8Array;
 }
 
-/** New block files for reserved inode ids, within the limits in put.ts. */
+/**
+ * A request to store several small, new block files in one message. Their inodes do not exist yet:
+ * the client has only reserved the ids. See put.ts for the size limits.
+ */
 export interface BlockPut {
   readonly files: readonly WholeBlockFile[];
   readonly token: BlockToken | undefined;
@@ -73,8 +76,9 @@ export interface BlockService {
   /** Reads those block files of a batch that are cached and intact. */
   readBatch?(request: BatchRead, signal: AbortSignal): Promise<BatchContents>;
   /**
-   * Reads a block. With `demand` there is no read-ahead and buffers are reused; otherwise the
-   * caller may keep the chunks.
+   * Yields the requested bytes of a block in chunks. If `demand` is given, each chunk is read only
+   * when the reader can accept it, and its buffer is reused. Otherwise the caller may keep the
+   * chunks.
    * @throws WeirError `NotFound` if the block is not cached and the request has no `ufs`
    */
   read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array>;
@@ -86,14 +90,19 @@ export interface BlockService {
     blockFile: BlockFileId,
     options: { resumeAt: number; token?: BlockToken | undefined },
   ): Promise<BlockFileSink>;
-  /** Stores dirty block files, unsynced. Never changes one that exists; a repeat succeeds. */
+  /**
+   * Stores small, complete block files as unpersisted data, without fsync. It never changes an
+   * existing block file, and repeating a request succeeds.
+   */
   putWhole?(request: BlockPut): Promise<void>;
 }
 
 /** A block file being written on this worker. */
 export interface BlockFileSink {
   readonly length: number;
-  /** Returns the token for the next worker of the chain. */
+  /**
+   * Returns the access token for forwarding the data to the next worker in the replication chain.
+   */
   downstreamToken?(): BlockToken;
   append(chunk: Uint8Array): Promise<void>;
   /** Makes appended bytes readable. With `sync`, also fsyncs them on a disk tier. */
@@ -148,7 +157,10 @@ export interface BlockClient {
       silenceMs?: number | undefined;
     },
   ): Promise<BlockFileWriter>;
-  /** Stores small block files on one worker. Where this is absent, callers use streams. */
+  /**
+   * Stores small, complete block files on one worker with a single request. If an implementation
+   * lacks this method, callers use `openBlockFile` instead.
+   */
   readonly putWhole?: ((worker: WorkerId, request: BlockPut) => Promise<void>) | undefined;
   close(): Promise<void>;
 }

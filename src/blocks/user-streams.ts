@@ -15,9 +15,8 @@ export class UserStreams {
   #count = 0;
 
   /**
-   * Runs `serve`, counting it against the user's stream limit. To write, `serve` must also open a
-   * stream in the pool `writes`. That pool only limits the user's concurrent writes, in a way that
-   * cannot deadlock replication chains.
+   * Runs `serve`, counting it against the user's stream limit. `serve` receives a pool that limits
+   * this user's concurrent writes, and must open a stream in that pool before it writes.
    * @throws WeirError `Busy` if there are too many streams
    */
   async run(user: string, serve: (writes: CreditPool) => Promise<void>): Promise<void> {

@@ -1,6 +1,6 @@
 /**
- * Lets every Weir path on the command line be a path in a local mount. Commands declare a Weir
- * path by its placeholder, such as `<path>`, and receive it already translated.
+ * Translates command-line paths under a local FUSE mount (/mnt/weir/a) to namespace paths (/a)
+ * before a command runs. This applies to arguments and options with a placeholder such as `<path>`.
  */
 import type { Argument, Command, Option } from "commander";
 import type { WeirClient } from "../client/client.ts";
@@ -9,10 +9,13 @@ import { attempt } from "./attempt.ts";
 import { type CliContext, configOf } from "./context.ts";
 import { type Follow, MountPaths } from "./fuse-mounts/mount-paths.ts";
 
-/** Marks a path as a namespace path, even if a local mount has the same path. */
+/** A prefix that turns off translation: `weir:/a` always means /a in the Weir namespace. */
 export const namespacePrefix = "weir:";
 
-/** A link into a mount must not make these commands remove or move the link's target. */
+/**
+ * Commands that do not follow an operand that is a symbolic link. Otherwise a local link pointing
+ * into a mount would make them remove or move the file that it points to.
+ */
 const removing = ["rm", "mv", "unmount"];
 /** These commands can act on a link inside a mount, and decide themselves whether to follow it. */
 const actOnLinks = ["stat", "test", "cp", "ln", "chown", "chgrp", "mkdir", "mkfifo", "mknod"];
@@ -41,7 +44,7 @@ export async function translateOperands(context: CliContext, command: Command): 
   let client: WeirClient | undefined;
   const connect = async () => (client ??= await context.connect(configOf(context, command.opts())));
   const paths = new MountPaths(mounts, connect);
-  // The target of a symbolic link is stored as it is written.
+  // For `ln -s`, translate only the new link's path. Its target is stored exactly as typed.
   const isSymbolic = name === "ln" && command.opts()["symbolic"] === true;
   const { targetDirectory, exchange } = command.opts();
   const movesInto = name === "mv" && targetDirectory === true && exchange !== true;
@@ -53,7 +56,8 @@ export async function translateOperands(context: CliContext, command: Command): 
     for (const operand of isSymbolic ? operands.slice(-1) : operands) {
       const { text, set } = operand;
       if (text.startsWith(`${namespacePrefix}/`)) set(text.slice(namespacePrefix.length));
-      // An empty string is usually an unset variable, and must not mean the working directory.
+      // Leave an empty operand alone. It usually comes from an unset shell variable, and
+      // translating it would yield the working directory.
       else if (text !== "" && mounts.some(isWeirMount)) {
         set(await attempt(["use", text], () => translate(operand)));
       }

@@ -72,7 +72,7 @@ export interface OpenOptions {
   /** Every write goes to the end of the file, whatever its offset. */
   readonly append?: boolean | undefined;
   readonly truncate?: boolean | undefined;
-  /** Continues a draft (an unfinished create or overwrite) that this client's session has begun. */
+  /** Set to continue an unfinished create or overwrite that this client's session began earlier. */
   readonly draft?: FileStatus["draft"];
   /**
    * Set when opening by name. If the inode has been unlinked since the lookup, the open fails with
@@ -96,7 +96,10 @@ export interface OpenOptions {
 }
 
 export interface CreateOptions extends Ownership {
-  /** With `exclusive`, creates the file without a name. Closing it before `publish` discards it. */
+  /**
+   * Creates the file without a name, like O_TMPFILE. Requires `exclusive`. The file is discarded on
+   * close unless `publish` has given it a name.
+   */
   readonly unnamed?: boolean | undefined;
   /** Fail with `AlreadyExists` when the name is taken; otherwise the existing file is opened. */
   readonly exclusive: boolean;
@@ -127,7 +130,7 @@ export interface NodeOptions extends Ownership {
 export type SymlinkOptions = Readonly<{ target: string; uid: number; gid: number }>;
 export type XattrMode = "set" | "create" | "replace";
 
-/** Smaller files are not worth reading through a `LocalFile`. */
+/** Minimum file size for which direct access to a local worker's block file is worth setting up. */
 export const minLocalFileBytes = 256 * 1024;
 
 /** A file on this machine that contains exactly one version of a Weir file. */
@@ -212,8 +215,8 @@ export interface FileHandle {
    */
   localFile(): Promise<LocalFile | undefined>;
   /**
-   * Leases the first block from a co-located worker to speed up the first read. Loads nothing,
-   * waits at most a few milliseconds and never rejects.
+   * Speeds up the first read by taking a lease on the first block, if a co-located worker has it
+   * cached. Waits at most a few milliseconds and never rejects.
    */
   prepareRead(): Promise<void>;
   /** Punches a hole at [from, to) without changing the size. @throws WeirError as `write` */
@@ -224,9 +227,9 @@ export interface FileHandle {
    */
   seek(offset: number, whence: "data" | "hole"): Promise<number | undefined>;
   /**
-   * Publishes earlier writes to other clients and releases the write lease. An overwrite normally
-   * replaces the UFS object only at `sync` or `close`. For a write-through file that this handle
-   * wrote, `flush` replaces it too, unless `isLastClose` returns false.
+   * Makes earlier writes visible to other clients and releases the write lease. If this handle has
+   * overwritten a write-through file, also replaces the UFS object, unless `isLastClose` returns
+   * false. Other overwrites reach the UFS only after `sync` or `close`.
    */
   flush(isLastClose?: () => Promise<boolean>): Promise<void>;
   /**

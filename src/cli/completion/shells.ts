@@ -1,7 +1,7 @@
 /**
- * The shells' side of completion. Each script pipes the line up to the cursor to `weir __complete`.
- * The answer is `files` or `words`, and then one candidate per line. No script evaluates the line
- * or the answer, because other users choose the names of files.
+ * Tab completion scripts for bash, zsh and fish. Each pipes the command line up to the cursor to
+ * `weir __complete`, which prints `files` or `words` and then one candidate per line. The scripts
+ * never evaluate that text, because it can contain file names chosen by other users.
  */
 
 export const scripts = {
@@ -54,7 +54,9 @@ export interface Line {
   readonly isEscaped: boolean;
 }
 
-/** Splits an incomplete command line. Shell parsers in libraries reject an open quote. */
+/**
+ * Splits a partly typed command line into words. Unlike library parsers, accepts unclosed quotes.
+ */
 export function splitLine(text: string): Line {
   const words: string[] = [];
   let word: string | undefined;
@@ -95,7 +97,8 @@ export function candidateLine(
   replaced: string,
   { rest, description }: Candidate,
 ): string | undefined {
-  // Control characters could act on the terminal, and would break the answer's format.
+  // Skip candidates with control characters, which the terminal might interpret and which would
+  // break the output format of one candidate per line.
   if (/[\p{Cc}\p{Bidi_Control}]/u.test(rest)) return undefined;
   const word = line.words.at(-1)! + rest;
   if (shell === "fish") return description ? `${word}\t${description}` : word;

@@ -1,4 +1,4 @@
-/** The checks of this machine, which need no running cluster. */
+/** The `weir doctor` checks that examine this machine and need no running cluster. */
 import { readFileSync, statSync } from "node:fs";
 import { statfs } from "node:fs/promises";
 import { waitAtMost } from "../../lib/clock.ts";
@@ -12,7 +12,9 @@ import type { Results } from "./report.ts";
 
 const diskTimeoutMs = 3000;
 
-/** Returns the configuration and its path, as far as they could be determined. */
+/**
+ * Checks the configuration, and returns it with its path. Each is undefined if it is unavailable.
+ */
 export function checkConfiguration(
   results: Results,
   place: ConfigPlace,
@@ -44,8 +46,8 @@ export function checkConfiguration(
 }
 
 /**
- * Checks every Weir mount on this machine. Only the configured one yields an error, because the
- * others may belong to another cluster.
+ * Checks every Weir mount on this machine. A broken mount is an error if it is at the configured
+ * mount point, and otherwise only a warning, because it may belong to another cluster.
  */
 export async function checkFuseMounts(results: Results, config: Config | undefined): Promise<void> {
   const mounts = await listFuseMounts();
@@ -58,7 +60,7 @@ export async function checkFuseMounts(results: Results, config: Config | undefin
   results.done("mounts", `${countOf(mounts.length, "FUSE mount")} on this machine`);
 }
 
-/** Looks for a full disk, which may be why no master runs. Ignores missing directories. */
+/** Reports full disks, which can keep the masters from starting. Ignores missing directories. */
 export async function checkLocalDisks(
   results: Results,
   { master }: Config,

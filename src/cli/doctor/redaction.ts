@@ -1,6 +1,6 @@
 /**
- * Removes secrets from a support bundle. Weir logs none itself, but logs also quote storage systems
- * and other programs. So this removes both the secrets known here and text that looks like one.
+ * Removes secrets from a support bundle: both the known credentials and any text that looks like a
+ * secret. Weir does not log secrets itself, but its logs quote other programs that might.
  */
 import { readFileSync } from "node:fs";
 import type { Config } from "../../lib/config/config.ts";
@@ -9,7 +9,9 @@ import { withoutCredentials } from "../../rpc/protocol/credentials.ts";
 import { certsLayout } from "../../security/credentials.ts";
 
 const mask = "[redacted]";
-/** Shorter values, such as `true`, would match unrelated text. */
+/**
+ * Shorter secrets are not searched for, because a value such as `true` would match unrelated text.
+ */
 const minSecretLength = 6;
 const secretWord =
   "(?:secret|passw(?:or)?d|token|jwt|signature|authorization|(?:secret|access|api|private|customer)[_-]?key(?:_?id)?)";
@@ -47,14 +49,14 @@ function secretFilesOf({ security, metrics }: Config): string[] {
     try {
       return path === undefined ? [] : [readFileSync(path, "utf8").trim()];
     } catch {
-      // Clients do not have these files.
+      // Skip unreadable files. Client machines, for example, do not have the servers' secrets.
       return [];
     }
   });
 }
 
 export class Redactor {
-  /** Longest first, because one secret may contain another. */
+  /** The strings to redact, longest first, because one secret may contain another. */
   readonly #secrets: readonly string[];
 
   constructor(config: Config | undefined, environment: ConfigPlace["environment"]) {

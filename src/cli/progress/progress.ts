@@ -14,11 +14,11 @@ type Format = { readonly json?: CommonOptions["json"] | false };
 export interface Task {
   /** What the command is doing, such as `Uploading`. */
   readonly label: string;
-  /** `bytes`, or another plural noun. */
+  /** The unit in which work is counted: `bytes`, or another plural noun such as `jobs`. */
   readonly unit?: string;
-  /** Finds the total in the background. It is called again while it returns undefined. */
+  /** Computes the total amount of work in the background. Retried while it returns undefined. */
   readonly total?: (signal: AbortSignal) => Promise<number | undefined>;
-  /** Measures work that runs elsewhere, about once a second. */
+  /** Called about once a second to update the progress of work that runs in another process. */
   readonly poll?: (progress: Progress) => Promise<void>;
 }
 
@@ -76,7 +76,7 @@ export class Progress {
     if (environment["WEIR_PROGRESS"] === "0") this.close();
   }
 
-  /** Sets the given amounts. The first `done` is the baseline of the rate. */
+  /** Updates the progress figures. The rate is measured from the first `done` value reported. */
   update(amounts: Amounts): void {
     if (this.#amounts.done === undefined) this.#estimator.sample(this.#elapsedMs(), amounts);
     Object.assign(this.#amounts, amounts);
@@ -98,7 +98,8 @@ export class Progress {
     for await (const chunk of source) {
       this.add(chunk.length);
       yield chunk;
-      // Short-circuit reads are synchronous, and would keep the timer from ever firing.
+      // Yield to the event loop now and then. Reads from a local worker can be synchronous, and
+      // would otherwise keep the progress timer from firing.
       if (this.#elapsedMs() - this.#yieldedMs < longestTurnMs) continue;
       await setImmediate();
       this.#yieldedMs = this.#elapsedMs();
@@ -119,7 +120,7 @@ export class Progress {
     if (this.#style === "json") this.#stderr.write(`${JSON.stringify({ progress })}\n`);
     else if (this.#style === "lines") this.#stderr.write(`${reportText(progress)}\n`);
     else {
-      // A line that wraps could not be erased.
+      // Cut the line to the terminal's width, because a wrapped line could not be erased later.
       const width = (this.#stderr.columns || 80) - 1;
       this.#stderr.write(eraseLine + reportText(progress).slice(0, width));
       drawn.add(this.#stderr);

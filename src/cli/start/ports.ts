@@ -61,8 +61,9 @@ export async function freePorts(count: number): Promise<number[]> {
 }
 
 /**
- * Returns the environment variable that gives each master, worker and mount a metrics port of its
- * own, by process name. The ports count up from the configured ones, or are free ones with `auto`.
+ * Assigns a separate metrics port to each master, worker and mount. Returns a map from process name
+ * to the environment variable that sets its port. Ports count up from the configured ones; with
+ * `auto`, any free ports are used.
  */
 export async function metricsEnvironments(
   { metrics }: Config,
@@ -94,7 +95,10 @@ export async function autoPorts(masters: number): Promise<ClusterPorts> {
   };
 }
 
-/** Returns the gateway's port. It is never 0, so that links survive a restart of the gateway. */
+/**
+ * Chooses the gateway's port. A configured 0 (any free port) is resolved here, once, so that
+ * dashboard URLs stay valid when the gateway restarts.
+ */
 export async function gatewayPort(choice: "default" | "auto", configured = 19999): Promise<number> {
   return choice === "auto" || configured === 0 ? (await freePorts(1))[0]! : configured;
 }

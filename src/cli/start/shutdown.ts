@@ -54,7 +54,7 @@ interface Running {
   readonly workers: readonly SupervisedChild[];
 }
 
-/** Stops the mount and workers. Without `options` (a failed start), skips write-back. */
+/** Stops the mount and the workers. After a failed start, pass no `options` to skip write-back. */
 export async function stopDataPath(
   cluster: Running,
   options: ShutdownOptions | undefined,

@@ -10,7 +10,7 @@ import { undefinedOn } from "../../lib/errors.ts";
 import { replaceFile } from "../../lib/os/private-files.ts";
 import type { CliContext } from "../context.ts";
 
-/** The admin user to whom the links' tokens belong. */
+/** The admin user that dashboard sign-in links authenticate as. */
 const userName = "weir-owner";
 export const linkTtlMs = 7 * 86_400_000;
 
@@ -19,8 +19,9 @@ export function signInLink(url: string, token: string | undefined): string {
 }
 
 /**
- * Creates a token, and revokes all but the `keep` latest earlier ones. A local cluster also saves
- * it in its private state directory, because no token can be created without a quorum.
+ * Creates an admin token for a sign-in link, and revokes older ones except the newest `keep`. For a
+ * local cluster, also saves the token in the state directory, so that a link is still available
+ * when the masters have no quorum and cannot issue tokens.
  */
 export async function createOwnerToken(
   context: CliContext,
@@ -63,7 +64,8 @@ function saveToken(layout: Layout, token: string): void {
   try {
     replaceFile(tokenFile(layout), token);
   } catch {
-    // The link works without its saved copy, and is most needed when a disk is full.
+    // Ignore the failure. The token works even if it is not saved, and a full disk must not keep
+    // the administrator out of the dashboard.
   }
 }
 

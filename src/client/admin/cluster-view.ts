@@ -15,7 +15,7 @@ import { type Credentials, loadCredentials } from "../../security/credentials.ts
 export interface MasterView {
   readonly name: string;
   readonly address: string;
-  /** `unreachable`: the status request failed with `error`. */
+  /** The master's Raft role, or `unreachable` if the status request failed (see `error`). */
   readonly role: "leader" | "follower" | "candidate" | "learner" | "unreachable";
   readonly term: number | undefined;
   readonly appliedIndex: number | undefined;
@@ -113,7 +113,10 @@ export async function statusOf(
   }
 }
 
-/** Asks the configured masters for their status or, with `followsMembership`, the current ones. */
+/**
+ * Asks each master for its status. With `followsMembership`, reports on the cluster's current
+ * members instead of the masters listed in the configuration.
+ */
 async function askMasters(
   connection: MasterConnection,
   config: Config,
@@ -146,8 +149,8 @@ async function askMasters(
 }
 
 /**
- * Like `viewCluster`, but reuses a connection, for polling. `followsMembership` suits processes
- * that keep running while masters are added and removed.
+ * Like `viewCluster`, but uses an existing connection. With `followsMembership`, it shows the
+ * cluster's current masters instead of the configured ones, which long-running processes need.
  */
 export async function viewThrough(
   connection: MasterConnection,
@@ -210,7 +213,10 @@ function throwIfAuthenticationFailed(response: unknown): void {
   if (response instanceof WeirError && response.code === "Unauthenticated") throw response;
 }
 
-/** Keeps the earliest report of each term, because a restarted master sees its leader late. */
+/**
+ * Merges the masters' election reports, keeping the earliest one for each term. It is the most
+ * accurate, since a master that was down learns of the election only after it restarts.
+ */
 function firstSightings(reports: Election[]): Election[] {
   reports.sort((a, b) => b.term - a.term || a.atMs - b.atMs);
   return reports.filter(({ term }, index) => term !== reports[index - 1]?.term);

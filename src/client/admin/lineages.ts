@@ -89,7 +89,9 @@ export class Lineages {
     }
   }
 
-  /** Examines the next `limit` lineages, and returns the visible ones that have all of `labels`. */
+  /**
+   * Scans the next `limit` jobs, and returns those that the caller may see and that have `labels`.
+   */
   page(request: { after: LineageId | undefined; limit: number; labels: Job["labels"] }) {
     return this.#paths.read(masterApi.lineages, request);
   }
@@ -108,7 +110,10 @@ export class Lineages {
     return this.#paths.read(masterApi.jobStatuses, { inode, lineage, limit });
   }
 
-  /** Returns the active reruns of jobs with lost outputs, then the current leader's recent ones. */
+  /**
+   * Lists recomputations of lost files: those in progress, then recent ones under the current
+   * leader.
+   */
   async recoveries(): Promise<readonly RecoveryInfo[]> {
     return (await this.#paths.read(masterApi.recoveries, {})).recoveries;
   }

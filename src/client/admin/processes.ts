@@ -18,8 +18,8 @@ import { isRefusal, type ListedProcess, listProcesses } from "./process-list.ts"
 
 export type ProcessInfo = Infer<typeof processApi.processInfo.response> & {
   /**
-   * How far the process's clock is certainly ahead of ours (negative: behind). A difference that
-   * the round trip could explain counts as 0.
+   * How far the process's clock is ahead of ours (negative if behind). This is a conservative
+   * figure: any difference that network delay could explain is left out.
    */
   readonly clockSkewMs: number;
 };
@@ -34,9 +34,9 @@ export interface Setting {
 export interface LogPage {
   /** Oldest first. */
   readonly records: LogRecord[];
-  /** Pass it as `after` to continue, even if the process has restarted. */
+  /** Pass this as `after` to get the next log lines. It stays valid if the process restarts. */
   readonly cursor: string;
-  /** Lines after the given cursor that the process no longer had. */
+  /** Number of log lines that were missed because the process had already discarded them. */
   readonly dropped: number;
   readonly level: LogLevel;
 }
@@ -71,7 +71,7 @@ export class Processes {
     if (typeof process !== "string") return process;
     const all = await this.list();
     const exact = all.find(({ id }) => id === process);
-    // `worker-1` must never select `worker-12`.
+    // Only gateways and mounts match by id prefix, so that `worker-1` never selects `worker-12`.
     const isPrefixOf = ({ id, kind }: ProcessEntry) =>
       process === kind || (isRelayed(kind) && id.startsWith(process));
     const matches = exact ? [exact] : all.filter(isPrefixOf);
@@ -160,8 +160,8 @@ export class Processes {
     try {
       return await client.call(method, addressed, { deadlineMs: callDeadlineMs });
     } catch (cause) {
-      // The masters accepted our credential for the list, so a failed authentication points to this
-      // one process, for example to its expired certificate.
+      // Report an authentication failure as `Unavailable` too. The masters have accepted our
+      // credential, so the fault lies with the target process, whose certificate may have expired.
       if (!hasCode(cause, "Unavailable", "DeadlineExceeded", "Unauthenticated")) throw cause;
       const { message, outcome } = cause;
       throw new WeirError("Unavailable", `Cannot reach ${id}: ${message}`, { cause, outcome });

@@ -3,7 +3,7 @@ import type { MasterConnection } from "../../rpc/discovery/master-connection.ts"
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { TrafficSample } from "../../rpc/protocol/traffic.ts";
 
-/** How long after a UFS fetch the reads that caused it may be counted. */
+/** Workers prefetch from the UFS, so a cache miss is matched with reads up to this much later. */
 const prefetchLeadMs = 3000;
 
 export interface StatsSample {
@@ -27,7 +27,7 @@ export interface ClusterStats {
    * Seconds without a leader are missing.
    */
   readonly samples: StatsSample[];
-  /** Over the whole history, regardless of `afterMs`. Null if nothing was read. */
+  /** The hit rate over all retained samples, even those before `afterMs`. Null without reads. */
   readonly cacheHitRate: number | null;
   /** The current size of the files that are not yet in the UFS. */
   readonly unpersistedBytes: number;
@@ -73,8 +73,8 @@ function ratesOf(samples: readonly TrafficSample[]): StatsSample[] {
 }
 
 /**
- * Returns each sample's hit rate. Workers fetch ahead of readers, so misses in excess of one
- * second's reads are charged to the reads that follow.
+ * Returns each sample's cache hit rate. Because of prefetching, a sample can have more bytes missed
+ * than read. The excess is carried over to the following samples.
  */
 export function hitRatesOf(samples: readonly TrafficSample[]): (number | null)[] {
   let misses: { timeMs: number; bytes: number }[] = [];

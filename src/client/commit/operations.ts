@@ -1,11 +1,13 @@
-/** The operations that `Commits` executes. */
+/**
+ * Types of the namespace changes, such as new files and renames, that a client commits in batches.
+ */
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { FileStatus, Timestamp, WriteType } from "../../rpc/protocol/namespace.ts";
 import type { NewFileChange, ReservedId } from "../../rpc/protocol/reserved-inodes.ts";
 import type { Ownership } from "../file-system.ts";
 
-/** An inode id for one new inode. It is void once its session has expired. */
+/** An inode id reserved in advance for a new file. It becomes invalid if the session expires. */
 export interface ReservedInode extends ReservedId {
   readonly session: SessionId;
 }
@@ -22,9 +24,11 @@ export interface NewFile extends NewEntry {
   readonly writeType?: WriteType | undefined;
   /** The whole content. It must not change until the commit has ended. */
   readonly data: Uint8Array;
-  /** Later chmod, chown and setxattr calls in their order, at most `maxNewFileChanges`. */
+  /**
+   * The chmod, chown and setxattr calls made since creation, in order. At most `maxNewFileChanges`.
+   */
   readonly changes: readonly NewFileChange[];
-  /** The file's final times, as programs have seen or set them. */
+  /** The timestamps to store, which applications may already have read or set before the commit. */
   readonly times: Pick<FileStatus, "atime" | "mtime" | "ctime">;
 }
 
@@ -32,15 +36,16 @@ export interface NewNode extends NewEntry {
   readonly kind: "createNode";
   readonly fileKind: "directory" | "symlink";
   readonly target?: string | undefined;
-  /** The time of creation that programs have seen. */
+  /** The creation time that was reported to applications before the commit. */
   readonly seenAt: Timestamp;
   /** Also asks for an exclusive lease on the new directory. */
   readonly leaseDirectory?: boolean | undefined;
 }
 
 /**
- * A command that is sent as it is. It must not concern a file that is open in `InodeClient`, or
- * rename a directory: those need the extra steps of the `FileSystem` methods.
+ * A command that is sent to the masters unchanged. Do not use it on a file that this client has
+ * open, or to rename a directory. Those cases need extra steps, which the `FileSystem` methods
+ * take.
  */
 type PlainCommand = Extract<
   ClientCommand,

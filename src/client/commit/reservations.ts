@@ -1,7 +1,8 @@
 /**
- * The client's supply of reserved inode ids, and the block tokens for their data.
+ * Reserves ranges of inode ids from the masters, so that the client can store a new file's data
+ * before the file is committed. Also fetches the access tokens for storing that data.
  *
- * Invariant: a reservation is released only when every id taken from it has been settled.
+ * Invariant: a range is released only after every id taken from it has been used or abandoned.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -13,7 +14,10 @@ import type { BlockToken } from "../../security/block-tokens.ts";
 import type { Session } from "../session.ts";
 import type { ReservedInode } from "./operations.ts";
 
-/** A worker confirms a token with the masters once it is two seconds old, so renew it earlier. */
+/**
+ * Age at which an access token is renewed. Once a token is two seconds old, workers check it with
+ * the masters, which costs an extra request.
+ */
 const tokenAgeMs = 1200;
 
 interface Reservation {
@@ -63,13 +67,18 @@ export class Reservations {
     if (held?.unsettled.delete(inode) === true && isSpent(held)) this.#release(held);
   }
 
-  /** Takes no more ids from this id's reservation, so that data stored in vain is freed soon. */
+  /**
+   * Stops handing out ids from the range that contains this id. The range is then released sooner,
+   * which frees any data stored for files that were never committed.
+   */
   retire({ writeId }: ReservedInode): void {
     const held = this.#held.get(writeId);
     if (held !== undefined) held.next = held.end;
   }
 
-  /** Returns a recent token for the unused ids of a reservation; undefined without security. */
+  /**
+   * Returns a fresh access token for writing data under reserved ids. Undefined if security is off.
+   */
   async token(writeId: WriteId): Promise<BlockToken | undefined> {
     const { masters, clock, operationTimeoutMs: deadlineMs } = this.#options;
     const held = this.#held.get(writeId);
@@ -89,7 +98,7 @@ export class Reservations {
   }
 
   async #reserve(): Promise<void> {
-    // Repeat the releases that have failed.
+    // Retry releasing used-up reservations whose earlier release failed.
     for (const held of this.#held.values()) if (isSpent(held)) this.#release(held);
     const client = this.#options.session;
     const session = await client.ensure();

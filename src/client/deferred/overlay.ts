@@ -1,7 +1,8 @@
 /**
- * The names and attributes that uncommitted changes have produced. They hide the committed state.
+ * Holds the directory entries and attributes that result from this client's uncommitted changes.
+ * They take precedence over the committed state.
  *
- * Invariant: an inode or name stays here until every change that touched it has ended.
+ * Invariant: an inode or name stays here until every change to it has been committed or has failed.
  */
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
@@ -34,7 +35,7 @@ export class Overlay {
     return child ?? (this.#created.has(place.parent) ? "absent" : undefined);
   }
 
-  /** Returns where an inode was created, unless that has been committed. */
+  /** Returns the parent and name of a new inode, or undefined once its creation is committed. */
   originOf(inode: InodeId): PathPlace | undefined {
     return this.#created.get(inode);
   }
@@ -45,7 +46,7 @@ export class Overlay {
     if (created !== undefined) this.#created.set(created.inode, created);
   }
 
-  /** Replaces the status of an inode that is already here. */
+  /** Replaces the status of an inode that is already in the overlay. */
   update(status: FileStatus): void {
     this.#statuses.add(status.inode, status);
     this.#statuses.remove(status.inode);
@@ -62,7 +63,7 @@ function keyOf({ parent, name }: PathPlace): string {
   return `${parent}/${name}`;
 }
 
-/** Keeps the latest value of a key until the key was removed as often as it was added. */
+/** A map with reference-counted keys. A key stays until each `add` has had a matching `remove`. */
 export class CountedMap<K, V> {
   readonly #entries = new Map<K, { readonly value: V; count: number }>();
 

@@ -1,10 +1,11 @@
 /**
- * Commits deferred changes: each one at once, or with `writeback` in order and in batches.
+ * Commits a mount's pending changes to the masters. By default each change is sent immediately.
+ * With the `writeback` mount option the queue is ordered: changes are sent in order, in batches.
  *
  * Invariants of an ordered queue
  * 1. One batch is in flight at a time, so a crash loses only the newest changes.
- * 2. After a failure, no queued change removes or replaces a file: the program may have removed it
- *    only because it took the failed change for done, as in `cp a b && rm a`.
+ * 2. After a change fails, queued changes that would remove or replace a file are cancelled.
+ *    Otherwise `cp a b && rm a` would delete `a` even though the copy was never committed.
  */
 import { type Clock, waitAtMost } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -17,7 +18,10 @@ import { Salvage } from "./salvage.ts";
 
 /** How long the first change of a batch waits for others. */
 export const batchDelayMs = 85;
-/** These limits bound memory, and the time that a recall has to wait. */
+/**
+ * Limits on the queue's size. They bound memory use, and also how long another client waits when it
+ * needs one of our directory leases, since queued changes must be committed first.
+ */
 const maxChanges = 512;
 const maxBytes = 16 * 1024 ** 2;
 
@@ -25,7 +29,7 @@ export interface Change {
   /** The client of the user who made the change. */
   readonly client: InodeClient;
   readonly operation: Operation;
-  /** They are removed from the overlay when the change has ended. */
+  /** The names and attributes to show locally until the change is committed or fails. */
   readonly effects: Effects;
   /** Commits the operation, if it cannot be part of a batch. */
   readonly commitAlone?: (() => Promise<void>) | undefined;
@@ -44,7 +48,7 @@ interface QueueOptions {
   readonly isOrdered: boolean;
   readonly operationTimeoutMs: number;
   readonly onFailure: (effects: Effects, error: WeirError) => void;
-  /** Called when the queue has become empty, or has ceased to be. */
+  /** Called whenever the value of `isEmpty` changes. */
   readonly onEmptyChanged: () => void;
 }
 
@@ -57,7 +61,10 @@ export class CommitQueue {
   #waiters = 0;
   #isCommitting = false;
   #cancelTimer: (() => void) | undefined;
-  /** Set from a failure until the ordered queue is empty. */
+  /**
+   * Rescues the data of new files that could not be committed. In an ordered queue, it is set from
+   * the first failure until the queue is empty.
+   */
   #salvage: Salvage | undefined;
 
   constructor(options: QueueOptions) {
@@ -73,7 +80,10 @@ export class CommitQueue {
     return this.#changes.length >= maxChanges || this.#bytes >= maxBytes;
   }
 
-  /** The overlay may show the effects of a change that has failed. */
+  /**
+   * Whether a change has failed since the queue was last empty. If so, the local view of
+   * uncommitted changes may be wrong.
+   */
   get hasFailed(): boolean {
     return this.#salvage !== undefined;
   }
@@ -131,7 +141,7 @@ export class CommitQueue {
     this.#cancelTimer?.();
     this.#cancelTimer = undefined;
     this.#isCommitting = true;
-    // A request has one caller.
+    // End the batch before another user's change, because a request carries only one identity.
     const end = this.#changes.findIndex(
       (each) => this.hasFailed || each.client !== first.client || each.commitAlone !== undefined,
     );
@@ -141,7 +151,7 @@ export class CommitQueue {
     });
   }
 
-  /** Ends at least the first change of the batch. Never rejects. */
+  /** Commits a batch up to its first failure; later changes stay queued. Never rejects. */
   async #commit(batch: readonly Queued[]): Promise<void> {
     const { client, operation, commitAlone } = batch[0]!;
     let done = 0;
@@ -157,7 +167,8 @@ export class CommitQueue {
         this.#end(batch[0]!, undefined);
         return;
       }
-      // Programs were told that queued changes succeeded, so an outage must not discard them.
+      // An ordered queue keeps retrying during an outage, because applications were already told
+      // that these changes succeeded.
       const { commits } = this.isOrdered ? client.patient : client;
       const { statuses, error } = await commits.commitInOrder(batch.map((each) => each.operation));
       for (const status of statuses) this.#end(batch[done++]!, status);

@@ -33,7 +33,10 @@ export interface FileHost {
   readonly defaultWriteType: WriteType;
   /** Fetches the status from the masters, bypassing the cache. */
   freshStatus(inode: InodeId): Promise<FileStatus>;
-  /** Like `freshStatus`, but a directory lease may answer. Persistence may then be outdated. */
+  /**
+   * Like `freshStatus`, but uses the cached status if a directory lease guarantees that the content
+   * is unchanged. Its `persistence` field may then be outdated.
+   */
   currentStatus(inode: InodeId): Promise<FileStatus>;
   truncate(inode: InodeId, size: number, holder: object): Promise<FileStatus>;
   /** Waits until the UFS has this version or a later one. */
@@ -176,8 +179,8 @@ export class OpenFile implements FileHandle {
   }
 
   /**
-   * Returns the file version that this handle needs, or undefined if it is write-only. A handle
-   * that has not fetched all block locations yet will get those of `latest`, so it needs that one.
+   * Returns the file version that this handle reads, or undefined if it is write-only. Until the
+   * handle has fetched all block locations, this is `latest`, the masters' current version.
    */
   versionRead(latest: number): number | undefined {
     if (!this.#options.read) return undefined;

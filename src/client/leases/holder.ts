@@ -1,9 +1,9 @@
 /**
- * Connects the lease table and the leased listings to the session and the change feed. All callers
- * of a client share one holder.
+ * Keeps a client's directory leases and cached directory listings up to date, using the results of
+ * its own requests and the masters' change notifications. All users of a client share one instance.
  *
  * Invariants
- * 1. A directory has a listing only while its lease has been held without interruption.
+ * 1. A directory's listing is cached only while its lease has been held without interruption.
  * 2. Nothing is cached while a command with an unknown outcome can still take effect.
  */
 import type { Clock } from "../../lib/clock.ts";
@@ -26,19 +26,22 @@ const sweepIntervalMs = 2000;
 const idleExclusiveMs = 5000;
 const idleMs = 300_000;
 /**
- * The idle time that applies when the cache is nearly full. Directories in use are never evicted
- * for others, so a scan of more than the cache holds still gets hits for the part that fits.
+ * When the cache is nearly full, directory leases are released after this much idle time. Only idle
+ * directories are evicted, so a scan that exceeds the cache still gets hits for the part that fits.
  */
 const idleWhenFullMs = 20_000;
 const nearlyFull = 0.9;
-/** Larger files are opened through the masters, which costs little beside reading them. */
+/**
+ * Largest file that can be opened from cached metadata under a directory lease. For larger files, a
+ * request to the masters costs little compared with reading the data.
+ */
 export const maxLeasedOpenBytes = 1024 ** 2;
 
 interface HolderOptions {
   readonly masters: Pick<MasterConnection, "call">;
   readonly session: Pick<Session, "current" | "mutate">;
   readonly clock: Clock;
-  /** Maximum number of names in all listings. */
+  /** Maximum total number of entries in the cached directory listings. */
   readonly capacity: number;
 }
 
@@ -47,7 +50,7 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
   readonly listings = new Listings();
   readonly ownChanges: OwnChanges;
   readonly demand: Demand;
-  /** The page that is being fetched for each directory. */
+  /** The request in flight for the next page of each directory's listing. */
   readonly loading = new Map<InodeId, Promise<boolean>>();
   readonly #options: HolderOptions;
   /** The highest sequence number of a request that failed and may still be applied. */
@@ -81,12 +84,17 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
     return isLeased || this.table.size < maxLeasesPerSession;
   }
 
-  /** Records attributes that were read at a log index. */
+  /**
+   * Updates the cached attributes with a status that a master returned at Raft log index `index`.
+   */
   onStatus(status: FileStatus, index: number): void {
     this.listings.update(status.inode, status, positionOfRead(index));
   }
 
-  /** Keeps the layout of a small file in one piece. Compaction never moves such data. */
+  /**
+   * Caches the block locations of a small file that consists of a single extent. This is safe
+   * because compaction never moves the data of such a file.
+   */
   onLayout(layout: FileLayout, token: BlockToken | undefined = layout.tokens?.[0]): void {
     const { inode, size } = layout.status;
     if (size > maxLeasedOpenBytes || (layout.segments[0]?.length ?? 0) !== size) return;
@@ -105,7 +113,8 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
       const isOlder = entry?.state === "current" && entry.position <= positionOfRead(index - 1);
       if (isOlder && entry.touchedIndex < index) entry.state = "lagging";
     }
-    // The result of a command does not identify a directory that it removed or replaced.
+    // Invalidate the cached attributes of directories whose name changed or was removed. This is
+    // needed even for our own rmdir or rename, whose result does not identify the removed inode.
     for (const [, child] of links) {
       const self = this.listings.of(child)?.self;
       const position = positionOfRead(index - 1);
@@ -165,20 +174,24 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
     this.table.clear();
   }
 
-  /** Applies this client's access times, so that they are not sent again. */
+  /** Copies committed atime updates into the cache, so that later reads do not send them again. */
   #touch({ reads }: CommandOf<"touchAtimes">, position: number): void {
     const wallMs = this.#options.clock.wallMs();
     for (const { inode, agoMs } of reads) {
       const entry = this.listings.covered(inode);
       if (entry === undefined || entry.state === "unknown" || entry.position > position) continue;
       const atime = timestampAt(wallMs - agoMs);
-      // Keep the position, since the result of an earlier command may still be on its way.
+      // Do not advance the entry's log position. The result of an earlier command may still arrive,
+      // and would then be ignored as outdated.
       entry.update(fileStatus.with(entry.status, { atime }), entry.position);
       entry.touchedIndex = indexOfPosition(position as Position);
     }
   }
 
-  /** Sends an empty request, after which the masters reject the abandoned ones. */
+  /**
+   * Sends a no-op request. Once it is applied, the masters reject earlier requests that this client
+   * has given up on, so caching is safe again.
+   */
   async #fence(): Promise<void> {
     this.#isFencing = true;
     await this.#release([]).catch(() => undefined);

@@ -1,10 +1,11 @@
 /**
- * Applies this session's commands to the leased listings, since they recall no lease of its own.
+ * Applies this client's own changes to the directory listings that it caches under leases. The
+ * masters recall a lease only when another client changes the directory.
  *
  * Invariants
- * 1. A command with effects that its result does not describe discards the listings concerned.
- *    So does a result that was overtaken by a later one for the same name or inode.
- * 2. Changes that arrive while a page is being fetched are applied again on top of that page.
+ * 1. The affected listings are discarded if a command's result does not describe all of its
+ *    effects, or if results for the same name or inode arrive out of order.
+ * 2. Changes that arrive while a page of a listing is being fetched are reapplied to that page.
  */
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -24,7 +25,7 @@ export type ChangeLog = { readonly change: Change; readonly position: number }[]
 
 const maxTracked = 20_000;
 
-/** Commands that change nothing that a lease covers. */
+/** Commands that do not invalidate anything cached under a directory lease. */
 const harmless: ReadonlySet<ClientCommand["kind"]> = new Set([
   ...(["acquireDirectories", "releaseDirectories", "reserveInodes", "releaseInodes"] as const),
   ...(["touchAtimes", "retain", "release", "persist", "lowerHeight"] as const),
@@ -36,17 +37,22 @@ export function isHarmless({ kind }: ClientCommand): boolean {
 }
 
 export class OwnChanges {
-  /** One log for each page that is being fetched. */
+  /** For each listing request in flight, the changes that have arrived since it was sent. */
   readonly logs = new Set<ChangeLog>();
   readonly #listings: Listings;
   readonly #capacity: number;
-  /** The position of the last change of each inode and `directory/name`, or at most `#floor`. */
+  /**
+   * The log position of the latest change to each inode and each `directory/name`. For keys that
+   * were evicted from this cache, `#floor` is an upper bound.
+   */
   readonly #latest = lru<InodeId | string, number>(maxTracked, (position) => {
     this.#floor = Math.max(this.#floor, position);
   });
   #floor = 0;
 
-  /** A listing is discarded if a new name would bring all listings above `capacity` names. */
+  /**
+   * `capacity` limits the total number of cached names. A listing that would exceed it is dropped.
+   */
   constructor(listings: Listings, capacity: number) {
     this.#listings = listings;
     this.#capacity = capacity;
@@ -67,7 +73,7 @@ export class OwnChanges {
     }
   }
 
-  /** Returns whether a result may have arrived that changed the directory after `position`. */
+  /** Returns whether this client may have changed the directory after log position `position`. */
   hasChangedAfter(directory: InodeId, position: number): boolean {
     return position < (this.#latest.peek(`${directory}/`) ?? this.#floor);
   }
@@ -77,7 +83,9 @@ export class OwnChanges {
     this.#record({ kind: "unknown" }, Number.POSITIVE_INFINITY);
   }
 
-  /** Applies the logged changes that a page of `directory`, read at `readAt`, may lack. */
+  /**
+   * Updates a newly fetched listing page with the changes made after its log position, `readAt`.
+   */
   replay(log: ChangeLog, directory: InodeId, readAt: number): void {
     for (const { change, position } of log) {
       const isRelevant = change.kind === "status" || (change.directory ?? directory) === directory;
@@ -85,7 +93,9 @@ export class OwnChanges {
     }
   }
 
-  /** Records a change of `key`, unless a later one is known. */
+  /**
+   * Records that `key` changed at `position`. Returns false instead if it may have changed later.
+   */
   #isLatest(key: InodeId | string, position: number): boolean {
     if (position < (this.#latest.peek(key) ?? this.#floor)) return false;
     this.#latest.set(key, position);
@@ -126,7 +136,7 @@ export class OwnChanges {
 function changesOf(command: ClientCommand, result: CommandResult): Change[] {
   if (isHarmless(command)) return [];
   if (!result.ok) {
-    // Only these can fail after they have done part of their work.
+    // A failed command changes nothing, except that `punch` and `commit` may be partly applied.
     if (command.kind !== "punch" && command.kind !== "commit") return [];
     return [{ kind: "status", inode: command.inode, status: undefined }];
   }

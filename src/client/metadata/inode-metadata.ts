@@ -1,7 +1,8 @@
 /**
- * Reads names and attributes from leased directories, the cache or the masters, for one caller.
+ * Looks up names and attributes on behalf of one user, in the client's caches or on the masters.
  *
- * Invariant: all callers share the cache, so a cached lookup also requires search permission.
+ * Invariant: a cached name is returned only if the user may search its directory. The check is
+ * needed because all users share the cache.
  */
 import type { Config } from "../../lib/config/config.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -124,7 +125,7 @@ export class InodeMetadata {
     return this.leases?.shouldRefresh(inode) === true ? undefined : this.cachedStatus(inode);
   }
 
-  /** Returns a status with the latest content version, from the masters unless a lease has it. */
+  /** Returns an up-to-date status: cached if a directory lease covers it, else from the masters. */
   async currentStatus(inode: InodeId): Promise<FileStatus> {
     return this.leases?.status(inode) ?? this.freshStatus(inode);
   }

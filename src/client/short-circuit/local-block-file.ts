@@ -48,7 +48,8 @@ export class LocalBlockFile {
 
   /** Fills `target` from `position`. Returns false on a short read, disk error or timeout. */
   async read(target: Uint8Array, position: number): Promise<boolean> {
-    // In a pack file, the bytes after `length` belong to other files.
+    // Never read past `length`. Small block files can share one physical file, so the bytes that
+    // follow may belong to another.
     if (this.#retired || position + target.length > this.length) return false;
     if (this.#inMemory) {
       return (
@@ -60,7 +61,7 @@ export class LocalBlockFile {
       const { bytesRead } = await this.#file.read(target, 0, target.length, this.#base + position);
       return bytesRead === target.length;
     } catch {
-      // Fall back to the worker, which diagnoses the disk, or to another replica.
+      // The caller then reads through the worker, which checks its disk, or from another replica.
       return false;
     } finally {
       this.#reads--;

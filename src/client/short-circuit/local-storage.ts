@@ -82,7 +82,7 @@ export class LocalStorage {
   readonly sharing: ColocatedWorkers;
   readonly #clock: Clock;
   readonly #logger: Logger;
-  /** Name of a block file or of a block → its state, in the order of last use. */
+  /** The open block files and blocks by name, least recently used first. */
   readonly #entries = new Map<string, Entry>();
   #stopLooking: (() => void) | undefined;
   #closed = false;
@@ -127,7 +127,7 @@ export class LocalStorage {
       }
       this.#drop(name, known);
     }
-    /** The previous worker's entry, whose replica was missing or too short. */
+    /** The cache entry from the last worker tried, whose replica was missing or too short. */
     let previous: Entry | undefined;
     for (const worker of new Set(locations)) {
       const shared = await this.sharing.prove(worker);

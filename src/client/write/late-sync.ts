@@ -13,7 +13,10 @@ import type { Workers } from "../workers.ts";
 
 /** Block files per RPC. */
 const pageLength = 1000;
-/** Maximum number of failed sync attempts. Concurrent writes could otherwise cause endless ones. */
+/**
+ * Maximum number of failed sync attempts. Without it, concurrent writes could force endless
+ * retries.
+ */
 const maxRounds = 5;
 /** Delay before retrying workers that could not be reached. */
 const retryPauseMs = 200;
@@ -68,7 +71,10 @@ export async function syncDirtyData(inode: InodeId, parts: SyncParts): Promise<n
   }
 }
 
-/** Asks a block file's holders to move it to disk, and returns those that did. Never rejects. */
+/**
+ * Asks the workers that store a block file to move it to disk. Returns those that did; never
+ * rejects.
+ */
 export async function moveToDisk(
   { inode, writeId }: BlockFileId,
   blockFile: DirtyBlockFile,
@@ -107,7 +113,7 @@ async function syncAll(
       else asked.push(writeId);
     }
   }
-  // Refresh a stale worker list, which may be missing some holders.
+  // Refresh the worker list if it is stale, since it may lack workers that store this data.
   await parts.workers.live();
   const round: Round = { synced: new Set(), unreachable: new Set() };
   await Promise.all(

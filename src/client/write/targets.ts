@@ -25,11 +25,13 @@ export interface WriteTargets {
   readonly defaultWriteReplicas: number;
   /** Whether a write fails if there are too few replicas. */
   readonly strictWriteReplicas: boolean;
-  /** Workers for a new block file. */
+  /** Chooses the workers that will store a new block file, in replication order. */
   chain(request: Pick<ChainRequest, "inode" | "writeReplicas" | "attempt">): Promise<WorkerId[]>;
-  /** Probes the workers of a failed chain and marks the unresponsive ones. */
+  /**
+   * Pings the workers involved in a failed write, so that unresponsive ones are avoided next time.
+   */
   examine(chain: readonly WorkerId[]): Promise<void>;
-  /** Temporarily deprioritizes workers that dropped out of a chain. */
+  /** Makes new writes prefer other workers for a while, after these failed during a write. */
   avoid(workers: readonly WorkerId[]): void;
   /** Returns whether a healthy worker exists outside `chain`. */
   hasOthers(chain: readonly WorkerId[]): Promise<boolean>;
@@ -60,7 +62,9 @@ export interface WriteTargets {
    * the client knew before the change.
    */
   onCommitted(status: FileStatus, at: ResponseFreshness, from: number): void;
-  /** Called when the lease is acquired, to move open handles to the current version. */
+  /**
+   * Called when the write lease is acquired, to switch open handles to the file's current version.
+   */
   onLeased(status: FileStatus): void;
   /**
    * Returns whether this client would currently be notified if another client asked for its write

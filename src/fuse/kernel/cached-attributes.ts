@@ -14,10 +14,15 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
 import type { SavedState } from "../saved-state.ts";
 
-/** More than the mount can send within one TTL. */
+/**
+ * Number of files to track. It is large enough that the kernel's cached attributes for a file
+ * expire before the file is evicted here.
+ */
 const maxFiles = 200_000;
 const setIdBits = 0o6000;
-/** The saved expiry is one to two steps too late, so that it is rarely written. */
+/**
+ * The expiry time saved for a restart is padded by up to twice this, so it rarely needs updating.
+ */
 const expiryStepMs = 100;
 
 type Files = Pick<PosixOperations, "keepUnchanged" | "opened" | "isOwn">;
@@ -25,12 +30,18 @@ type Files = Pick<PosixOperations, "keepUnchanged" | "opened" | "isOwn">;
 export class CachedAttributes {
   readonly #files: Files;
   readonly #wantedMs: number;
-  /** The version of each file whose last attributes were sent with a TTL. */
+  /**
+   * For each file whose attributes the kernel may have cached, the file version that they describe.
+   */
   readonly #versions = lru<InodeId, number>(maxFiles);
-  /** The threads that were told to look a file up again since its attributes were last sent. */
+  /**
+   * For each file, the threads whose open got ESTALE since the kernel last received its attributes.
+   */
   readonly #refused = lru<InodeId, Set<number>>(maxFiles);
   readonly #clock: Clock;
-  /** The wall time by which all attributes that were sent have expired. */
+  /**
+   * The wall-clock time by which all attributes in the kernel's cache expire. Saved for a restart.
+   */
   readonly #savedExpiry: { readonly inherited: number | undefined; set(ms: number): void };
   #expiryMs = 0;
 
@@ -41,16 +52,19 @@ export class CachedAttributes {
     this.#savedExpiry = state.value<number>("attributesExpiry");
   }
 
-  /** Waits out the attributes that the previous process sent. Its leases have ended with it. */
+  /**
+   * After a restart, waits until the attributes that the kernel cached from the previous process
+   * have expired. The leases that kept them valid ended with that process.
+   */
   async untilInheritedExpire(): Promise<void> {
     const leftMs = (this.#savedExpiry.inherited ?? 0) - this.#clock.wallMs();
     const waitMs = Math.min(leftMs, this.#wantedMs + expiryStepMs);
     if (waitMs > 0) await new Promise<void>((resolve) => this.#clock.after(waitMs, resolve));
   }
 
-  /** Returns the TTL for attributes that are about to be sent. */
+  /** Returns how long the kernel may cache these attributes, in milliseconds. */
   grant(status: FileStatus): number {
-    // A write clears the set-id bits without the kernel's knowledge.
+    // Never cache setuid or setgid files: a write clears those bits without the kernel noticing.
     const isPlain = (status.mode & setIdBits) === 0;
     const ms = isPlain ? this.#files.keepUnchanged(status, this.#wantedMs) : 0;
     if (ms > 0) this.#versions.set(status.inode, status.version);
@@ -70,7 +84,8 @@ export class CachedAttributes {
     if (cached === undefined) return;
     const { version } = this.#files.opened(handle);
     if (version <= cached || this.#files.isOwn(inode, cached, version)) return;
-    // The kernel retries only once, and without a lookup if the path is in /proc/self/fd.
+    // Return ESTALE only once per thread, because the kernel retries an open only once. For a path
+    // in /proc/self/fd, that retry skips the lookup, so it would fail this check again.
     const refused = this.#refused.get(inode) ?? new Set();
     if (refused.delete(thread)) return;
     this.#refused.set(inode, refused.add(thread));

@@ -71,7 +71,7 @@ export function registerCert(program: Command, context: CliContext): void {
     .addArgument(
       new Argument(
         "<role>",
-        "Role of the process; client writes only the public files that token users need",
+        'Role of the process. "client" writes only the CA certificate and a configuration file, for users who sign in with a token',
       ).choices([...certificateRoles, "client"]),
     )
     .requiredOption("--out <dir>", "Directory to write to")

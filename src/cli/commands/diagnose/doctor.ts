@@ -25,7 +25,10 @@ export function registerDoctor(program: Command, context: CliContext): void {
     .option("--bundle [file]", "Also write logs, settings and metrics to a redacted tar.gz file")
     .option("--strict", "Exit with status 1 after a warning too")
     .addOption(
-      new Option("--timeout <time>", "Time limit for the checks, and again for the bundle")
+      new Option(
+        "--timeout <time>",
+        "Time limit for the checks; collecting the --bundle gets the same time again",
+      )
         .argParser((text) => Math.min(parseDuration(text), maxTimeoutMs))
         .default(30_000, "30s"),
     )

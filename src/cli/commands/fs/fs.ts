@@ -230,8 +230,8 @@ function registerPlacement(command: AddCommand, context: CliContext): void {
 }
 
 /**
- * Prints a file. Progress is shown only on a terminal while the content goes to a file, so that it
- * never mixes with the content or disturbs a pager.
+ * Writes a file to standard output. Shows progress only if standard error is a terminal and
+ * standard output is redirected to a file, so that it never mixes with the content.
  */
 async function copyOut(context: CliContext, client: WeirClient, path: string): Promise<void> {
   const copy = async (source: AsyncIterable<Uint8Array>) => {

@@ -157,7 +157,10 @@ export async function putTree(
   return total;
 }
 
-/** Opens the file only when it is first read, so that an error always has a listener. */
+/**
+ * Reads a local file, opening it only at the first read. A stream opened earlier could emit an
+ * error before anything listens for it, which would crash the process.
+ */
 async function* readLocal(at: Buffer): AsyncGenerator<Uint8Array> {
   yield* createReadStream(at);
 }

@@ -5,8 +5,8 @@ import type { Task } from "../../progress/progress.ts";
 import { estimateOf } from "./graph.ts";
 
 /**
- * Follows the plan for a file, or for a job's first output. The remaining time comes from the
- * jobs' earlier runs, if all of them ran before.
+ * Returns a progress task that counts the jobs still needed to produce `goal`: a file, or a job's
+ * first output. If all those jobs have run before, their past durations give the remaining time.
  */
 export function jobsTask(label: string, client: WeirClient, goal: string | LineageId): Task {
   let jobs = 0;

@@ -1,6 +1,6 @@
 /**
- * The lifecycle of one mount. It lasts until the kernel closes the connection, because bind mounts
- * and container volumes can outlive the original mount point.
+ * Starts and stops one FUSE mount. It is served until the kernel closes the connection, because
+ * bind mounts and container volumes can outlive the original mount point.
  */
 import { spawn } from "node:child_process";
 import { closeSync } from "node:fs";

@@ -109,8 +109,9 @@ export function runProcess(
 }
 
 /**
- * Returns `stdio` entries from descriptor 3 on that replace inheritable files with /dev/null. Node
- * opens its own files with O_CLOEXEC, but can miss high descriptors that its parent left open.
+ * Returns extra `stdio` entries that keep a job from inheriting the worker's open files, by
+ * replacing each with /dev/null. Only descriptors without O_CLOEXEC need this, such as those that
+ * the worker itself inherited.
  */
 function maskInheritedFiles(): (number | "ignore")[] {
   const inherited = readdirSync("/proc/self/fdinfo").map(Number).filter(isInheritable);

@@ -28,7 +28,7 @@ const saveEveryMs = 500;
 
 /** State that a serving process receives from its supervisor. */
 export interface Supervision {
-  /** Descriptor of /dev/fuse; undefined: this process opens its own. */
+  /** The inherited descriptor of /dev/fuse. If undefined, this process opens the device itself. */
   readonly descriptor: number | undefined;
   readonly state: SavedState;
   readonly backlog: Backlog;
@@ -167,7 +167,7 @@ async function cLibrary(logger: Logger): Promise<CLibrary | undefined> {
 async function mount(device: Device, options: KernelMountOptions): Promise<void> {
   const { mountPoint, allowOther, readOnly, noExec, source } = options;
   const settings = [
-    // The descriptor number in the child process.
+    // /dev/fuse is passed to mount(8) as descriptor 3.
     "fd=3",
     "rootmode=40000",
     "user_id=0",

@@ -122,7 +122,7 @@ export class Passthrough {
       readonly node: Node;
       readonly version: number;
       readonly isReader: boolean;
-      /** The node is open through the page cache, or another thread is about to open it. */
+      /** Whether another handle uses this FUSE node through the page cache, or is about to. */
       readonly isCached: boolean;
       readonly local: LocalFile | undefined;
     },

@@ -32,7 +32,7 @@ import { toText } from "../../client/path-names.ts";
 const notServed = -38;
 /** EINTR. Used only for interrupted lock waits and killed callers. */
 const interrupted = -4;
-/** How long a restart of the mount's process waits for requests in flight before it is aborted. */
+/** How long a restart waits for requests in flight. After that, the restart is cancelled. */
 const drainTimeoutMs = 30_000;
 
 interface InFlight {
@@ -70,10 +70,7 @@ export class KernelServer implements DeviceListener {
   /** Requests still executing, including those already answered because their caller was killed. */
   readonly #inFlight = new Map<number, InFlight>();
   readonly #mark: (unique: number) => void;
-  /**
-   * Set while the mount is being handed to a new process: the requests that it must serve, in
-   * base64.
-   */
+  /** During a restart, the requests set aside for the new process to serve, encoded in base64. */
   #parked: string[] | undefined;
 
   constructor(options: KernelServerOptions) {
@@ -170,7 +167,7 @@ export class KernelServer implements DeviceListener {
     this.#options.onGone();
   }
 
-  /** Splices the reply synchronously if the data is in local memory; otherwise serves normally. */
+  /** Serves a read. Data in a local memory tier is sent to the kernel directly with splice(2). */
   #read(header: Header, body: ReadBody): void {
     const { device, service, activity } = this.#options;
     const { size } = body;

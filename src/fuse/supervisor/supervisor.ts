@@ -277,8 +277,9 @@ function send({ process }: Server, message: ToServer): void {
 }
 
 /**
- * Blocks for a moment after a small read of saved state. Otherwise every open and close
- * would wake this process. Unread lines are safe in the socket, even if their writer crashes.
+ * Sleeps briefly after a small state update from the serving process, so that further updates are
+ * read in batches. Otherwise every open and close would wake the supervisor. Unread updates stay in
+ * the socket even if the serving process crashes.
  */
 function letStateAccumulate(text: string): void {
   if (text.length < smallReadBytes) Atomics.wait(neverNotified, 0, 0, accumulateMs);

@@ -286,9 +286,12 @@ export const configSchema = z
          * addresses, `localhost` and the host's own name. This prevents DNS rebinding.
          */
         allowedHosts: z.array(host).default([]),
-        /** Maximum number of tokens in use at once. Each has its own connections and caches. */
+        /**
+         * Maximum number of distinct user tokens served at once. The gateway keeps separate
+         * connections and caches for each.
+         */
         maxClients: z.int().min(1).max(4096).default(256),
-        /** Maximum number of running requests of one token. Each transfer holds buffers. */
+        /** Maximum number of concurrent requests per user token. This limits buffer memory. */
         maxRequestsPerToken: z.int().min(1).default(128),
         /** Time without progress after which an upload or download is aborted. */
         idleTimeoutMs: milliseconds.default(300_000),
@@ -354,8 +357,8 @@ export const configSchema = z
         /** Whether reads update access times, as with the mount(8) options of these names. */
         atime: z.enum(["relatime", "noatime"]).default("relatime"),
         /**
-         * Maximum number of names, and of inodes, in the client's metadata cache. A mount caches
-         * up to four times as many more in leased directories.
+         * Maximum number of names, and of inodes, in the client's metadata cache. A FUSE mount also
+         * caches listings of leased directories, with up to four times this many entries.
          */
         cacheEntries: z.number().int().min(1000).max(5_000_000).default(100_000),
         /** Total read-ahead memory for all open files. */
@@ -480,7 +483,10 @@ export const configSchema = z
          * mount loses the newest changes that were not synced.
          */
         writeback: z.boolean().default(false),
-        /** Leases directories, so that most calls on small files need no request to a master. */
+        /**
+         * Lets the mount cache directories under leases from the masters, so that most calls on
+         * small files need no request to a master.
+         */
         leases: z.boolean().default(true),
         /** Forbids executing programs from the mount. */
         noExec: z.boolean().default(false),
@@ -643,7 +649,10 @@ const keyOfVariable = new Map(variablesOf(configSchema, [])).set("WEIR_TOKEN", [
   "token",
 ]);
 
-/** Returns the variables that name a section but none of its keys, and so are probably typos. */
+/**
+ * Returns the `WEIR_*` environment variables that are probably typos: they start with the name of a
+ * configuration section, but match none of its keys.
+ */
 export function misspelledVariables(names: readonly string[]): string[] {
   const sectionOf = (name: string) => name.split("_", 2).join("_");
   return names.filter((name) => !keyOfVariable.has(name) && keyOfVariable.has(sectionOf(name)));

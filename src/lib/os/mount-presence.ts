@@ -18,7 +18,10 @@ export interface MountPresence {
   readonly since: string;
 }
 
-/** Names are padded to the maximum length, because Node versions treat shorter ones differently. */
+/**
+ * Socket names are padded to this maximum length, because Node versions disagree on how to pad
+ * shorter abstract socket names.
+ */
 const nameBytes = 107;
 const maxPresenceBytes = 4096;
 

@@ -1,6 +1,6 @@
 /**
  * Runs each job as a Dask task. Dask cannot stop a running task, so the worker cancels a job by
- * revoking its lease (see mailbox.ts).
+ * deleting a lease file that the job's wrapper script watches (see mailbox.ts).
  */
 import { WeirError } from "../../lib/errors.ts";
 import { hasLimits } from "../job-groups.ts";

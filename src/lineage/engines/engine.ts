@@ -6,7 +6,7 @@ import type { JobLimits } from "../job-groups.ts";
 import type { JobUser } from "../runner.ts";
 
 export interface EngineJob {
-  /** A unique DNS label that starts with the owner's name and `-`. */
+  /** The job's unique name: a DNS label that starts with `EngineOwner.name` and a hyphen. */
   readonly name: string;
   readonly command: readonly string[];
   /** The job's directory on the worker. The node that runs the job must see it at the same path. */

@@ -1,5 +1,6 @@
 /**
- * Runs jobs through Slurm's commands, as the job user, so that its limits and accounting apply.
+ * Runs jobs on Slurm through its command-line tools. They run as the job's user, so that Slurm
+ * applies that user's limits and accounting.
  *
  * Source: sbatch(1), squeue(1), cgroup.conf(5).
  */
@@ -141,8 +142,8 @@ export function stateIn(line: string): EngineState {
 }
 
 /**
- * Returns the sbatch options for the limits. `config` is the output of `scontrol show config`,
- * needed because many clusters use these options only for scheduling.
+ * Returns the sbatch options for a job's CPU and memory limits. Many clusters do not enforce such
+ * limits, so this first checks `config`, the output of `scontrol show config`.
  * @throws WeirError `NotSupported` if Slurm would not enforce the limits
  */
 export function limitOptions({ cpuMillis, memoryBytes }: JobLimits, config: string): string[] {

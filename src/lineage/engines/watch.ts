@@ -63,7 +63,7 @@ export async function untilEnd(
   return lost("the attempt was cancelled");
 }
 
-/** Waits for a job to stop after its lease was revoked. Times out in case the node has died. */
+/** Waits for a cancelled job to stop. Times out in case its compute node has died. */
 export async function untilStopped(
   mailbox: Mailbox,
   { beatMs, killGraceMs }: NodeTimes,

@@ -1,10 +1,10 @@
 /**
- * Maps a caller to its effective identity: superuser status, groups and squashing. The leader maps
- * a write before logging it, so all masters apply it as the same user. A read is mapped by the
- * master that serves it.
+ * Maps the user that a client claims to act for to an effective identity, by applying the
+ * superuser, group and root squash settings. For writes, the leader does this before logging the
+ * request, so that all masters apply it as the same user.
  *
- * Only claimed identities are mapped: those from mounts, gateways and admins. A user's token fixes
- * its identity instead (gate.ts).
+ * This concerns only mounts, gateways and admins. An ordinary user's identity comes from the token
+ * instead (gate.ts).
  *
  * Invariant: a mapped request has no caller if and only if it comes from the superuser.
  */

@@ -112,7 +112,8 @@ export async function* visibleChanges(
       closed.clear();
       yield { kind: "gap", index: item.index };
     }
-    // A holder must get its recalls even if the directory is hidden or its session has ended.
+    // Always pass on recalls of this user's directory leases, even if the directory is now hidden.
+    // Recalls for a session that has ended go to everyone, since its owner is no longer known.
     const leaseRecalls = item.leaseRecalls?.filter(
       ({ session }) => sessionOf(reader, session)?.owner?.endsWith(`:${user.uid}`) ?? true,
     );

@@ -70,7 +70,7 @@ async function writePartial(
       if (item.kind === "rows") {
         const rows = decodeChunk(item.chunk);
         for (const [key, value] of rows) state.add(key, value);
-        // Most rows are directory entries or inodes, and an inode usually has one of each.
+        // Estimate the number of inodes: each usually has two rows, its own and a directory entry.
         onInodes?.(rows.filter(([key]) => /^(edge|inode)\//.test(key)).length / 2);
         found.chunks++;
         found.rows += rows.length;

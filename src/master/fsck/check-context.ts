@@ -45,8 +45,8 @@ export interface CheckContext {
   parts: number;
   part: number;
   /**
-   * Purpose of the current pass: run all checks (`check`), check only a further partition of the
-   * garbage rows (`garbage`), or identify the mismatches detected earlier (`collect`).
+   * Purpose of the current pass. `check` runs all checks. `garbage` checks only the next part of
+   * the garbage collection queue. `collect` finds the rows behind mismatches detected earlier.
    */
   mode: "check" | "garbage" | "collect";
   /** Reports a finding. Ignored in mode `collect`, which would repeat earlier findings. */

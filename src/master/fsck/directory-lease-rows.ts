@@ -1,4 +1,4 @@
-/** fsck checks for directory leases and their indexes, whose size is bounded. Does no I/O. */
+/** fsck checks that the directory lease records agree with their indexes. Does no I/O. */
 import { firstIdOf, leaseSummaryKey } from "../state/core/keys.ts";
 import {
   directoryLeases,
@@ -14,7 +14,10 @@ const classes = ["all", "exclusive", "untrusted"] as const;
 
 export class DirectoryLeaseRows {
   readonly #context: CheckContext;
-  /** How much more often each fact is stored than indexed. All should end at 0. */
+  /**
+   * For each item checked, its count in the records minus its count in the index. Any nonzero value
+   * at the end is an inconsistency.
+   */
   readonly #excess = new Map<string, number>();
 
   constructor(context: CheckContext) {

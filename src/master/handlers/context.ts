@@ -83,9 +83,8 @@ export async function readBarrier(
 }
 
 /**
- * Calls `read` behind the same barrier as `readBarrier`, with fewer allocations. All reads of an
- * event loop iteration share one ReadIndex promise. It needs no abort listener, because it settles
- * at the latest when the leader changes.
+ * A cheaper equivalent of awaiting `readBarrier` and then calling `read`. The wait for Raft's
+ * ReadIndex cannot be aborted, which is safe because it ends at the latest when the leader changes.
  */
 export function withReadBarrier<T>(
   parts: MasterParts,

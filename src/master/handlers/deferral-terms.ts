@@ -1,4 +1,7 @@
-/** Tells the holder of an exclusive lease what it needs in order to decide changes by itself. */
+/**
+ * Computes the limits, such as the remaining path length, that a client with an exclusive directory
+ * lease needs in order to validate changes locally and commit them later.
+ */
 import { maxKeyBytes } from "../../lib/s3-limits.ts";
 import type { DeferralTerms } from "../../rpc/protocol/directory-leases.ts";
 import type { Inode } from "../state/core/model.ts";
@@ -11,7 +14,8 @@ export function deferralTermsOf(
   { metastore, config }: MasterParts,
   { id, mountId }: Inode,
 ): DeferralTerms | undefined {
-  // A client's configuration need not mention that the masters remap its users.
+  // If the masters remap users or groups, clients cannot check permissions locally. Decide that
+  // here, because a client's own configuration may lack these settings.
   const { squash, groupMapping } = config.security;
   if (squash !== "none" || groupMapping !== "client") return undefined;
   const depth = new Depths(metastore).of(id) ?? maxDepth;

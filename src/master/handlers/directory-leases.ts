@@ -1,6 +1,6 @@
 /**
- * Reports directory leases to their holders. Grants are built from the current state, so the
- * response to a retry never revives a lease that has ended.
+ * Tells clients which directory leases they hold. Responses are built from the current state, so a
+ * retried request never reports a lease that has ended since the first attempt.
  */
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId, Position, SessionId } from "../../lib/ids.ts";
@@ -34,7 +34,8 @@ import { type MasterParts, confirmedLeader } from "./context.ts";
 export function serveDirectoryLeases(server: RpcServer, parts: MasterParts): void {
   const { metastore } = parts;
   server.handle(masterApi.directoryLeases, async ({ session }, call) => {
-    // The cluster time of a follower lags, which would overstate how long listings stay fresh.
+    // Only the leader may respond. A follower's cluster time lags, so it would let the client cache
+    // listings for too long.
     await confirmedLeader(parts, call.signal);
     const held = isKnownOwner(parts, call.principal, session)
       ? leasesHeldBy(metastore, session)
@@ -46,12 +47,15 @@ export function serveDirectoryLeases(server: RpcServer, parts: MasterParts): voi
   });
 }
 
-/** An open under a lease reaches no master, so it would be missing from the audit log. */
+/**
+ * Returns whether file operations are audited. If so, no directory leases are granted, because they
+ * let clients open files without contacting a master, which would bypass the audit log.
+ */
 function isAudited({ config }: MasterParts): boolean {
   return config.security.audit.fileOperations;
 }
 
-/** Returns the request without its wishes for leases, if this master grants none. */
+/** Removes any directory lease acquisitions from a request if auditing has disabled leases. */
 export function withPermittedLeases(parts: MasterParts, request: Request): Request {
   if (!isAudited(parts)) return request;
   const commands = request.commands.map((command) => {
@@ -61,7 +65,10 @@ export function withPermittedLeases(parts: MasterParts, request: Request): Reque
   return { ...request, commands };
 }
 
-/** Bounds the work of applying a request. @throws WeirError `InvalidArgument` */
+/**
+ * Rejects a request that acquires or releases too many directory leases.
+ * @throws WeirError `InvalidArgument`
+ */
 export function checkLeaseCount({ commands }: Request): void {
   let count = 0;
   for (const command of commands) {
@@ -75,7 +82,9 @@ export function checkLeaseCount({ commands }: Request): void {
   );
 }
 
-/** Returns the leases that a request at `position` acquired, if it asked for any. */
+/**
+ * Returns the directory leases granted to the request that was applied at log position `position`.
+ */
 export function grantsOfRequest(
   parts: MasterParts,
   { session, commands }: Request,
@@ -94,7 +103,8 @@ export function grantsOfRequest(
   if (directories.length === 0) return undefined;
   return [...new Set(directories)].flatMap((directory) => {
     const lease = leaseOf(parts.metastore, { directory, session });
-    // The release of an older lease may be in flight, and a newer one may follow an interruption.
+    // Report only a lease that this request created (its id is the command's log position). The
+    // client may be releasing an older one, and the directory may have changed before a newer one.
     if (lease === undefined || lease.id < position || lease.id >= position + commands.length)
       return [];
     return grantOf(parts, lease) ?? [];
@@ -108,7 +118,10 @@ interface Listing {
   readonly lease?: LeaseMode | undefined;
 }
 
-/** Tries to acquire the lease that a listing asks for. Returns the id that it has if granted. */
+/**
+ * Tries to acquire the directory lease that a list request asks for. Returns the id that the lease
+ * would have; `listedLease` later checks whether it was actually granted.
+ */
 export async function acquireForListing(
   parts: MasterParts,
   { directory, caller, holder: session, lease }: Listing,
@@ -121,7 +134,7 @@ export async function acquireForListing(
   const mode = principal.role === "read-only" ? "shared" : lease;
   const isUntrusted = ordinaryUserOf(principal) !== undefined;
   const applicant = { session, caller, isUntrusted, clusterTimeMs: leadership.clusterTimeMs() };
-  // Spend no log entry on a lease that would be refused or useless.
+  // Avoid a Raft proposal if the lease would be refused, or if the listing could not be cached.
   if (grantableMode(metastore, applicant, directory, mode) === undefined) return undefined;
   if (lifetimesOf(parts, inodeOf(metastore, directory)!).freshForMs === 0) return undefined;
   const isNew = leaseOf(metastore, { directory, session }) === undefined;
@@ -133,7 +146,9 @@ export async function acquireForListing(
   return outcome?.position;
 }
 
-/** Returns the lease fields of a page, if lease `id` has lasted while the page was read. */
+/**
+ * Returns the lease and directory status to add to a listing response, if lease `id` is still held.
+ */
 export function listedLease(
   parts: MasterParts,
   { directory, holder }: Listing,

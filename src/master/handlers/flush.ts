@@ -49,7 +49,7 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
     // The results are ignored: if `persist` is rejected for a file, the file stays dirty and the
     // `dirtyFiles` RPC reports it.
     if (batch.length > 0) await proposer.propose(batch, signal);
-    // Ends the back-off of operations that failed earlier.
+    // Retry failed write-back operations now instead of waiting for their backoff.
     for (const { id } of mountsOf(metastore)) leader.writeback.retryNow(id);
     return { lastOp: nextId(metastore, "WritebackOp") - 1 };
   });

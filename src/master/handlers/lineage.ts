@@ -16,7 +16,7 @@ import { type MasterParts, readBarrier, confirmedLeader } from "./context.ts";
 import { requireReachable, requireReadable, requireSuperuser } from "../auth/read-permissions.ts";
 
 const maxPageSize = 1000;
-/** Time per event loop iteration that all long inspections share. */
+/** Total time that long job queries may use per event loop iteration before they yield. */
 const inspectionSliceMs = 4;
 
 export function serveLineage(server: RpcServer, parts: MasterParts): void {

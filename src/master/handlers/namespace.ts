@@ -250,7 +250,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
         ? request.max
         : Math.max(1, Math.min(request.max ?? maxUserExtents, maxUserExtents));
     await readBarrier(parts, consistency, { signal });
-    // Only an open waits. Workers fetch layouts on behalf of the holder itself.
+    // Only an open waits for another client's exclusive directory lease to be recalled. Other
+    // layout requests may come from a worker that is serving that very client.
     const isOpening = access !== undefined || opened === false;
     if (isOpening) await leaseBarrier(parts, request, inode, { signal });
     if (isForWriting(access)) await revalidateOpened(parts, inode, signal);

@@ -71,7 +71,8 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
       await readBarrier(parts, "linearizable", { signal });
       if (sessionOf(metastore, session)?.clientName !== clientName) return {};
     }
-    // A client closes its own session, or names one whose process has exited.
+    // Directory leases can end at once if their client no longer uses them. That is so if it closes
+    // its own session, or if the caller passes `clientName` to clean up after an exited process.
     const hasStopped = clientName !== undefined || isKnownOwner(parts, principal, session);
     if (hasStopped && holdingsOf(metastore, session).all.length > 0) {
       await proposer.propose([{ kind: "endDirectoryLeases", session }], signal);
@@ -107,8 +108,8 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
       : mutateWhenReady(parts, request, call);
     return outcome.then(({ position, results }) => {
       const postOpAttributes = postOpAttributesOf(metastore, request.commands, results);
-      // Omit the post-op attributes if any of the inodes is due for a UFS sync. The client would
-      // cache them and skip the lookup that triggers the sync.
+      // Return the updated attributes only if none of the inodes is due for a UFS sync. Otherwise
+      // the client would cache them and skip the lookup that triggers the sync.
       const isCacheable = postOpAttributes?.statuses.every(({ inode }) => {
         const link = primaryLinkOf(metastore, inode);
         return link === undefined || isFresh(parts, link.parent);

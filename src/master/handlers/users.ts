@@ -10,7 +10,7 @@ import { userRange } from "../state/core/keys.ts";
 import { account } from "../state/core/model.ts";
 import { type MasterParts, readBarrier } from "./context.ts";
 
-/** A page must fit in a message even if every user has the maximum number of tokens. */
+/** Small enough that a page fits in one message, even if each user has the most tokens allowed. */
 const usersPerPage = 32;
 const maxTtlDays = 3650;
 

@@ -47,7 +47,7 @@ export interface JobAttemptsOptions {
   readonly runJob: (assignment: JobAssignment, cancel: AbortSignal) => Promise<TaskResult>;
   /** Returns whether the worker may still be running a previous leader's attempts. */
   readonly mayResume: (worker: WorkerId) => Promise<boolean>;
-  /** Returns the number of write replicas for the outputs of a job with this duration. */
+  /** Returns how many replicas to keep of a job's unpersisted outputs, given its run time. */
   readonly writeReplicasFor: (lineage: LineageId, durationMs: number) => number;
   /** Sleeps. Rejects with `NotLeader` if the leader term ends. */
   readonly pause: (delayMs: number) => Promise<void>;

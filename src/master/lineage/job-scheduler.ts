@@ -24,8 +24,8 @@ export interface JobHost {
   /** Whether the worker can run ordinary users' jobs. */
   readonly isolatesJobs: boolean;
   /**
-   * The mount point under which this worker can show jobs their files. "" if it has none, and
-   * undefined if the worker does not support this.
+   * The path at which this worker can mount a job's inputs and outputs. It is "" if none is set,
+   * and undefined if the worker does not support such mounts.
    */
   readonly mountPoint?: string | undefined;
 }
@@ -98,7 +98,8 @@ export class JobScheduler {
   }
 
   /**
-   * Waits for a free slot. Returns undefined if no worker has accepted jobs for `hostWaitMs`.
+   * Waits until a worker can run one more job, and reserves that capacity. Returns undefined if no
+   * worker has accepted jobs for `hostWaitMs`.
    * @throws WeirError `NotLeader` when the leader term ends
    */
   take(request: JobSlotRequest): Promise<JobSlot | undefined> {
@@ -108,7 +109,7 @@ export class JobScheduler {
     });
   }
 
-  /** Reserves a slot on a specific worker, for example for a job already running there. */
+  /** Counts a job against a worker's concurrency limit, such as a job already running there. */
   occupy(worker: WorkerId): JobSlot {
     this.#running.set(worker, (this.#running.get(worker) ?? 0) + 1);
     let isFree = false;

@@ -10,10 +10,13 @@ import { clusterOf, inodeCount, mountsOf, workersOf } from "../state/core/querie
 import type { Statistics } from "./statistics.ts";
 import { leaseSummaryOf } from "../state/directory-leases/table.ts";
 
-/** Shorter than one second, the default timeout of a Kubernetes probe. */
+/** Timeout of the readiness check. It must be below the one-second default of Kubernetes probes. */
 const readinessTimeoutMs = 800;
 
-/** Only clients detect the other kinds. A constant 0 would wrongly suggest their absence. */
+/**
+ * The kinds of problem that the leader can detect. The others are detected only by clients, so
+ * exporting them here would show a misleading count of 0.
+ */
 const leaderKinds = problemKinds.filter(
   (kind) => kind !== "noQuorum" && kind !== "deadMount" && kind !== "expiringCertificate",
 );
@@ -37,7 +40,10 @@ export function monitorMaster(monitor: Monitor, parts: MasterParts, statistics: 
   collectTraffic(metrics, statistics);
 }
 
-/** Followers keep exporting what they counted as leaders, so that a failover resets no counter. */
+/**
+ * Exports the cluster's traffic counters. Only the leader increments them, but a former leader
+ * keeps exporting its totals, so that a failover does not look like a counter reset.
+ */
 function collectTraffic(metrics: Metrics, statistics: Statistics): void {
   metrics.collect("weir_cluster_read_bytes_total", () => statistics.totals.readBytes);
   metrics.collect(

@@ -1,7 +1,7 @@
 /**
- * Tests that workers can list each mount's UFS, which finds revoked credentials and outages on idle
- * mounts too. Tests run only when someone asks for the problems. Workers take turns, because their
- * own credentials and routes may differ, and because object stores charge per request.
+ * Tests that workers can list each mount's UFS, to detect outages and revoked credentials even on
+ * idle mounts. Tests run only when the problem list is requested. Every worker is tested, since
+ * credentials and routes may differ, but only a few per round, since requests can cost money.
  *
  * Invariant: at most one test per worker is in flight for the current settings of a mount.
  */
@@ -15,7 +15,7 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 const healthyIntervalMs = 30_000;
 const failingIntervalMs = 2000;
 const workersPerRound = 2;
-/** How long a request waits for the tests that it starts. The next request sees later results. */
+/** How long a request for the problem list waits for UFS tests. Slower results appear next time. */
 const waitMs = 500;
 
 export interface UfsFailure {
@@ -42,7 +42,7 @@ interface UfsChecksOptions {
   readonly clock: Clock;
 }
 
-/** Lives for one leader term. */
+/** Tracks which workers can reach each UFS. Each leader term has its own instance. */
 export class UfsChecks {
   readonly #options: UfsChecksOptions;
   #mounts = new Map<MountId, MountTests>();
@@ -56,8 +56,8 @@ export class UfsChecks {
   }
 
   /**
-   * Runs the tests that are due, or all tests if `thorough`. Forgets the results for other workers,
-   * other mounts and earlier settings.
+   * Runs the UFS tests that are due, or all of them if `thorough`. Drops the results for workers
+   * and mounts that are no longer listed, and for mounts whose settings have changed.
    */
   async refresh(
     targets: readonly MountTarget[],
@@ -84,7 +84,10 @@ export class UfsChecks {
     };
   }
 
-  /** Selects the failed tests, and once per interval the oldest of the others. */
+  /**
+   * Selects the workers to test now. Those that failed are retested often. Of the rest, the least
+   * recently tested few are chosen once per `healthyIntervalMs`.
+   */
   #due(tests: readonly WorkerTest[]): WorkerTest[] {
     const nowMs = this.#options.clock.monotonicMs();
     const failed = tests.filter(
@@ -102,7 +105,7 @@ export class UfsChecks {
     const { worker } = test;
     test.startedMs = clock.monotonicMs();
     const task = { kind: "listDirectory", mount, path: "", after: undefined, limit: 0 } as const;
-    // Neither a lost worker nor a busy one says anything about the UFS.
+    // If the worker is lost or busy, keep its previous result, since the UFS was not tested.
     const result = await run(task, { only: worker, urgent }, leaderTerm.signal).catch(
       () => undefined,
     );

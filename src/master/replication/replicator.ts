@@ -61,7 +61,7 @@ export interface ReplicatorOptions extends CopierOptions {
   /** Loads a directory's entries from the UFS. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   readonly wallTime: () => Timestamp;
-  /** Whether all reachable workers have sent a full report. Until then, replicas seem missing. */
+  /** Whether all reachable workers have reported their replicas. Until then, counts are too low. */
   readonly isInformed: () => boolean;
 }
 
@@ -239,7 +239,10 @@ export class Replicator {
     }
   }
 
-  /** Starts copying a file's dirty data for a rate-limited drain and returns the byte count. */
+  /**
+   * Starts copying a file's unpersisted data off a draining worker. Returns the number of bytes to
+   * be copied, so that the caller can enforce the drain's rate limit.
+   */
   async #takeOver(inode: InodeId): Promise<number> {
     const { reader, locations, wallTime, isInformed } = this.#options;
     const parts = await partsOf(reader, locations, inode);
@@ -293,7 +296,7 @@ export class Replicator {
 
   /**
    * Releases the replicas on draining workers and failing disks once enough other workers have the
-   * data. It never requires more replicas than there are live workers left, reachable or not.
+   * data. The required replica count is capped at the number of workers that remain in service.
    */
   async #releaseLeaving(
     inode: InodeId,

@@ -69,14 +69,16 @@ interface ProposerOptions {
   isHandingOver: () => boolean;
   /** Schedules a callback after pending input is read and before the next Raft iteration. */
   beforeTurn: (callback: () => void) => void;
-  /** Resolves when recalled directory leases have ended, or the leader term has. */
+  /** Waits until clients have given up the recalled directory leases, or leadership is lost. */
   untilAnswered?: (recalls: readonly LeaseRecall[]) => Promise<void> | undefined;
   /** Called with the time from the proposal of an entry until it was applied. */
   onCommitted?: ((durationMs: number) => void) | undefined;
 }
 
 export class Proposer {
-  /** Called for each client request. Commands proposed in response can share its log entry. */
+  /**
+   * Called for each client request, so that the leader can add its own commands to the same entry.
+   */
   onClientRequest: (() => void) | undefined;
   readonly #options: ProposerOptions;
   readonly #clock: Clock;
@@ -205,7 +207,8 @@ export class Proposer {
       waiting.reject(this.#leadership.error());
       return;
     }
-    // Write-back went on during the wait, so a listing may no longer omit all that it changed.
+    // `omitsChanged` promises that a UFS listing excludes the names that write-back has changed
+    // since it was read. Clear it, because write-back may have changed more names during the wait.
     const commands = waiting.request.commands.map((command) =>
       command.kind === "loadPage" ? { ...command, omitsChanged: undefined } : command,
     );
@@ -337,7 +340,7 @@ export class Proposer {
   }
 }
 
-/** Wraps commands of the leader, which need no session. */
+/** Builds a request for commands that the leader issues itself, outside any client session. */
 export function ownRequest(commands: readonly Command[]): Request {
   return { session: 0 as SessionId, sequence: 0, acknowledgedBelow: 0, atomic: false, commands };
 }

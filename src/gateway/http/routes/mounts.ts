@@ -14,8 +14,9 @@ const describe = describeIn("mounts");
 
 export function mountRoutes(api: Api, { quorum }: Gateway): void {
   /**
-   * Awaits a change that makes a worker test the UFS, and returns whether it succeeded. In a
-   * healthy cluster, a UFS that does not answer is the request's fault, so it gets 422, not 503.
+   * Awaits the creation or update of a mount, and returns whether it succeeded. If the cluster is
+   * healthy but the UFS is unreachable, the request's settings are probably wrong, so respond with
+   * 422 instead of 503.
    */
   const isAccepted = async (reply: FastifyReply, change: Promise<unknown>): Promise<boolean> => {
     try {

@@ -10,7 +10,7 @@ import { fileInfoOf, parseMode } from "../file-info.ts";
 import { fromApiPath } from "../paths.ts";
 import { fileBytes, fileInfo, writeHeaders, writeQuery } from "../schemas/files.ts";
 
-/** The largest write that the client commits as a whole. */
+/** The largest append that is committed atomically. */
 const atomicAppendBytes = 1024 * 1024;
 const common = {
   tags: ["files"],
@@ -20,7 +20,7 @@ const common = {
 };
 
 export function uploadRoutes(api: Api): void {
-  // The body is file content, whichever type the caller declares.
+  // Treat the body as raw file content, regardless of its Content-Type.
   api.addContentTypeParser("*", (_request, _body, done) => done(null));
   api.addHook("onRequest", ({ raw }, _reply, done) => {
     delete raw.headers["content-type"];
@@ -64,7 +64,8 @@ export function uploadRoutes(api: Api): void {
       const path = await prepare(request, query);
       const options = { ...query, mode: parseMode(query.mode), append: true };
       const chunks = coalesced(bodyOf(raw));
-      // Open the file only once there is data, because it may be replaced while the caller sends.
+      // Wait for the first data before opening the file. This shortens the time in which another
+      // client could replace the file and make the append fail.
       const status = await client
         .writeFile(path, await prefetched(chunks), options)
         .finally(() => chunks.return(undefined));
@@ -77,13 +78,15 @@ export function uploadRoutes(api: Api): void {
   });
 }
 
-/** Creates the parent directories if asked to, and returns the path for the client. */
+/**
+ * Validates an upload request, creates parent directories if asked to, and returns the Weir path.
+ */
 async function prepare(
   { client, headers }: Pick<FastifyRequest, "client" | "headers">,
   query: { readonly path: string; readonly parents: boolean },
 ): Promise<string> {
   const path = fromApiPath(query.path);
-  // Ignoring the header would store a part as the whole file (RFC 9110, section 14.5).
+  // Reject Content-Range: ignoring it would replace the file with a fragment (RFC 9110, 14.5).
   if (headers["content-range"] !== undefined) {
     throw new WeirError("InvalidArgument", `Cannot write "${path}": Content-Range is unsupported`);
   }
@@ -100,12 +103,13 @@ async function* bodyOf(request: IncomingMessage): AsyncGenerator<Uint8Array> {
   } catch (cause) {
     throw new WeirError("Cancelled", "Cannot read the body: the connection ended", { cause });
   } finally {
-    // Discard the rest after a failed write. Many clients read the error only after sending it all.
+    // Drain the body after a failed write. Many HTTP clients read the response only after they have
+    // sent the whole request.
     request.resume();
   }
 }
 
-/** Waits for the first item of `source`, and returns all of its items. */
+/** Waits until `source` produces its first item, then returns a generator of all its items. */
 async function prefetched<T>(source: AsyncGenerator<T>): Promise<AsyncGenerator<T>> {
   const first = await source.next();
   return (async function* () {

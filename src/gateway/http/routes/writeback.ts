@@ -15,7 +15,7 @@ const decisions = [
   ["discard", "Discard failed operations without applying them to the UFS"],
 ] as const;
 
-// A conflict's id can contain any bytes.
+// Encodes a conflict id for use in URLs and JSON, since it can contain arbitrary bytes.
 const encodeId = (id: string) => Buffer.from(id, "latin1").toString("base64url");
 const decodeId = (id: string) => Buffer.from(id, "base64url").toString("latin1");
 
@@ -52,7 +52,7 @@ export function writebackRoutes(api: Api): void {
           "ids" in body
             ? ([...new Set(body.ids)] as WritebackOpId[])
             : (await writeback.list({ onlyFailed: true })).map(({ op }) => op);
-        // One refusal must not keep the later operations stuck.
+        // If one operation is rejected, still process the rest, and then report the first error.
         let refusal: unknown;
         for (const op of ops) {
           await writeback[verb]([op]).catch((error: unknown) => {

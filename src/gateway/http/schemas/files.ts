@@ -42,13 +42,13 @@ export const fileInfo = z
   .meta({ id: "FileInfo" });
 export type FileInfo = z.infer<typeof fileInfo>;
 
-/** `GET /files/stat` returns `fileInfo`. */
+/** Query parameters of `GET /files/stat`, which returns `fileInfo`. */
 export const statQuery = pathQuery.extend({
   follow: queryFlag.describe("Follow a final symbolic link"),
   cache,
 });
 
-/** `GET /files/list` returns `fileList`. */
+/** Query parameters of `GET /files/list`, which returns `fileList`. */
 export const listQuery = pathQuery.extend({
   after: z.string().max(765).optional().describe("Start after this name, which need not exist"),
   limit: z.coerce.number().int().min(1).max(5000).default(500),
@@ -65,7 +65,7 @@ export type FileList = z.infer<typeof fileList>;
 /** File content, which is streamed and never parsed. */
 export const fileBytes = z.unknown().meta({ type: "string", format: "binary" });
 
-/** `POST /files/append` takes the bytes as its body, and returns `fileInfo`. */
+/** Query parameters of `PUT /files/content` and `POST /files/append`. Both return `fileInfo`. */
 export const writeQuery = pathQuery.extend({
   parents: queryFlag.describe(parents),
   mode: mode.optional(),
@@ -73,14 +73,14 @@ export const writeQuery = pathQuery.extend({
   writeReplicas: z.coerce.number().int().min(1).max(8).optional(),
 });
 
-/** `PUT /files/content` also takes `writeQuery` and returns `fileInfo`. */
+/** The conditional request headers that `PUT /files/content` accepts. */
 export const writeHeaders = z.looseObject({
   "if-match": z.string().optional(),
   "if-none-match": z.string().optional(),
   "if-unmodified-since": z.string().optional(),
 });
 
-/** `GET` and `HEAD /files/content?path=` */
+/** Request headers of `GET /files/content` and `HEAD /files/content`. */
 export const readHeaders = writeHeaders.extend({
   range: z.string().optional(),
   "if-range": z.string().optional(),
@@ -90,29 +90,29 @@ export const readHeaders = writeHeaders.extend({
 /** `POST /files/download?path=` takes this HTML form, and returns the file as an attachment. */
 export const downloadForm = z.object({ token: z.string().optional() });
 
-/** `DELETE /files` */
+/** Query parameters of `DELETE /files`. */
 export const deleteQuery = pathQuery.extend({ recursive: queryFlag });
 
-/** `POST /files/mkdir` returns `fileInfo`. */
+/** Request body of `POST /files/mkdir`, which returns `fileInfo`. */
 export const mkdirRequest = z.strictObject({
   path: apiPath,
   parents: z.boolean().default(false).describe(`${parents}, and accept an existing directory`),
   mode: mode.optional(),
 });
 
-/** `POST /files/rename` */
+/** Request body of `POST /files/rename`. */
 export const renameRequest = z.strictObject({
   from: apiPath,
   to: apiPath,
   noReplace: z.boolean().default(false).describe("Fail if the target exists"),
 });
 
-/** `PATCH /files/attributes?path=` returns `fileInfo`. */
+/** Request body of `PATCH /files/attributes`, which returns `fileInfo`. */
 export const attributeChanges = z
   .strictObject({ mode, uid: userId, gid: userId, atimeMs: timeMs, mtimeMs: timeMs })
   .partial();
 
-/** `GET /files/locations` returns `fileLocations`. */
+/** Query parameters of `GET /files/locations`, which returns `fileLocations`. */
 export const locationsQuery = pathQuery.extend({
   offset: z.coerce.number().int().min(0).default(0),
   length: z.coerce.number().int().min(0).optional(),

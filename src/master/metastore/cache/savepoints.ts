@@ -1,11 +1,11 @@
 /**
- * Nested savepoints, implemented as an undo log of cell contents. The log is cleared when the
- * outermost savepoint ends.
+ * Nested savepoints for the metastore's cached rows (cells), implemented as an undo log. The log is
+ * cleared when the outermost savepoint ends.
  */
 import type { Cell, Contents } from "./cell.ts";
 import type { Generation } from "./generation.ts";
 
-/** A cell's state before a write. */
+/** A cached row's state before a write. */
 interface UndoRecord extends Contents {
   readonly cell: Cell;
   readonly generation: number;
@@ -20,7 +20,7 @@ export class Savepoints {
     return this.#openCount > 0;
   }
 
-  /** Records a cell's state. Must be called before each change while a savepoint is open. */
+  /** Saves a cached row for rollback. Call it before each change while a savepoint is open. */
   remember(cell: Cell): void {
     const { schema, value, chunk, start, end, weight, generation } = cell;
     this.#undo.push({ cell, schema, value, chunk, start, end, weight, generation });

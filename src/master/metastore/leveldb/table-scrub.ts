@@ -1,8 +1,9 @@
 /**
- * Verifies LevelDB tables in the background at a limited rate. Checking new tables speeds up the
- * next start. Old ones are rechecked because corruption can hide a row and expose a stale value.
+ * Verifies the checksums of LevelDB's table files in the background, at a limited rate. Tables
+ * verified here need no check at the next start. They are still rechecked periodically, because
+ * corruption can hide a row and expose an older value.
  *
- * Invariant: only tables listed in the manifest are reported, as others may still be incomplete.
+ * Invariant: corruption is reported only for tables in the manifest. Others may be partly written.
  */
 import { open, readdir, stat } from "node:fs/promises";
 import { join } from "node:path";

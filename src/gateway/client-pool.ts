@@ -1,10 +1,10 @@
 /**
- * Keeps one client per token, so that the masters authorize every request as its caller.
+ * Keeps one Weir client per access token, so that each HTTP request runs with the permissions of
+ * the user who sent it.
  *
  * Invariants
- * 1. The pool holds at most `maxClients` clients, each with at most `maxRequestsPerToken`
- *    borrowers.
- * 2. A borrowed client is closed only by `close`.
+ * 1. There are at most `maxClients` clients, each serving at most `maxRequestsPerToken` requests.
+ * 2. A client that is serving a request is closed only when the whole pool is closed.
  */
 import type { WeirClient } from "../client/client.ts";
 import type { Clock } from "../lib/clock.ts";
@@ -41,8 +41,9 @@ export class ClientPool<Client extends { close(): Promise<void> } = WeirClient> 
   }
 
   /**
-   * Lends the client of a verified token to `work`.
-   * @throws WeirError `Unavailable` if the pool or the token is at its limit; errors of `work`
+   * Runs `work` with the client for `token`. The caller must have verified the token.
+   * @throws WeirError `Unavailable` if there are too many clients, or too many requests with this
+   *   token; any error from `work`
    */
   async use<T>(token: string, work: (client: Client) => Promise<T>): Promise<T> {
     const entry = this.#entries.get(token) ?? this.#add(token);
@@ -70,7 +71,7 @@ export class ClientPool<Client extends { close(): Promise<void> } = WeirClient> 
     }
   }
 
-  /** Closes a token's client, unless it is borrowed. */
+  /** Closes a token's client, unless a request is using it. */
   evict(token: string): void {
     if (this.#entries.get(token)?.borrowers === 0) void this.#remove(token);
   }

@@ -16,7 +16,10 @@ import { Listener } from "./listener.ts";
 import { QuorumWatch } from "./quorum-watch.ts";
 import { TokenVerifier } from "./token-verifier.ts";
 
-/** Less than a client's default, because one gateway runs the uploads of many users. */
+/**
+ * Write buffer size per client. It is below the default, because one gateway runs the uploads of
+ * many users.
+ */
 const writeBufferBytes = 24 * 1024 * 1024;
 
 export interface RunningGateway {
@@ -29,7 +32,10 @@ export interface RunningGateway {
   readonly stop: () => Promise<void>;
 }
 
-/** @throws WeirError `Unauthenticated` for an unusable certificate; `ConfigInvalid` */
+/**
+ * Starts a gateway and returns once it is listening.
+ * @throws WeirError `Unauthenticated` for an unusable certificate; `ConfigInvalid` for bad settings
+ */
 export async function startGateway(config: Config, logger: Logger): Promise<RunningGateway> {
   const credentials = loadCredentials(config, "gateway");
   const monitor = new Monitor({ role: "gateway", config, logger, credentials });
@@ -41,7 +47,8 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
     credentials,
   });
   const quorum = new QuorumWatch(masters, config, logger);
-  // Requests wait for an election, so one does not take the gateway out of a load balancer.
+  // Stay ready during a leader election. Requests simply wait for the new leader, so a load
+  // balancer has no reason to remove this gateway.
   monitor.whyNotReady = () =>
     quorum.state === "lost" || !quorum.hasSeenLeader ? "no leader answers" : undefined;
   const tokens = new TokenVerifier(masters, quorum, config);

@@ -275,7 +275,8 @@ export const httpStatusOf: Readonly<Record<ErrorCode, number>> = {
   Deadlock: 409,
   TooManyLocks: 409,
   VersionConflict: 412,
-  // The session is the gateway's, so the caller should retry and not sign in again.
+  // Not 401: the expired session is between the gateway and the masters. The HTTP caller's login is
+  // still valid, so it should just retry.
   SessionExpired: 503,
   SequenceForgotten: 409,
   Stale: 409,

@@ -10,13 +10,13 @@ const maxLineLength = 16 * 1024;
 const shortenedMessageLength = 1024;
 
 export class LogBuffer {
-  /** Distinguishes this buffer's cursors from those of an earlier run of the process. */
+  /** A random id included in every cursor, to recognize cursors from before a process restart. */
   readonly #run = randomBytes(4).toString("hex");
   readonly #lines: string[] = [];
   #evicted = 0;
   #totalLength = 0;
 
-  /** Adds one of pino's JSON lines. An oversized line loses its fields. */
+  /** Adds a JSON log line. An oversized line is cut down to its level, time and message prefix. */
   add(line: string): void {
     const kept = line.length > maxLineLength ? shortened(line) : line;
     this.#lines.push(kept);
@@ -28,8 +28,9 @@ export class LogBuffer {
   }
 
   /**
-   * Returns the first `limit` lines after the cursor, or the last `limit` lines without one. A
-   * cursor from another run reads from the start. `dropped` counts lines that were evicted unread.
+   * Returns up to `limit` lines after the cursor `after`, or the newest lines if there is no
+   * cursor. A cursor from before a process restart reads from the start. `dropped` is the number of
+   * lines after the cursor that have already been discarded.
    */
   read(
     after: string | undefined,

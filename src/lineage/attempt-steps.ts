@@ -141,8 +141,8 @@ export function programOf({ argv, shell }: Job): string {
 }
 
 /**
- * Returns the paths to chown to the job's user, children first. If the user already owned a
- * directory, another of its jobs could replace an entry with a symlink before the chown.
+ * Returns the paths to chown to the job's user, children first. If a directory were chowned before
+ * its entries, another job of that user could replace one of them with a symlink.
  */
 export function ownPaths(
   { inputs, outputs, directory }: Pick<JobAttempt, "inputs" | "outputs" | "directory">,

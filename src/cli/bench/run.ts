@@ -1,7 +1,7 @@
 /**
- * Measures a directory with ordinary system calls.
+ * Benchmarks file I/O in a directory, using ordinary system calls.
  *
- * Invariant: all files are created in one new subdirectory, which is removed however the run ends.
+ * Invariant: all files are created in one new subdirectory, which is removed even if the run fails.
  */
 import { mkdtemp, rm, stat, statfs, unlink } from "node:fs/promises";
 import { join } from "node:path";
@@ -11,7 +11,7 @@ import { dropPageCache, type PageCache } from "./page-cache.ts";
 import { FileTester, newPattern, type TestFile } from "./test-files.ts";
 
 export interface BenchSettings {
-  /** Bytes in each large file. There is one for each of the `parallel` streams. */
+  /** Size of each large file in bytes. Each of the `parallel` streams writes one large file. */
   readonly largeSize: number;
   readonly smallSize: number;
   readonly smallCount: number;
@@ -42,7 +42,11 @@ interface BenchControl {
 
 type Action = (file: TestFile, tester: FileTester) => Promise<unknown>;
 
-/** @throws WeirError `NoSpace`; `Corrupt`; the signal's reason; file system errors */
+/**
+ * Runs the benchmark in `directory` and returns its measurements.
+ * @throws WeirError `NoSpace` if the test files do not fit; `Corrupt` if they read back wrong; any
+ *   file system error; the abort reason if cancelled
+ */
 export async function runBench(
   directory: string,
   settings: BenchSettings,
@@ -120,7 +124,10 @@ async function runTests(
   return { pageCache, tests };
 }
 
-/** Applies `action` to each file. After an error it waits for all streams, so cleanup is safe. */
+/**
+ * Runs `action` on the files concurrently and times it. After an error, waits for the running
+ * actions to finish, so that the caller can safely delete the files.
+ */
 async function timeEach(
   files: readonly TestFile[],
   testers: readonly FileTester[],

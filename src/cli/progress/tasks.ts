@@ -1,8 +1,11 @@
-/** Measures the progress of work that several commands wait for. Paths are latin1 strings. */
+/** Progress bar definitions shared by several CLI commands. Paths are latin1 strings. */
 import type { WeirClient } from "../../client/client.ts";
 import type { Task } from "./progress.ts";
 
-/** Reads the files below `paths`. The total is unknown until their metadata is loaded. */
+/**
+ * Returns a progress bar for reading the files below `paths`. Its total is unknown until their
+ * metadata has been loaded from the UFS.
+ */
 export function readingTask(label: string, client: WeirClient, paths: () => string[]): Task {
   const total = async () => {
     let bytes = 0;
@@ -16,7 +19,7 @@ export function readingTask(label: string, client: WeirClient, paths: () => stri
   return { label, unit: "bytes", total };
 }
 
-/** Visits each file and directory below `path`. */
+/** Returns a progress bar for visiting each file and directory below `path`. */
 export function walkingTask(label: string, client: WeirClient, path: string): Task {
   const total = async () => {
     const { usage, complete } = await client.policies.usage(path);
@@ -36,7 +39,9 @@ export function removingTask(client: WeirClient, path: string): Task {
   };
 }
 
-/** Waits for write-back below `path`. A file counts once its upload is complete. */
+/**
+ * Returns a progress bar for write-back below `path`. It advances when a file is fully uploaded.
+ */
 export function persistingTask(client: WeirClient, path: string): Task {
   return {
     label: "Persisting",

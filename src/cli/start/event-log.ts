@@ -1,4 +1,7 @@
-/** Writes supervisor events to a log file and, except during the tour, to the terminal. */
+/**
+ * Logs the events of a local cluster, such as a process exit, to a file. Also prints them to the
+ * terminal, except during the --tour demonstration.
+ */
 import { appendFileSync } from "node:fs";
 import { type Output, paint } from "../output.ts";
 import { type Layout, logOf } from "../../lib/config/local-layout.ts";

@@ -52,7 +52,7 @@ export interface LocalClusterOptions {
   readonly gateway?: boolean;
   /** Run without TLS and authentication. The next start does not remember this. */
   readonly insecure?: boolean;
-  /** Use a temporary state, which is deleted when the cluster stops. */
+  /** Keep the cluster's state in a temporary directory, which is deleted when it stops. */
   readonly ephemeral: boolean;
   /**
    * Receives status lines for the user, for example when a child process exits or the remains of an
@@ -81,7 +81,7 @@ export class LocalCluster {
   readonly url: string | undefined;
   /** Time from starting the first process until the leader, workers and mount were ready. */
   readonly upAfterMs: number;
-  /** Whether this start created the cluster. */
+  /** True if the cluster was just created, false if an existing one was restarted. */
   readonly isNew: boolean;
   readonly #parts: Parts;
   readonly #stopRenewing: () => void;

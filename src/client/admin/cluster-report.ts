@@ -1,4 +1,7 @@
-/** Extends the cluster's status with totals. Never waits for a leader. */
+/**
+ * Builds a cluster status report with totals for capacity and unpersisted data. It works even if
+ * the cluster has no leader.
+ */
 import type { Config } from "../../lib/config/config.ts";
 import { rootInodeId } from "../../lib/ids.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
@@ -9,7 +12,7 @@ import { type ClusterView, viewThrough } from "./cluster-view.ts";
 export interface ClusterReport extends ClusterView {
   /** Whether a majority has just confirmed the leader. If not, `workers` may be stale. */
   readonly hasQuorum: boolean;
-  /** Totals of the live workers, fastest medium first. */
+  /** Capacity and usage per storage medium, summed over the live workers, fastest first. */
   readonly capacity: readonly TierUsage[];
   /** Total size of the files whose current version is in no UFS. */
   readonly unpersistedBytes: number | undefined;

@@ -57,8 +57,9 @@ export class OpenFiles {
       { options, shared, metadata, layouts },
       {
         ...callbacks,
-        // ftruncate(2) must work on a file opened for writing, even after a chmod. A non-root user
-        // therefore takes the write lease, which the masters accept in place of a mode check.
+        // ftruncate(2) must work on a file opened for writing, even if a chmod has since made it
+        // read-only. The masters skip the permission check for the holder of the write lease, so
+        // take that lease unless the caller is root.
         truncate: (inode, size, holder) =>
           this.#truncate(inode, size, { lease: metadata.caller !== undefined, holder }),
         onClosed: (file) => this.#onClosed(file),
@@ -277,7 +278,7 @@ export class OpenFiles {
     return file;
   }
 
-  /** Keeps the `SharedFile` alive while `use` runs without a handle. */
+  /** Runs `use` with the inode's `SharedFile`, and keeps that alive even if no handle is open. */
   async #pinned<T>(inode: InodeId, use: (file: SharedFile) => Promise<T>): Promise<T> {
     const file = this.#file(inode);
     file.pins++;

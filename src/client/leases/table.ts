@@ -1,13 +1,16 @@
 /**
- * The directory leases of one session, and how long each can be trusted. It follows the holder's
- * rules in rpc/protocol/directory-leases.ts and does no I/O itself, so it can be simulated.
+ * Tracks one session's directory leases, which let it cache a directory until the masters recall
+ * the lease. Recalls arrive on the change feed, the masters' stream of notifications. The protocol
+ * is in rpc/protocol/directory-leases.ts. This class does no I/O, so it can be simulated.
  *
  * Invariants
- * 1. A lease is trusted only if the change feed has been complete since the masters described it,
- *    and was confirmed within `directoryLeaseMs`. This is checked on access, not by a timer.
+ * 1. A lease is trusted only if no recall can have been missed: the feed has had no gap since the
+ *    masters last reported the lease, and was known to be current within the last
+ *    `directoryLeaseMs`. This is checked on each access, not by a timer.
  * 2. A lease is not used once its release has begun, and a late grant cannot revive it.
- * 3. A release is sent only after the `beforeRelease` hooks have ended and all promises expired.
- * 4. `onEnded` is called whenever a directory may have been without a lease for a moment.
+ * 3. A lease is released only after the `beforeRelease` hooks have finished and the kernel's cache
+ *    entries that rely on it have expired (see `promise`).
+ * 4. `onEnded` is called whenever a directory may have been without a lease, however briefly.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
@@ -22,19 +25,28 @@ import {
   maxLeasesPerSession,
 } from "../../rpc/protocol/directory-leases.ts";
 
-/** Limits how long a promise can delay another client's change. */
+/**
+ * Longest time for which `promise` guarantees to keep a lease. Another client that wants to change
+ * the directory may have to wait this long.
+ */
 const maxPromiseMs = 1000;
-/** Allows for the delivery of a promise and for the kernel's coarse clock. */
+/**
+ * Extra time to keep a lease after a kernel cache entry should have expired. The entry takes time
+ * to reach the kernel, and the kernel's clock is coarse.
+ */
 const promiseSlackMs = 30;
-/** If wall time gains this much on monotonic time, the machine may have been suspended. */
+/**
+ * If the wall clock jumps this far ahead of the monotonic clock, assume that the machine was
+ * suspended.
+ */
 const suspendMs = 100;
 const retryMs = 200;
 
 export interface LeaseTableOptions {
   readonly clock: Clock;
-  /** Sends `releaseDirectories`. It is called again if it rejects. */
+  /** Asks the masters to release the leases. It is retried if it fails. */
   readonly release: (leases: readonly LeaseRelease[]) => Promise<unknown>;
-  /** Calls `directoryLeases`. */
+  /** Fetches this session's current leases and pending recalls from the masters. */
   readonly fetch: () => Promise<{
     readonly appliedIndex: number;
     readonly leases: readonly LeaseGrant[];
@@ -44,12 +56,12 @@ export interface LeaseTableOptions {
   readonly onEnded: (directory: InodeId) => void;
 }
 
-/** Times are monotonic. */
+/** One directory lease. Its timestamps are from the monotonic clock. */
 interface Lease {
   readonly id: Position;
   mode: LeaseMode;
   readonly terms: DeferralTerms | undefined;
-  /** The lease was held, and not recalled, at this log index. */
+  /** The latest log index at which the lease is known to have been valid and not recalled. */
   index: number;
   freshUntilMs: number;
   createsUntilMs: number;
@@ -60,7 +72,10 @@ interface Lease {
 export class LeaseTable {
   readonly #options: LeaseTableOptions;
   readonly #leases = new Map<InodeId, Lease>();
-  /** The highest lease id of each directory that was released, and that lost its exclusivity. */
+  /**
+   * Per directory, the id of the newest lease that was released (`#released`) or downgraded to
+   * shared (`#downgraded`). Used to recognize grants that arrive late.
+   */
   readonly #released = new Tombstones();
   readonly #downgraded = new Tombstones();
   readonly #promisedUntilMs = lru<InodeId, number>(2 * maxLeasesPerSession);
@@ -69,7 +84,7 @@ export class LeaseTable {
   readonly #stop = new AbortController();
   #isSending = false;
   #isFetching = false;
-  /** Recalls up to this log index may have been missed. */
+  /** The change feed had a gap, so lease recalls up to this log index may have been missed. */
   #gapIndex = 0;
   #mustFetch = false;
   #confirmedMs = Number.NEGATIVE_INFINITY;
@@ -100,7 +115,10 @@ export class LeaseTable {
     return Math.max(0, this.#confirmedMs + directoryLeaseMs - suspendMs - nowMs);
   }
 
-  /** Like `remainingMs`, but also limited by the directory's sync interval. */
+  /**
+   * Returns how long the directory's cached metadata may be used: until the lease may expire or the
+   * next sync with the UFS is due, whichever comes first.
+   */
   freshMs(directory: InodeId): number {
     const remainingMs = this.remainingMs(directory);
     if (remainingMs === 0) return 0;
@@ -108,7 +126,10 @@ export class LeaseTable {
     return Math.max(0, Math.min(remainingMs, freshUntilMs - nowMs));
   }
 
-  /** Returns the terms of the latest grant, whether or not the lease can be trusted. */
+  /**
+   * Returns the conditions that the masters set for buffering changes to this directory locally.
+   * Does not check that the lease is still valid.
+   */
   termsOf(directory: InodeId): DeferralTerms | undefined {
     return this.#leases.get(directory)?.terms;
   }
@@ -120,8 +141,8 @@ export class LeaseTable {
   }
 
   /**
-   * Promises to keep the lease for up to `wantedMs`, for a cache that cannot be invalidated.
-   * Returns the promised time, which may be 0.
+   * Guarantees not to release the lease for up to `wantedMs`, even if it is recalled. Used for
+   * kernel cache entries, which expire only by timeout. Returns the guaranteed time, possibly 0.
    */
   promise(directory: InodeId, wantedMs: number): number {
     const ms = Math.min(wantedMs, maxPromiseMs, this.freshMs(directory) - promiseSlackMs);
@@ -137,13 +158,14 @@ export class LeaseTable {
     this.#hooks.push(hook);
   }
 
-  /** Records a grant. Returns false if a recall or a later grant has overtaken it. */
+  /** Records a granted lease. Returns false if it has already been recalled or superseded. */
   onGrant(grant: LeaseGrant, requestedAtMs: number): boolean {
     const { directory, id, freshForMs = Infinity, createsForMs = Infinity } = grant;
     const known = this.#leases.get(directory);
     const isOvertaken = known === undefined ? this.#released.covers(grant) : id < known.id;
     if (isOvertaken || this.#stop.signal.aborted) return false;
-    // The earlier lease may have been revoked before this grant, unless it is still trusted.
+    // If our previous lease has lapsed, the directory may have changed before this grant, so
+    // discard what was cached under that lease.
     if (known?.id !== id && this.remainingMs(directory) === 0) this.#drop(directory);
     const nowMs = this.#nowMs();
     const isTimed = requestedAtMs >= this.#resumedMs;
@@ -174,13 +196,16 @@ export class LeaseTable {
     void this.#releaseWhenSafe(release);
   }
 
-  /** Records that the feed has skipped, or has begun after, the changes up to `index`. */
+  /** Records that change notifications up to log index `index` may have been missed. */
   onGap(index: number): void {
     this.#gapIndex = Math.max(this.#gapIndex, index);
     this.#mustFetch = true;
   }
 
-  /** Renews the leases: the feed has delivered every change made before monotonic time `atMs`. */
+  /**
+   * Renews all leases. Call it when the change feed is known to have delivered every change, and
+   * thus every recall, made before monotonic time `atMs`.
+   */
   onConfirmed(atMs: number): void {
     this.#nowMs();
     if (atMs >= this.#resumedMs) this.#confirmedMs = Math.max(this.#confirmedMs, atMs);
@@ -192,7 +217,10 @@ export class LeaseTable {
     for (const directory of this.#leases.keys()) this.#drop(directory);
   }
 
-  /** Releases the leases, or with `exclusive` only their exclusivity, unused for `idleMs`. */
+  /**
+   * Releases the leases that have not been used for `idleMs`. With mode `exclusive`, instead
+   * downgrades to shared those whose exclusive access has not been used for that long.
+   */
   releaseIdle(idleMs: number, mode: LeaseMode = "shared"): void {
     const sinceMs = this.#nowMs() - idleMs;
     const keepsShared = mode === "exclusive";
@@ -208,7 +236,10 @@ export class LeaseTable {
     this.clear();
   }
 
-  /** Returns monotonic time. That clock stops during a suspend, which voids all deadlines. */
+  /**
+   * Returns monotonic time. If the machine was suspended, also stops trusting all leases, because
+   * the monotonic clock did not count the time asleep.
+   */
   #nowMs(): number {
     const { clock } = this.#options;
     const wallMs = clock.wallMs();
@@ -226,7 +257,7 @@ export class LeaseTable {
     if (this.#leases.delete(directory)) this.#options.onEnded(directory);
   }
 
-  /** Learns which leases have survived a gap in the feed. */
+  /** Asks the masters which leases are still valid, after recalls may have been missed. */
   async #fetch(): Promise<void> {
     this.#isFetching = true;
     this.#mustFetch = false;
@@ -265,7 +296,7 @@ export class LeaseTable {
     const { clock, release } = this.#options;
     const { signal } = this.#stop;
     this.#isSending = true;
-    // Let the releases that became safe together share a command.
+    // Yield first, so that leases released at the same moment are sent in one batch.
     await sleepOn(clock, 0, signal);
     while (this.#unsent.length > 0 && !signal.aborted) {
       const batch = this.#unsent.slice(0, maxLeaseBatch);

@@ -29,7 +29,10 @@ export interface NewInode extends NodeOptions {
   readonly unnamed?: boolean | undefined;
 }
 
-/** The file that a name must refer to. Both fields are undefined if the name must be free. */
+/**
+ * Precondition for `publish`: the file that must currently be at the target name. If both fields
+ * are undefined, the name must not exist.
+ */
 export interface ExpectedFile {
   readonly inode: InodeId | undefined;
   readonly version: number | undefined;
@@ -278,7 +281,10 @@ export class InodeCommands {
     return this.#refreshed(inode, status, at);
   }
 
-  /** Updates the cache after a command that `Commits` sent. */
+  /**
+   * Updates the metadata cache with the result of a command that was sent by the `Commits` class
+   * rather than by this one.
+   */
   cacheResult(command: ClientCommand, status: FileStatus | undefined, at: ResponseFreshness): void {
     if (command.kind === "create" || command.kind === "createFile") {
       this.#cacheNewName(command.parent, command.name, status, at);

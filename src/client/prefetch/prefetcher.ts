@@ -1,11 +1,12 @@
 /**
- * Prefetches the other small files of a leased directory whose files are being read: their
- * locations if a co-located worker has them, their bytes if a remote one does, and otherwise it has
- * a worker load them from the UFS.
+ * When a program reads small files in a directory on which this client has a lease, prefetches the
+ * directory's other small files. If a worker on this machine has a file, only its location is
+ * fetched. If a remote worker has it, its content is fetched. Otherwise a worker is asked to load
+ * it from the UFS.
  *
  * Invariants
- * 1. Prefetched data is named by inode, write id and size, so it is never stale. The open decides
- *    which version is read, and who may read it.
+ * 1. Prefetched data is keyed by inode, write id and size, so it cannot be mistaken for another
+ *    version. Opening a file still selects the version and checks permissions.
  * 2. A read never waits for a prefetch, and never fails because of one.
  */
 import pMap from "p-map";
@@ -27,12 +28,18 @@ import type { ColocatedWorkers } from "../short-circuit/colocated-workers.ts";
 import type { Workers } from "../workers.ts";
 import type { Logger } from "../../lib/logger.ts";
 
-/** Each load runs `bulkLoadConcurrency` UFS reads at once, which makes 32. */
+/**
+ * Maximum concurrent requests to load files from the UFS. Each request reads `bulkLoadConcurrency`
+ * files at once, for a total of 32.
+ */
 const loadsAtOnce = 2;
 const fetchesAtOnce = 8;
 /** Queued work is dropped once no small file has been read for this long. */
 const abandonMs = 5000;
-/** Unread files may take this fraction of the tiers, so that they do not evict each other. */
+/**
+ * Prefetched files that have not been read yet may fill this fraction of the workers' tiers. The
+ * limit keeps them from evicting each other.
+ */
 const tierShare = 1 / 4;
 
 export interface PrefetcherOptions extends PageLoaderOptions {
@@ -45,9 +52,12 @@ export interface PrefetcherOptions extends PageLoaderOptions {
 }
 
 export class Prefetcher {
-  /** Bytes of files that were loaded from the UFS and then read. Workers see these as hits. */
+  /**
+   * Bytes of files that were prefetched from the UFS and then read. The client counts them as cache
+   * misses, because to the worker these reads look like hits.
+   */
   missBytes = 0;
-  /** The number of directory parts that are being prefetched or are queued. */
+  /** Number of prefetch batches that are running or queued. Each covers part of a directory. */
   runningParts = 0;
   readonly #options: PrefetcherOptions;
   readonly #pages: PageLoader;
@@ -133,14 +143,17 @@ export class Prefetcher {
     const missing = await this.#gather(names.flatMap((name) => entries.get(name) ?? []));
     if (missing.length === 0 || !mayCache) return;
     if (!(await this.#loads.run(() => this.#load(directory, missing)))) return;
-    // Fetch the attributes and locations that the load has added.
+    // List the files again, to get their attributes and locations now that they are cached.
     while (loading.has(directory)) await loading.get(directory);
     if (!this.#isActive || listings.of(directory) !== listing) return;
     await this.#pages.load(directory, { after, limit: names.length, namesOnly: true });
     await this.#gather(missing);
   }
 
-  /** Locates or fetches the small files. Returns those that are uncached or have no layout. */
+  /**
+   * Prefetches the small files among `entries` that a worker has cached. Returns those that no
+   * worker has, or whose locations are unknown.
+   */
   async #gather(entries: readonly Entry[]): Promise<Entry[]> {
     const missing: Entry[] = [];
     const files = new Map<SmallFile, Entry>();
@@ -159,7 +172,10 @@ export class Prefetcher {
     return [...missing, ...lacking.map((file) => files.get(file)!)];
   }
 
-  /** Asks every known co-located worker, because a listing's block locations may be old. */
+  /**
+   * Looks for the files on the workers on this machine. Asks all of them, because the locations in
+   * the directory listing may be out of date.
+   */
   async #locate(left: () => SmallFile[]): Promise<void> {
     const { sharing, workers, replicas } = this.#options;
     const holders = new Set(left().flatMap(({ locations }) => locations));
@@ -187,7 +203,10 @@ export class Prefetcher {
     return [...files.filter(({ locations }) => locations.length === 0), ...lacking.flat(2)];
   }
 
-  /** Has a worker cache those files that fit in the budget. Returns false if there are none. */
+  /**
+   * Asks a worker to load files from the UFS, as many as the prefetch size limit allows. Returns
+   * false if no file was requested.
+   */
   async #load(directory: InodeId, entries: readonly Entry[]): Promise<boolean> {
     const { masters, workers, sharing, config } = this.#options;
     const live = workers.liveNow();
@@ -211,7 +230,7 @@ export class Prefetcher {
     } finally {
       for (const { inode, size, isDone } of files) {
         if (!isDone) this.#loaded.delete(inode);
-        // The file was read during the call.
+        // The program read the file while it was loading, so `onRead` did not count the miss.
         else if (this.#loaded.get(inode) === undefined) this.missBytes += size;
       }
     }

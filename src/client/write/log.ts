@@ -117,7 +117,10 @@ export class WriteLog {
     }
   }
 
-  /** Drops the chunks that end at or before `position`. Views of them become invalid. */
+  /**
+   * Drops the chunks that end at or before `position`. Their memory may be reused, so buffers that
+   * `chunkAt` returned for them must no longer be used.
+   */
   dropBefore(position: number): void {
     let dropped = 0;
     while (dropped < this.#chunks.length) {

@@ -36,12 +36,15 @@ export function frameHeader(payload: Uint8Array): Buffer {
 let spare: { readonly block: Buffer; readonly from: number } | undefined;
 
 /**
- * Batches the frames of one event loop iteration into one vectored write. Returned memory is never
- * overwritten, because the write may still be pending.
+ * Batches the frames of one event loop iteration into one vectored write. The buffers that `take`
+ * returns are never reused, because the socket may still be sending them.
  */
 export class FrameGatherer {
   #block: Buffer = noBlock;
-  /** The finished buffers of the current batch. Bytes [#from, #to) of `#block` follow them. */
+  /**
+   * Buffers that are ready to send. The batch consists of these, followed by bytes [#from, #to) of
+   * `#block`, the buffer that is still being filled.
+   */
   #pieces: Uint8Array[] = [];
   #from = 0;
   #to = 0;

@@ -60,7 +60,8 @@ function discardStale(path: string, draft: string): void {
     try {
       linkSync(aside, path);
     } catch {
-      // A third process now holds the lock. The next attempt reports it.
+      // The lock cannot be restored, because yet another process has taken it. `takeLock` reports
+      // that process when it retries.
     }
   }
   rmSync(aside, { force: true });

@@ -33,7 +33,7 @@ import { type EngineEnd, type EngineTimes, untilEnd, untilStopped } from "./watc
 
 export interface EngineRunnerOptions extends Pick<Confinement, "programs"> {
   readonly engine: Engine;
-  /** Must be the owner that `engine` was created with. */
+  /** This worker's name and default user on the engine. Must match what `engine` was given. */
   readonly owner: EngineOwner;
   readonly times: EngineTimes;
   readonly logger: Logger;

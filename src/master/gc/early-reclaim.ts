@@ -34,7 +34,7 @@ export interface EarlyReclaimOptions extends LeaderContext {
   readonly shortOfSpace: () => readonly WorkerId[];
   /** Age of the file's oldest write-back in flight; 0 if there is none. */
   readonly persistingMs: (inode: InodeId) => number;
-  /** Whether recorded jobs need the file's content. */
+  /** Whether the file's content is needed to recompute a job's outputs. */
   readonly isRetained: (inode: InodeId) => boolean;
 }
 
@@ -66,8 +66,8 @@ export function reclaimEarly(options: EarlyReclaimOptions): Promise<void> {
 }
 
 /**
- * Returns the block files that collecting one garbage entry would free. The list is empty if the
- * content is still needed.
+ * Returns the block files that would be freed by removing one item (a deleted file or overwritten
+ * data) from the garbage queue. Returns none if the content is still needed.
  */
 async function reclaimable(
   { reader, persistingMs, isRetained, clusterTimeMs }: EarlyReclaimOptions,
@@ -75,8 +75,8 @@ async function reclaimable(
 ): Promise<readonly BlockFile[]> {
   const file = inodeOf(reader, inode);
   if (file?.kind !== "file" || isRetained(inode)) return [];
-  // Keep the content if a running write-back may be reading it. Only a write-back that began more
-  // than `earlyGraceMs` after the content was superseded is known not to.
+  // Keep the old content if an upload of this file may still be reading it. That is assumed unless
+  // the upload began at least `earlyGraceMs` after the content was replaced.
   if (persistingMs(inode) > clusterTimeMs() - retiredAtMs - earlyGraceMs) return [];
   if (writeId === wholeInode) {
     const isGarbage = isInodeUnused(file) && file.removeOp === undefined;

@@ -37,7 +37,9 @@ interface RewriteQueue {
   readonly rewrite: (inode: InodeId) => Promise<void>;
 }
 
-/** Serves the queued files round-robin, one at a time, until the leader term ends. */
+/**
+ * Rewrites the queued files round-robin, one at a time, for as long as this master is the leader.
+ */
 export function rewriteQueued(rewriter: BlockFileRewriter, queue: RewriteQueue): void {
   let after: InodeId | undefined;
   const step = async () => {
@@ -48,7 +50,7 @@ export function rewriteQueued(rewriter: BlockFileRewriter, queue: RewriteQueue):
   void repeatWhileLeading(rewriter, { operation: queue.operation, pauseMs: 1000, step });
 }
 
-/** Postpones a file's next attempt by one second to one minute. */
+/** Schedules a file's next attempt with exponential backoff, between one second and one minute. */
 export function backOff({ clock }: BlockFileRewriter, retry: Retry): void {
   retry.notBeforeMs = clock.monotonicMs() + backoffMs(retry.failures++, 1000, 60_000);
 }

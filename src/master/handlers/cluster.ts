@@ -13,14 +13,14 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
   const { metastore, config, raft, leadership } = parts;
 
   server.handle(masterApi.status, async ({ exact }) => {
-    // Flush to get a current state hash. Unlike hashing directly, a flush works in small steps and
-    // so does not delay heartbeats.
+    // The reported state hash is that of the last flush, so flush first to make it current. A flush
+    // works in small steps; hashing everything at once would delay Raft heartbeats.
     if (exact === true) await metastore.flush();
     const { nodeId, role, term, leaderName, commitIndex } = raft.status;
     const members = raft.members();
     const isLearner = members.some((each) => each.nodeId === nodeId && each.role === "learner");
     const voterRole = role === "preCandidate" ? ("candidate" as const) : role;
-    // Before bootstrap, report the configured masters.
+    // Until the cluster has formed, Raft has no members, so report the configured masters.
     const masters = members.length > 0 ? members : config.masters;
     return {
       clusterId: clusterOf(metastore)?.clusterId ?? "",

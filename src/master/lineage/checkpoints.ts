@@ -87,7 +87,7 @@ export class Checkpoints {
   #isComplete = false;
   /** Number of jobs waiting in `untilMayRun`. */
   #waiting = 0;
-  /** Caches the results of `lostJobs` for the current step. */
+  /** Caches the result of `lostJobs` per mount. Cleared on each pass of the checkpoint loop. */
   readonly #lostTo = new Map<MountId, number>();
   #survey: EdgeSurvey | undefined;
   #choice: EdgeChoice = { longest: undefined, beyondBound: 0, next: [], needed: 0 };
@@ -283,7 +283,8 @@ export class Checkpoints {
     await this.#time.rest(leaderTerm.signal);
     for (const [key] of rows) {
       if (this.#time.isSpent) {
-        // Only the first scan must finish quickly. Later scans continue in the next step.
+        // The time slice is used up. A new leader's first scan is urgent, so it yields and
+        // continues. Later scans stop here and resume on the next pass of the checkpoint loop.
         if (this.#isComplete) return;
         await this.#time.rest(leaderTerm.signal);
       }
@@ -304,7 +305,7 @@ export class Checkpoints {
     const { next, needed } = this.#choice;
     const hasFreeSlot = (mount: MountId) => this.#hasSpace(mount);
     for (const [rank, id] of next.entries()) {
-      // Postpone the optional checkpoints if this step's share of the rate limit is used up.
+      // Postpone checkpoints that are not urgent if the rate limit allows no more for now.
       if (rank >= needed && this.#rateLimit.restMs >= everyMs) return;
       const job = this.#known.all.get(id);
       if (job === undefined || job.isInTransit || !job.mounts.some(hasFreeSlot)) continue;

@@ -30,7 +30,10 @@ interface LoadedPin {
 const maxOverlapping = 8;
 
 export class PinnedRanges {
-  /** The prefetched ranges, indexed by their bounds because one log entry may need very many. */
+  /**
+   * The prefetched ranges, keyed by their bounds. Lookups must be fast, because applying a single
+   * log entry may prefetch a large number of ranges.
+   */
   readonly #pins = new Map<string, Pin[]>();
   /** The ranges that were prefetched in full, and so can also serve scans of any subrange. */
   readonly #whole = new Set<Pin>();
@@ -105,8 +108,8 @@ export class PinnedRanges {
   }
 
   /**
-   * Adds a batch of flushed changes to every prefetched range. Call it synchronously when the batch
-   * is removed from the unflushed changes, so that no scan misses it.
+   * Adds a batch of changes that was just written to LevelDB to every prefetched range. Call it in
+   * the same tick that drops the batch from the write buffer, or a scan could miss the batch.
    */
   flushed(generation: Generation): void {
     for (const same of this.#pins.values()) {

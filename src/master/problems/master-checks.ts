@@ -1,6 +1,6 @@
 /**
- * Finds dead masters and their disk problems. Each master examines its own disk, and the leader
- * collects the results. An I/O error ends a master, so it shows up as a dead master.
+ * Detects masters that are down or have disk problems. Each master examines its own disk, and the
+ * leader collects the results. A master exits on an I/O error, so it is then reported as down.
  */
 import { statfs } from "node:fs/promises";
 import { type Clock, sleep, waitAtMost } from "../../lib/clock.ts";

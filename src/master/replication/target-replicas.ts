@@ -61,7 +61,8 @@ export function targetReplicas(
 }
 
 /**
- * Returns the cached replicas above the policy minimum, which would not be recreated if dropped.
+ * Returns a file's cached replicas in excess of its minimum replica count. They can be dropped
+ * without triggering re-replication.
  */
 export function surplusReplicas(
   reader: PointReader,
@@ -85,8 +86,8 @@ export function surplusReplicas(
 }
 
 /**
- * Returns a pin if workers must not evict the file: either a policy pins it, or it has no more
- * replicas than its minimum. Otherwise returns undefined.
+ * Decides whether workers must keep a file cached, because a policy pins it or because it has no
+ * more replicas than its minimum. If so, returns a `Pin` with the required medium, if any.
  */
 export function pinOf(reader: PointReader, locations: Locations, inode: InodeId): Pin | undefined {
   const policies = nearest(reader, inode, ["pin", "replication"]);

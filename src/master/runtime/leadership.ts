@@ -21,8 +21,8 @@ import { abortError } from "./signals.ts";
 const maxElections = 50;
 const bootstrapPauseMs = 100;
 /**
- * How long a call is held while no leader is known. Most elections finish sooner, so the client is
- * redirected straight to the winner instead of polling every master.
+ * How long an RPC waits for an election to finish before it fails with `NotLeader`. Most finish
+ * sooner, so the client is redirected straight to the winner instead of polling every master.
  */
 const electionHoldMs = 500;
 

@@ -1,6 +1,7 @@
 /**
- * Tracks the names that write-back has recently changed in a UFS. A concurrent listing is outdated
- * only for those names. If the whole listing were rejected, a busy directory could never be synced.
+ * Tracks the directory entries that write-back has recently changed in a UFS. When a UFS listing
+ * races with write-back, only those entries are ignored. Rejecting the whole listing would mean
+ * that a busy directory could never be synced.
  */
 import type { InodeId } from "../../lib/ids.ts";
 import type { StateEvent } from "../state/core/context.ts";
@@ -13,7 +14,8 @@ const namesPerGeneration = 20_000;
 export class ChangedNames {
   readonly #reader: PointReader;
   /**
-   * Log index of the last change to `directory/name`. The key `directory/` covers all its names.
+   * Maps `directory/name` to the log index of that entry's last change, and `directory/` to the
+   * index of the last change to any entry in the directory.
    */
   #young = new Map<string, number>();
   #old = new Map<string, number>();

@@ -32,13 +32,16 @@ interface Chunk {
   readonly writeIds: Float64Array;
   /** Contiguous bytes from the start of the block file, or -1 if not reported. */
   readonly lengths: Float64Array;
-  /** Id of the worker generation (`Life`) that each replica belongs to. Zero marks a free slot. */
+  /**
+   * For each replica, the id of its worker's `Life` record, which is discarded when the worker is
+   * removed. Zero marks an unused row.
+   */
   readonly lives: Uint32Array;
   /**
-   * The number n of blocks present, if they are blocks 0 to n - 1 as usual; otherwise `scattered`.
+   * For each replica, its block count if it has blocks 0, 1, 2, … without gaps; else `scattered`.
    */
   readonly blocks: Int32Array;
-  /** The next slot in the same replica list or in the free list. */
+  /** For each row, the index of the next row in its linked list (of replicas or of unused rows). */
   readonly nexts: Int32Array;
 }
 
@@ -56,7 +59,7 @@ interface Replica {
 export class Locations {
   readonly atRisk = new AtRiskReplicas();
   readonly #chunks: Chunk[] = [];
-  /** Number of slots ever allocated. */
+  /** Number of table rows ever allocated. */
   #end = 0;
   #firstFree = none;
   readonly #index = new LocationIndex((slot) => this.#inodeAt(slot));
@@ -66,7 +69,7 @@ export class Locations {
   readonly #lives = new Map<number, Life>();
   readonly #lifeOf = new Map<WorkerId, Life>();
   #lastLife = 0;
-  /** Number of slots that hold replicas of removed workers and have not been freed yet. */
+  /** Number of table rows that hold replicas of removed workers and have not been freed yet. */
   #stale = 0;
   #sweepAt = 0;
 
@@ -208,8 +211,8 @@ export class Locations {
       if (isFirst && !this.#allReplicasOf(inode).next().done) yield inode;
       if (slot % slotsPerYield === slotsPerYield - 1) yield undefined;
     }
-    // Visit the inodes in `#crowded` last, so that one that moved there from `#index` during the
-    // scan above is not missed.
+    // Visit the inodes with very many replicas (`#crowded`) last. Otherwise an inode that became
+    // one of them during the scan above would be missed.
     for (const inode of this.#crowded.keys()) {
       yield this.#allReplicasOf(inode).next().done ? undefined : inode;
     }
@@ -291,7 +294,7 @@ export class Locations {
     return blocks === scattered ? this.#scattered.get(slot)!.has(blockIndex) : blockIndex < blocks;
   }
 
-  /** Allocates a slot for a replica without linking it into a list. */
+  /** Allocates a table row for a replica without linking it into a list. */
   #allocate(inode: InodeId, writeId: WriteId, life: Life): number {
     let slot = this.#firstFree;
     if (slot !== none) this.#firstFree = this.#nextOf(slot);

@@ -1,25 +1,33 @@
 /**
- * Paces write-back during a burst of changes, such as the extraction of an archive. Small
- * operations are held and released together, so that they form large batches. Their commands then
- * share log entries with the clients' commands. None of this is replicated.
+ * Delays write-back during a burst of changes, such as the extraction of an archive. There are two
+ * delays. Small operations wait before they start, so that they form large batches. The Raft
+ * commands of a batch then wait to share a log entry with a client's command. None of this state is
+ * replicated.
  *
  * Invariants
- * 1. An operation is held for at most `maxHoldMs`. From the age of `maxDelayMs` it waits only
- *    in a batch with others, so a chain of dependent operations does not add up delays.
- * 2. All delays end when the burst pauses, or when somebody waits for write-back.
+ * 1. An operation's start is delayed by at most `maxHoldMs`. Once it is older than `maxDelayMs`,
+ *    its commands wait only if it is in a batch with others, so delays do not accumulate along a
+ *    chain of dependent operations.
+ * 2. All delays end when the burst pauses, or when a caller waits for write-back.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { WritebackOpId } from "../../lib/ids.ts";
 
-/** A burst begins with this many operations, and ends with a gap of `burstGapMs`. */
+/** This many operations in quick succession count as a burst. A pause of `burstGapMs` ends it. */
 const burstOps = 6;
 const burstGapMs = 1000;
 const minQuietMs = 250;
 const maxHoldMs = 2000;
 const maxDelayMs = 5000;
-/** How long the commands of an older batch may wait, for each operation besides the first. */
+/**
+ * A batch that is older than `maxDelayMs` may still delay its Raft commands by this much for each
+ * operation after the first.
+ */
 const delayPerOpMs = 25;
-/** Below `fullQueue`, so that held operations never stall a recursive removal. */
+/**
+ * Maximum number of delayed operations. It is below `fullQueue`, the write-back queue length at
+ * which a recursive delete pauses, so that delays never stall such a delete.
+ */
 const maxHeldOps = 4096;
 
 export interface PacerOptions {
@@ -34,10 +42,13 @@ export class WritebackPacer {
   /** Number of operations in the current burst, and the time of the last one. */
   #count = 0;
   #lastMs = -Infinity;
-  /** A pause of this length ends the delays. It grows with the gaps of a slow client. */
+  /**
+   * Delays end once no operation has been queued for this long. The value grows to twice the
+   * longest gap in the burst, so that a slow client's operations are still batched.
+   */
   #quietMs = minQuietMs;
   #lastId = 0;
-  /** Somebody waits for the operations up to this id. */
+  /** Operations up to this id must not be delayed, because a caller is waiting for them. */
   #awaitedId = 0;
   #held: WritebackOpId[] = [];
   #cancelTimer: (() => void) | undefined;
@@ -51,7 +62,7 @@ export class WritebackPacer {
     return this.#count >= burstOps;
   }
 
-  /** Batches must not start operations with this id or a higher one. */
+  /** Id of the first delayed operation, or Infinity. It and all later ones must not start yet. */
   get heldFrom(): number {
     return this.#held[0] ?? Infinity;
   }
@@ -72,7 +83,7 @@ export class WritebackPacer {
     else if (this.#held.length >= maxHeldOps) this.#release();
   }
 
-  /** Ends all delays of the operations queued so far. Returns those that were held. */
+  /** Stops delaying the operations queued so far. Returns those that were waiting to start. */
   hurry(): readonly WritebackOpId[] {
     const held = this.#held;
     this.#awaitedId = this.#lastId;
@@ -81,12 +92,18 @@ export class WritebackPacer {
     return held;
   }
 
-  /** Lets the waiting commands proceed. Called when a client's request is about to be proposed. */
+  /**
+   * Resolves all pending `untilCommit` calls. Called just before a client's request is proposed, so
+   * that the write-back commands can share its log entry.
+   */
   commitNow(): void {
     for (const proceed of this.#commits) proceed();
   }
 
-  /** Resolves when the commands of a batch should be proposed, given its oldest operation. */
+  /**
+   * Waits until a batch's commands should be proposed to Raft. `id` and `ageMs` describe the oldest
+   * operation in the batch.
+   */
   async untilCommit(id: WritebackOpId, ageMs: number, opCount = 1): Promise<void> {
     const { clock, mayDelay } = this.#options;
     const allowedMs = Math.max(maxDelayMs - ageMs, (opCount - 1) * delayPerOpMs);

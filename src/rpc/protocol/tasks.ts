@@ -37,7 +37,7 @@ import { toDisk } from "./durability.ts";
 import { blockFileId, inodeId, lineageId, mountId, workerId, writeId } from "./ids.ts";
 
 const loadedObject = struct({
-  /** Present if the UFS sent them with the content. */
+  /** The object's file attributes, if the UFS returned them along with its content. */
   attributes: optional(
     struct({ mode: unsigned(), uid: unsigned(), gid: unsigned(), mtime: timestamp }),
   ),
@@ -79,8 +79,8 @@ export const writebackLeasePart = 0.5;
  */
 export const ufsAction = union({
   /**
-   * Writes a file directly to its final key, creating parents as needed. If the layout is partial,
-   * the worker fetches the remaining pages.
+   * Uploads a file directly to its final path, creating parents as needed. If `layout` covers only
+   * part of the file, the worker fetches the rest of the layout from the masters.
    */
   persist: {
     path: name,
@@ -181,7 +181,7 @@ export const task = union({
     /** Further operations, which make the task a batch. They may run in any order. */
     others: appended(list(struct({ op: unsigned<WritebackOpId>(), action: ufsAction }))),
   },
-  /** Uploads one block file, described by `layout`, to the UFS as a staging object. */
+  /** Uploads one block file, described by `layout`, to a temporary (staging) object in the UFS. */
   stage: { taskId: unsigned(), mount: mountTarget, path: name, layout: fileLayout },
   deleteStaging: { taskId: unsigned(), mount: mountTarget, path: name },
   /** Queries the free space of a UFS, in bytes. */
@@ -192,7 +192,9 @@ export const task = union({
     epoch: writeId,
     job,
     owner: jobOwner,
-    /** Input layouts may be partial; the worker fetches the remaining pages. */
+    /**
+     * The job's input files. If a layout covers only part of a file, the worker fetches the rest.
+     */
     inputs: list(struct({ path: name, layout: fileLayout })),
     outputs: list(lineageOutput),
     /**
@@ -201,7 +203,9 @@ export const task = union({
      */
     resume: appended(boolean),
   },
-  /** Deletes unreferenced block files, or evicts clean replicas for `free`. */
+  /**
+   * Deletes block files that no file references, or evicts cached replicas that a user has freed.
+   */
   dropBlockFiles: {
     taskId: unsigned(),
     blockFiles: list(blockFileId),
@@ -244,7 +248,7 @@ export const task = union({
     blocks: appended(struct({ from: unsigned(), to: unsigned() })),
     toDisk: appended(toDisk),
   },
-  /** Caches small objects, each of which is one block. */
+  /** Loads small UFS objects into the cache. Each fits in one block. */
   loadObjects: {
     taskId: unsigned(),
     objects: list(struct({ inode: inodeId, size: unsigned(), ufs: ufsObject })),
@@ -402,7 +406,9 @@ export const heartbeat = struct({
   /** Block files that are gone. */
   removed: list(blockFileId),
   usedBytes: list(unsigned()),
-  /** Number of further tasks that the worker accepts. Excludes jobs if `jobSlots` is set. */
+  /**
+   * How many more tasks the worker can accept. If `jobSlots` is set, jobs are counted separately.
+   */
   freeSlots: unsigned(),
   /** Long-poll time: how long the master may delay a response that has no tasks. */
   waitMs: unsigned(),
@@ -445,7 +451,7 @@ export const heartbeat = struct({
    * it cannot.
    */
   jobMountPoint: appended(text),
-  /** The worker can run ordinary users' jobs, as those users and isolated from itself. */
+  /** The worker can run a job as the non-root user who owns it, in a sandbox. */
   isolatesJobs: appended(boolean),
   /** The base URL of the worker's metrics and health checks. */
   metricsUrl: appended(text),
@@ -462,8 +468,9 @@ export const heartbeatReply = struct({
   /** Tells the worker to register, because it is unknown or was declared lost. */
   register: boolean,
   /**
-   * Replicas reported as dirty that may now be evicted: as of `appliedIndex` they are persisted or
-   * have other holders. Only the leader sets this. Workers re-report dirty replicas periodically.
+   * Dirty replicas that the worker may now evict, because as of `appliedIndex` their data is
+   * persisted or other workers retain it. Only the leader sets this, in response to the worker's
+   * periodic reports of its dirty replicas.
    */
   released: optional(list(blockFileId)),
   /** RPC addresses of all known masters. The worker reports to each of them. */

@@ -45,7 +45,7 @@ export async function createFiles(
   }
   const permit = () => requirePermit(options, changes.operation);
   const created = new Map<NewFile, string | undefined>();
-  // Work on several directories at a time if none has enough files to use the concurrency.
+  // If every directory has fewer files than the concurrency limit, fill several at a time.
   const largest = Math.max(1, ...[...directories.values()].map(({ length }) => length));
   const concurrency = Math.min(largest, options.concurrency);
   const fill = ([directory, group]: [string, NewFile[]]) =>
@@ -92,8 +92,8 @@ async function createFile(
     } finally {
       await unlink(hidden);
     }
-    // Linking changed the ctime. If another program has already modified the file, return the
-    // earlier fingerprint, so that the change is detected.
+    // link(2) changed the file's ctime, so recompute its fingerprint. But if another program has
+    // already modified the file, return the old fingerprint, so that the change is detected later.
     const now = await fstat(fd, { bigint: true });
     return statMatchesFingerprint(written, now) ? fingerprintOf(now) : written;
   } finally {

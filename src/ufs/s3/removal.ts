@@ -21,7 +21,10 @@ interface FileRemoval extends OperationControl {
   readonly aside?: { readonly key: string; readonly must: boolean } | undefined;
 }
 
-/** Deletes exactly this key, not objects under it. Reports whether a hidden copy is retained. */
+/**
+ * Deletes the object at `key`, but not objects below that prefix. The result says whether a hidden
+ * copy was retained for clients that have the file open.
+ */
 export async function removeObject(
   bucket: Bucket,
   key: string,

@@ -37,7 +37,10 @@ export class Reporter {
     this.#changes = new ChangeReader(blockStore.changes);
   }
 
-  /** Without `repeatsDirty`, the report has only the changes. */
+  /**
+   * Builds the next report: the changed block files and, unless `repeatsDirty` is false, some of
+   * the unchanged dirty replicas.
+   */
   next({ repeatsDirty = true } = {}): {
     sequence: number;
     full: boolean;

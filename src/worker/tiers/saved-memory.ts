@@ -12,7 +12,10 @@ import { sidecarsOf } from "../storage/sidecar-files.ts";
 import type { TierDirectory } from "./directory.ts";
 import { syncPath } from "../../lib/os/file-io.ts";
 
-/** Saves the identity of a worker without a disk tier. */
+/**
+ * Copies the worker's id file to `stateDir` if all its tiers are in memory, so that the id survives
+ * a reboot.
+ */
 export async function saveIdentity(tiers: readonly Tier[], stateDir: string): Promise<void> {
   if (tiers.some(({ medium }) => medium !== "MEM")) return;
   await makePrivate(stateDir);

@@ -199,7 +199,7 @@ export type LockType = (typeof lockTypes)[number];
 
 /** O_APPEND of open(2) and fcntl(2). */
 export const appends = 0o2000;
-/** O_DSYNC, which is a part of O_SYNC; the kernel sets it for RWF_DSYNC of pwritev2(2) too. */
+/** The O_DSYNC flag. It is also set for O_SYNC, and for pwritev2(2) with RWF_DSYNC. */
 export const syncsData = 0o10000;
 
 /** SEEK_HOLE of lseek(2). The only other value that the kernel sends is SEEK_DATA. */

@@ -1,4 +1,7 @@
-/** Exports a checkpoint's rows as verified chunks (see chunk-codec.ts). */
+/**
+ * Reads the rows of a checkpoint (a point-in-time view of the metastore's files), verifies their
+ * checksums and encodes them as chunks (see chunk-codec.ts).
+ */
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { WeirError } from "../../../lib/errors.ts";
 import { latestIn, type Run, runsOf } from "./checkpoint-entries.ts";
@@ -16,7 +19,10 @@ const chunkBytes = 512 * 1024;
  * larger chunks transfer faster.
  */
 const gatheredBytes = 256 * 1024;
-/** Target chunk size for a key range. Small, because the reader decodes it without yielding. */
+/**
+ * Target chunk size when reading only a key range. It is small, because decoding a chunk blocks the
+ * event loop.
+ */
 const pageBytes = 32 * 1024;
 
 /** A description of a checkpoint that can be passed to another thread. */

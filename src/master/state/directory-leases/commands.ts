@@ -1,8 +1,9 @@
 /**
- * Commands that grant, recall and end directory leases.
+ * Commands that grant, recall and end directory leases. A recall asks a client to release a lease.
  *
- * Invariant: a lease ends only if its holder gives it up, has exited, or has left a recall
- * unanswered. The end of a session therefore only recalls its leases.
+ * Invariant: a lease ends only if the client releases it, has exited, or has not responded to a
+ * recall in time. A client whose session has ended may still be running, so its leases are recalled
+ * rather than dropped.
  */
 import type { InodeId, SessionId } from "../../../lib/ids.ts";
 import { defaultAclName } from "../../../rpc/posix/acl.ts";
@@ -29,7 +30,10 @@ import {
   recallOf,
 } from "./table.ts";
 
-/** Bounds the time to apply an entry, and the size of its item on the change feed. */
+/**
+ * Maximum lease recalls per log entry. Limits the time to apply the entry and the size of the
+ * notification sent to clients.
+ */
 const maxRecallsPerEntry = 4096;
 
 export function acquireDirectories(
@@ -127,13 +131,19 @@ export function recallDirectories(
   return { ok: true, id: current.length - recordRecalls(context, current).length };
 }
 
-/** Recalls all leases of a session. Returns false if the rest needs another log entry. */
+/**
+ * Recalls all leases of a session. Returns false if there were too many for this log entry, in
+ * which case it must be called again in another.
+ */
 export function recallSession(context: Context, session: SessionId): boolean {
   const recalls = leasesHeldBy(context.state, session).map((lease) => recallOf(lease, false));
   return recordRecalls(context, recalls).length === recalls.length;
 }
 
-/** Records and publishes recalls. Returns them, except those that did not fit in this entry. */
+/**
+ * Marks leases as recalled and notifies their holders. Returns the recalls that were handled, which
+ * excludes those over the `maxRecallsPerEntry` limit.
+ */
 export function recordRecalls(
   { state, notes }: Context,
   recalls: readonly LeaseRecall[],
@@ -153,21 +163,26 @@ function isRecalled(lease: DirectoryLease | undefined, { keepsShared }: LeaseRec
   return lease?.recall === "release" || (keepsShared && lease?.recall === "downgrade");
 }
 
-/** Grants the lease that a successful `create` asks for. */
+/**
+ * Grants a client an exclusive lease on the directory that it has just created, if it asked for
+ * one.
+ */
 export function leaseCreated(context: Context, command: Command, result: CommandResult): void {
   if (command.kind !== "create" || command.leaseDirectory !== true || !result.ok) return;
   acquireDirectories(context, { inodes: [result.status!.inode], mode: "exclusive" });
 }
 
 /**
- * Recalls the leases in a subtree that a rename has put under another sync interval, including the
- * requester's, because their grants state the old interval. The rename does not wait for them.
+ * Recalls all leases in a renamed subtree if its new parent has a different UFS sync interval,
+ * because the leases were granted with the old interval. This includes the renaming client's own
+ * leases. The rename does not wait for their release.
  */
 export function recallMoved(context: Context, command: Command, result: CommandResult): void {
   if (command.kind !== "rename" || !affectsCreates(command, result)) return;
   const { state } = context;
   const { sourceParent, sourceName, targetParent, targetName } = command;
-  // The cluster's default is not replicated, so a value that no policy has stands for it.
+  // Use Infinity as a placeholder for the default interval. The real default is in each master's
+  // configuration, on which the replicated state machine must not depend.
   const intervalOf = (id: InodeId) => syncIntervalOf(state, id, Infinity).intervalMs;
   if (intervalOf(sourceParent) === intervalOf(targetParent)) return;
   const claims = [edgeOf(state, sourceParent, sourceName), edgeOf(state, targetParent, targetName)]
@@ -176,7 +191,10 @@ export function recallMoved(context: Context, command: Command, result: CommandR
   recordRecalls(context, recallsFor(state, claims, undefined));
 }
 
-/** Returns whether a command may have changed `allowsLocalCreates` for some directory. */
+/**
+ * Returns whether a command may have changed in which directories a lease holder can create files
+ * without first asking the masters (see `allowsLocalCreates`).
+ */
 export function affectsCreates(command: Command, result: CommandResult): boolean {
   if (!result.ok) return false;
   if (command.kind === "setXattr") return command.name === defaultAclName;
@@ -186,7 +204,10 @@ export function affectsCreates(command: Command, result: CommandResult): boolean
   return movesDirectory && command.sourceParent !== command.targetParent;
 }
 
-/** Asks the requesting session to downgrade where it can no longer predict a create. */
+/**
+ * Asks the requesting client to downgrade its exclusive leases to shared in directories where it
+ * may no longer create files without first asking the masters.
+ */
 export function reviewOwnLeases(context: Context): void {
   const { state, session } = context;
   const unfit = leasesHeldBy(state, session, "exclusive").filter(

@@ -1,4 +1,7 @@
-/** Describes tree operations for clients, with an estimate of the remaining time. Pure. */
+/**
+ * Builds the status that clients see for a background operation on a directory tree, including an
+ * estimate of the remaining time.
+ */
 import type { TreeOpId } from "../../../lib/ids.ts";
 import { type TreeOpInfo, wholeUsage } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -28,7 +31,10 @@ interface Completion {
   readonly totalBytes?: number;
 }
 
-/** Estimates a data job's progress by bytes, or by entries if it affects only some files. */
+/**
+ * Estimates the progress of a data job, such as loading a tree into the cache. Counts bytes, or the
+ * directory entries scanned if the job affects only some files.
+ */
 function partOfJob(reader: PointReader, { root, work, matchedBytes, scanned }: TreeOp): Completion {
   const below = inodeUsageOf(reader, root);
   if (work.kind !== "data" || below?.complete !== true) return { part: 0 };

@@ -1,16 +1,20 @@
 /**
- * Credit-based flow control. The receiver grants senders bytes from a per-connection pool, because
- * the NATS server disconnects slow consumers.
+ * Credit-based flow control. The NATS server disconnects slow consumers, so a sender may send only
+ * as many bytes as the receiver has granted. The streams of a connection share one pool of credit.
  *
  * Invariants
- * 1. The shares of a pool never hold more than `totalBytes` in total.
- * 2. A share can always take up to `floorBytes`, so stalled streams cannot starve others.
- * 3. Replication chains cannot deadlock: at most half of `streams` have a downstream worker, a
- *    quarter have two, and so on. Streams at the end of a chain always have reserved slots.
+ * 1. All streams together never hold more than `totalBytes` of credit.
+ * 2. Each stream can always get `floorBytes`, so stalled streams cannot starve others.
+ * 3. Workers that forward writes to each other cannot deadlock on the stream limit. Streams that
+ *    forward to another worker may use only half of the limit, those with two workers downstream a
+ *    quarter, and so on. The rest stays available for streams nearer the end of a chain.
  */
 import { WeirError } from "../lib/errors.ts";
 
-/** A sender may wait for this much credit, so receivers must top up any stream that has less. */
+/**
+ * A sender may pause until it has this much credit, so a receiver must grant more to any stream
+ * that has less.
+ */
 export const smallestChunkBytes = 32 * 1024;
 
 /**
@@ -63,9 +67,9 @@ export class CreditPool {
   }
 
   /**
-   * Returns a share for one stream, queueing in FIFO order while too many are open. `behind` is the
-   * number of downstream workers in the stream's chain.
-   * @throws WeirError `Busy` after `waitMs`, or the signal's reason
+   * Opens a stream's credit account. Waits in FIFO order while too many streams are open. `behind`
+   * is the number of further workers to which the stream's data is forwarded.
+   * @throws WeirError `Busy` after `waitMs`; the abort reason if cancelled
    */
   async open(options: {
     waitMs: number;
@@ -189,7 +193,7 @@ export interface CreditShare {
   readonly held: number;
   /** Takes up to `requested` bytes and returns the amount that may be granted to the sender. */
   take(requested: number): number;
-  /** Returns credit for bytes that were received and consumed. */
+  /** Gives credit back to the pool, for bytes that were received and consumed. */
   give(bytes: number): void;
   close(): void;
 }

@@ -1,6 +1,4 @@
-/**
- * Implements `FileSystem` on a cluster for one caller, by delegating to the client's components.
- */
+/** The `FileSystem` implementation that talks to a Weir cluster. Each instance acts as one user. */
 import { undefinedOn } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/posix/locks.ts";
@@ -76,12 +74,15 @@ export class InodeClient implements FileSystem {
     return new InodeClient({ ...this.#options, masters, session, caller }, this.#shared);
   }
 
-  /** Undefined if this client takes no directory leases. */
+  /** This client's directory leases, or undefined if it does not use them. */
   get leases(): DirectoryLeases | undefined {
     return this.#metadata.leases;
   }
 
-  /** A view of this client whose commands outlast an outage; see `Session.patient`. */
+  /**
+   * A view of this client whose commands keep retrying while the masters are unavailable, instead
+   * of timing out. See `Session.patient`.
+   */
   get patient(): InodeClient {
     const options = this.#options;
     return (this.#patient ??= new InodeClient(
@@ -105,7 +106,7 @@ export class InodeClient implements FileSystem {
     return this.#shared.files.has(inode);
   }
 
-  /** Files that are open in this client. */
+  /** Number of files that are open in this client. */
   get openFiles(): number {
     return this.#shared.files.size;
   }
@@ -161,7 +162,12 @@ export class InodeClient implements FileSystem {
     return this.makeNode(parent, name, { ...options, mode: 0o777, kind: "symlink" });
   }
 
-  /** Names a flushed, still open `unnamed` file. @throws WeirError `VersionConflict` */
+  /**
+   * Links a file that was created without a name (like O_TMPFILE) into a directory. The file must
+   * be flushed and still open.
+   * @throws WeirError `VersionConflict` if the file currently at that name does not match
+   *   `expected`
+   */
   publish(inode: InodeId, place: PathPlace, expected?: ExpectedFile): Promise<Published> {
     return this.#commands.publish(inode, place, expected);
   }
@@ -255,7 +261,10 @@ export class InodeClient implements FileSystem {
     return this.#metadata.read(masterApi.statFs, { inode, writeType });
   }
 
-  /** Like `free`, but skips a file that has been written or deleted since it was persisted. */
+  /**
+   * Evicts a file from the cache. Unlike `free`, returns 0 instead of failing if the file has been
+   * modified or deleted since it was persisted.
+   */
   async freeIfPersisted(inode: InodeId): Promise<number> {
     return (await this.free(inode).catch(undefinedOn("InvalidArgument", "NotFound"))) ?? 0;
   }

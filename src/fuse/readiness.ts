@@ -3,10 +3,12 @@ import { hasCode } from "../lib/errors.ts";
 import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 
-/** Shorter than one second, the default timeout of a Kubernetes probe. */
+/** Timeout of the check. It is below one second, the default timeout of a Kubernetes probe. */
 const deadlineMs = 800;
 
-/** Returns why files cannot be used through `masters` now, or undefined if they can. */
+/**
+ * Checks that the masters can serve this mount. Returns the reason if not, and otherwise undefined.
+ */
 export async function whyUnusable(masters: MasterConnection): Promise<string | undefined> {
   try {
     const request = { consistency: "linearizable" } as const;

@@ -1,14 +1,19 @@
-/** Streams a part of a file into an HTTP response, with two buffers of memory. */
+/**
+ * Streams a byte range of a file into an HTTP response. Reads into one buffer while sending
+ * another.
+ */
 import type { ServerResponse } from "node:http";
 import type { FileHandle, ReadRange } from "../client/file-system.ts";
 
 const chunkBytes = 1024 * 1024;
 
 /**
- * Sends `range`, which must lie within the file, and ends the response. Stops if the peer leaves.
- * @param writeHead Called after the first read, so that an unreadable file still gets an error
- *   status. It returns false to send nothing.
- * @throws WeirError of `FileHandle.readInto`. If the head was written, destroy the response.
+ * Sends `range`, which must lie within the file, and ends the response. Stops early if the client
+ * disconnects.
+ * @param writeHead Writes the HTTP headers, or returns false to skip the body. It is called after
+ *   the first read, so that an unreadable file still gets an error status.
+ * @throws WeirError if a read fails. If headers were already sent, the caller must destroy the
+ *   response.
  */
 export async function sendRange(
   response: ServerResponse,
@@ -31,7 +36,10 @@ export async function sendRange(
   response.end();
 }
 
-/** Resolves when `chunk` may be reused. Node drops the callback if the connection has ended. */
+/**
+ * Writes `chunk` and resolves when its buffer may be reused. Also resolves if the socket closes,
+ * because Node then never calls the write callback.
+ */
 function write(response: ServerResponse, chunk: Buffer): Promise<void> {
   const { socket } = response.req;
   return new Promise((resolve) => {

@@ -8,14 +8,19 @@ import { catalog, type MetricName, runtimeMetrics } from "./catalog.ts";
 import { LatencyHistogram } from "./histogram.ts";
 
 type Value = number | boolean;
-/** A value, or values by the metric's only label. Undefined omits the metric from a scrape. */
+/**
+ * A metric's current value or, for a metric with one label, a map from label value to metric value.
+ * Undefined omits the metric from the scrape.
+ */
 export type Reading = Value | Readonly<Record<string, Value>> | undefined;
 
-/** A scrape waits this long for a reading, so that a hung disk does not hide all other metrics. */
+/**
+ * How long a scrape waits for one metric's value, so that a hung disk does not block all others.
+ */
 const readingTimeoutMs = 900;
 /**
- * A slower reading is replaced by the previous one, up to this age. Faults make readings slow, and
- * a gap would restart the timers of their alerts.
+ * If reading a metric times out, its previous value is reported, provided it is at most this old.
+ * Timeouts are likely during a fault, when a gap in the metric would reset pending alerts.
  */
 const maxReadingAgeMs = 120_000;
 
@@ -31,7 +36,7 @@ export class Metrics {
   /** Adds the CPU, memory and garbage collection metrics of Node. */
   addRuntimeMetrics(): void {
     const register = new Registry();
-    // The default precision would wake an idle process 100 times a second.
+    // Sample event loop lag rarely. The default would wake an idle process 100 times a second.
     collectDefaultMetrics({ register, eventLoopMonitoringPrecision: 60_000 });
     for (const name of runtimeMetrics) {
       const metric = register.getSingleMetric(name);

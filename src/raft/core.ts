@@ -33,7 +33,10 @@ import type { Configuration, Entry, Index, Message, NodeId, Role, Term } from ".
 
 /** An event delivered to the core. */
 export type Input =
-  /** `hold` prevents campaigning while the local disk is stalled. */
+  /**
+   * A clock tick. Set `hold` while the local disk is stalled, to keep this node from starting an
+   * election.
+   */
   | { readonly kind: "tick"; readonly hold?: boolean }
   | { readonly kind: "receive"; readonly message: Message }
   /** Requests a read index for a linearizable read. The result appears in `reads` under `id`. */
@@ -84,7 +87,10 @@ export interface Output {
 export interface FollowerProgress {
   /** Highest index known to be durably replicated on the follower. */
   readonly matchIndex: Index;
-  /** `probe`: finding the match index. `replicate`: streaming entries. `snapshot`: sending one. */
+  /**
+   * What the leader is doing for this follower: finding where their logs match (`probe`), streaming
+   * entries (`replicate`) or sending a snapshot (`snapshot`).
+   */
   readonly state: "probe" | "replicate" | "snapshot";
   /** Whether the follower responded in this term within the last election timeout. */
   readonly isActive: boolean;

@@ -14,7 +14,7 @@ import type { Index, NodeId } from "./types.ts";
 export class Progress {
   readonly id: NodeId;
   state: "probe" | "replicate" | "snapshot" = "probe";
-  /** Highest index known to be on the follower's disk. Never falls within a term. */
+  /** Highest log index known to be on the follower's disk. It never decreases during a term. */
   match = 0 as Index;
   /** Next index to send. */
   next: Index;
@@ -36,8 +36,8 @@ export class Progress {
   /** For a removed member, the ticks until the leader stops sending to it. */
   leavingTicks: number | undefined;
 
-  // The index that the follower must reach next. Its speed is measured in catch-up rounds: each
-  // lasts until it has all the entries that the leader had when the round began.
+  // The log index at which the follower's current catch-up round ends: the leader's last index when
+  // the round began. The duration of a round shows whether the follower is keeping up.
   #roundTarget = 0;
   #roundTicks = 0;
   /**
@@ -70,7 +70,8 @@ export class Progress {
     const isQuick = this.#roundTicks < electionTicks;
     if (!isFollowing || !isQuick) this.steadyTicks = 0;
     if (this.match < this.#roundTarget) return;
-    // Count only completed rounds, because an unfinished one may still turn out slow.
+    // The follower has finished a catch-up round. Only now does that time count as keeping up,
+    // because an unfinished round could still have turned out too slow.
     if (isFollowing && isQuick) this.steadyTicks += this.#roundTicks;
     this.#roundTarget = lastIndex;
     this.#roundTicks = 0;

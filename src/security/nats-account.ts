@@ -1,8 +1,9 @@
 /**
- * The cluster's NATS operator and account, and the logins that the account issues. Both keys are
- * derived from the cluster secret; nats-server gets only their public halves.
+ * Issues NATS logins (user JWTs). The NATS operator key and account key that vouch for them are
+ * derived from the cluster secret; nats-server gets only the public keys.
  *
  * The permissions refer to the subjects in blocks/messages.ts.
+ *
  * Source: https://docs.nats.io/running-a-nats-service/nats_admin/security/jwt
  */
 import { createPrivateKey, hkdfSync, randomBytes, sign } from "node:crypto";

@@ -21,7 +21,10 @@ const moveAfterMs = 2000;
 const handOffTimeoutMs = 10_000;
 /** Number of block files synced at once. Concurrent fsyncs can share one journal commit. */
 const syncConcurrency = 8;
-/** The same for packed block files, which share the fsyncs of their pack. */
+/**
+ * Number of small block files synced at once if they are stored together in pack files. It is
+ * higher because one fsync covers a whole pack file.
+ */
 const packedConcurrency = 128;
 
 interface ShutdownParts {
@@ -80,7 +83,8 @@ export async function secureDirtyData(parts: ShutdownParts, stateDir: string): P
   if (left.length === 0) return;
   const bytes = left.reduce((sum, blockFile) => sum + blockFile.bytes, 0);
   try {
-    // Packs are saved whole, so finish deleting records first.
+    // Pack files, which hold many small block files, are copied whole. Wait for pending deletions
+    // first, so that deleted block files are not saved with them.
     await parts.blockStore.settle();
     await saveBlockFiles(left, stateDir);
   } catch (error) {

@@ -1,6 +1,6 @@
 /**
- * Finds expiring certificates by a TLS handshake with each server. That shows the certificate in
- * use, even if it has expired or if the server did not accept its replacement.
+ * Finds expiring certificates by making a TLS handshake with each server. This shows the
+ * certificate that the server really uses, even if it has expired or a renewal failed to load.
  */
 import type { X509Certificate } from "node:crypto";
 import { once, setMaxListeners } from "node:events";

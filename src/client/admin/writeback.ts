@@ -50,12 +50,15 @@ export class Writeback {
     return found;
   }
 
-  /** Returns one page of `all`, with the cursor `next` unless it is the last. */
+  /**
+   * Returns one page of outstanding operations. If there are more, `next` is the cursor to
+   * continue.
+   */
   page(request: { after: QueuePosition | undefined; onlyFailed: boolean; limit: number }) {
     return this.#paths.read(masterApi.writeback, request);
   }
 
-  /** Returns one page of `conflicts`, with the cursor `next` unless it is the last. */
+  /** Returns one page of conflicts. If there are more, `next` is the cursor to continue. */
   conflictsPage(after: string | undefined) {
     return this.#paths.read(masterApi.conflicts, { after });
   }

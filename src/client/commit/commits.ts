@@ -1,12 +1,14 @@
 /**
- * Commits new inodes with reserved ids, alone or in ordered batches, for one caller.
+ * Commits new files and other namespace changes to the masters, singly or in ordered batches. New
+ * inodes use ids that the client has reserved in advance. Each instance acts as one user.
  *
  * Invariants
- * 1. A file's data reaches its holders before the command that refers to it is sent.
+ * 1. A file's data is stored on workers before the command that refers to it is sent.
  * 2. A batch is one atomic request, so nothing that follows a failed operation takes effect.
- * 3. An operation fails only as the first of its request. The leader prepares a request from the
- *    state before it, so a later command can be refused merely for depending on an earlier one.
- * 4. A file that cannot be stored or committed whole is written through an ordinary handle.
+ * 3. An operation that is rejected in the middle of a batch is retried at the start of the next,
+ *    and fails only if it is rejected there too. The leader checks a batch against the state before
+ *    it, so it may reject a command merely for depending on an earlier one in the batch.
+ * 4. A file that cannot be committed in one step falls back to a normal create, write and close.
  */
 import { toWeirError, type WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -26,15 +28,15 @@ import { candidatesOf } from "../files/file-host.ts";
 import type { Candidate } from "../write/placement.ts";
 
 const maxBatchCommands = 256;
-/** Extended attributes are the only large part of a command. */
+/** Limit on the extended attribute bytes in a batch. All other parts of a command are small. */
 const maxBatchXattrBytes = 256 * 1024;
 
 export interface OrderedOutcome {
-  /** One element for each leading operation that was committed; undefined for `rmdir`. */
+  /** The resulting file status of each committed operation, in order; undefined for `rmdir`. */
   readonly statuses: readonly (FileStatus | undefined)[];
   /**
-   * Why the next operation failed. The operations after that one were not executed, unless the
-   * error's `outcome` is unknown.
+   * The error of the first operation that failed, if any. Later operations were not executed,
+   * unless the error's `outcome` is unknown.
    */
   readonly error: WeirError | undefined;
 }
@@ -55,25 +57,31 @@ export class Commits {
     this.#parts = parts;
   }
 
-  /** Returns an id, usually without a request. Commit it as any caller, or `discard` it. */
+  /**
+   * Reserves an inode id, usually without contacting the masters. It may be used on behalf of any
+   * user of this client. If it ends up unused, pass it to `discard`.
+   */
   reserve(): Promise<ReservedInode> {
     return this.#parts.shared.reservations.take();
   }
 
-  /** Gives up an id whose operation failed or will not be executed. Idempotent. */
+  /** Releases a reserved inode id whose create failed or will not be executed. Idempotent. */
   discard(reserved: ReservedInode): void {
     this.#parts.shared.reservations.settle(reserved);
   }
 
   /**
-   * Makes the UFS check that precedes an ordinary create; reserved ids are committed without it.
-   * A name that is found is loaded, which recalls the directory's leases.
+   * Returns whether a name is unused, checking the UFS too. Creates with a reserved inode id skip
+   * that check. If the UFS has the name, the masters load it and recall the directory's leases.
    */
   async isNameFree(parent: InodeId, name: string): Promise<boolean> {
     return (await this.#parts.metadata.read(masterApi.checkName, { parent, name })).isFree;
   }
 
-  /** Commits one inode, as durably as `close` would. Concurrent calls share log entries. */
+  /**
+   * Creates one inode on the masters, with the same durability as closing a written file.
+   * Concurrent calls are batched into shared log entries.
+   */
   async commit(operation: NewFile | NewNode): Promise<FileStatus> {
     const { statuses, error } = await this.commitInOrder([operation]);
     this.discard(operation.reserved);
@@ -82,8 +90,9 @@ export class Commits {
   }
 
   /**
-   * Commits any number of operations in order, up to the first that fails. They may refer to inodes
-   * that earlier ones create. Those that were not executed may be passed again. Never rejects.
+   * Commits operations in order and stops at the first failure, which is returned rather than
+   * thrown. An operation may refer to an inode that an earlier one creates. Operations that were
+   * not executed may be submitted again.
    */
   async commitInOrder(operations: readonly Operation[]): Promise<OrderedOutcome> {
     const statuses: (FileStatus | undefined)[] = [];
@@ -107,7 +116,10 @@ export class Commits {
     }
   }
 
-  /** Creates the file as a draft and returns an ordinary handle in which `data` is unflushed. */
+  /**
+   * Creates the file on the masters, marked as still being written, and returns an open handle.
+   * `file.data` has been written to that handle, but not yet flushed.
+   */
   async commitOpen(
     file: NewFile,
     options: Pick<CreateOptions, "append" | "followsCuts" | "writeReplicas"> = {},
@@ -131,13 +143,18 @@ export class Commits {
     return handle;
   }
 
-  /** Commits an open file's writes without ending its draft. Its handles report any failure. */
+  /**
+   * Commits an open file's pending writes, but leaves it marked as still being written. A failure
+   * is reported later through the file's handles.
+   */
   async commitWrites(inode: InodeId): Promise<void> {
     const writer = this.#parts.shared.files.get(inode)?.writer;
     await writer?.flush({ release: false, sync: false }).catch(() => undefined);
   }
 
-  /** Returns a handle, without a request, for a file that this client has just committed whole. */
+  /**
+   * Opens a file that this client has just committed with its content, without asking the masters.
+   */
   openCommitted(
     status: FileStatus,
     options: Pick<CreateOptions, "append" | "followsCuts">,
@@ -145,10 +162,14 @@ export class Commits {
     return this.#parts.files.openCreated({ status, writeId: undefined, token: undefined }, options);
   }
 
-  /** Prepares as many leading operations as the workers have room for: at least one. */
+  /**
+   * Stores the data of the first operations and returns their commands. Takes as many as fit in the
+   * workers' free space, and at least one.
+   */
   async #prepareLeading(operations: readonly Operation[]): Promise<(ClientCommand | undefined)[]> {
     const { shared } = this.#parts;
-    // Without the list of workers, files go through handles, and other operations are unaffected.
+    // If the workers cannot be listed, carry on: files then fall back to the normal write path, and
+    // other operations need no worker.
     const candidates = await candidatesOf(shared).catch(() => []);
     if (operations.length > 1) await shared.writeBudget.refresh();
     let leftBytes = shared.writeBudget.commitBytes;
@@ -159,7 +180,10 @@ export class Commits {
     return Promise.all(leading.map((each) => this.#prepare(each, candidates)));
   }
 
-  /** Stores an operation's data. Returns its command, or undefined if it needs a handle. */
+  /**
+   * Returns the command for an operation, after storing its data, if any, on workers. Returns
+   * undefined if the file must fall back to the normal write path.
+   */
   async #prepare(
     operation: Operation,
     candidates: readonly Candidate[],
@@ -192,8 +216,8 @@ export class Commits {
   }
 
   /**
-   * Commits the commands before the first one that is refused, and returns their statuses. Returns
-   * none if the first operation is a file that needs a handle.
+   * Commits commands up to the first one that the masters reject, and returns their statuses. An
+   * empty result means that the first file must fall back to the normal write path.
    */
   async #send(
     operations: readonly Operation[],
@@ -228,7 +252,7 @@ export class Commits {
   }
 }
 
-/** Returns as many leading commands as fit in one request. */
+/** Returns the longest prefix of `commands` that fits in one request. */
 function leadingBatch(commands: readonly (ClientCommand | undefined)[]): ClientCommand[] {
   const batch: ClientCommand[] = [];
   let xattrBytes = 0;

@@ -1,6 +1,7 @@
 /**
- * Decides when requests for single names justify leasing their directory or fetching another page
- * of it. A lease costs a log entry and delays other clients' changes, so a stray lookup takes none.
+ * Decides when a directory has had enough cache misses to be worth leasing, or to fetch another
+ * page of its listing. A lease costs a log entry and delays other clients' changes, so a single
+ * lookup is usually not enough.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
@@ -9,17 +10,26 @@ import { contendedMs, type LeaseMode } from "../../rpc/protocol/directory-leases
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 
 const maxTracked = 10_000;
-/** Misses further apart than this do not add up. */
+/** A directory's count of cache misses restarts after this long without a miss. */
 const windowMs = 60_000;
 export const missesPerPage = 4;
-/** Once this many subdirectories of a directory were in demand, the others are leased at once. */
+/**
+ * Once this many subdirectories of one parent have been leased, assume a tree walk and lease each
+ * further one on its first cache miss.
+ */
 const leadingSiblings = 3;
-/** Fields that leases do not cover are refreshed for one inode in this time, in short bursts. */
+/**
+ * Rate limit for re-fetching attributes that can change despite a lease, such as atime: on average
+ * one request per interval, in bursts of up to `refreshBurst`.
+ */
 const refreshIntervalMs = 1000;
 const refreshBurst = 4;
 
 export class Demand {
-  /** The directory in which a file was last looked up, since an open names only the inode. */
+  /**
+   * Maps a file to the directory in which it was last looked up. An open supplies only the inode,
+   * and needs this to find the directory.
+   */
   readonly parents = lru<InodeId, InodeId>(maxTracked);
   readonly #clock: Clock;
   readonly #misses = lru<InodeId, { count: number; atMs: number }>(maxTracked);
@@ -31,7 +41,10 @@ export class Demand {
     this.#clock = clock;
   }
 
-  /** Counts a request that the cache could not answer. Returns whether to fetch a page now. */
+  /**
+   * Counts a cache miss in a directory. Returns true if there have been enough misses to fetch a
+   * page of its listing.
+   */
   miss(directory: InodeId, needed = missesPerPage): boolean {
     const atMs = this.#clock.monotonicMs();
     const known = this.#misses.get(directory);
@@ -40,7 +53,10 @@ export class Demand {
     return count >= needed;
   }
 
-  /** Like `miss`, for a directory without a listing. */
+  /**
+   * Counts a cache miss in a directory whose listing is not cached yet. Returns true if it should
+   * now be leased and listed.
+   */
   firstMiss({ inode, parent = inode }: FileStatus): boolean {
     const siblings = this.#loadedBelow.get(parent) ?? 0;
     const isExpected = siblings >= leadingSiblings && !this.#misses.has(inode);
@@ -49,7 +65,10 @@ export class Demand {
     return true;
   }
 
-  /** Stops asking for a lease of this mode, or a stronger one, for a while. */
+  /**
+   * Suppresses lease requests for a directory for `forMs`. Suppressing shared leases also
+   * suppresses exclusive ones.
+   */
   refuse(directory: InodeId, mode: LeaseMode, forMs = contendedMs): void {
     const untilMs = this.#clock.monotonicMs() + forMs;
     for (const each of [mode, "exclusive"]) {
@@ -62,7 +81,10 @@ export class Demand {
     return untilMs !== undefined && this.#clock.monotonicMs() < untilMs;
   }
 
-  /** Returns whether a request may be spent on fields that leases do not cover, such as atime. */
+  /**
+   * Returns whether the rate limit allows re-fetching the attributes that can change despite a
+   * lease, such as atime.
+   */
   mayRefresh(): boolean {
     const nowMs = this.#clock.monotonicMs();
     if (nowMs < this.#nextRefreshMs) return false;

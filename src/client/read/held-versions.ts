@@ -39,7 +39,10 @@ export class HeldVersions {
     this.#options = options;
   }
 
-  /** Schedules a check of a file that may have changed. */
+  /**
+   * Called when an open file may have changed. Schedules a check of whether its handles are now
+   * reading an old version, which the masters must then be asked to retain.
+   */
   changed(file: SharedFile): void {
     if (this.#isClosed || this.#planned.has(file) || file.handles.size === 0) return;
     const cancel = this.#options.clock.after(settleMs, () => {
@@ -56,7 +59,7 @@ export class HeldVersions {
     this.#planned.set(file, cancel);
   }
 
-  /** Releases a file after its last handle has closed. */
+  /** Called after a file's last close. Tells the masters to release what they retained for it. */
   closed(file: SharedFile): void {
     this.#planned.get(file)?.();
     this.#planned.delete(file);
@@ -64,7 +67,7 @@ export class HeldVersions {
     if (isHeld) this.#release({ kind: "release", inode: file.inode });
   }
 
-  /** Stops checking. Retained versions are released when the session ends. */
+  /** Cancels all scheduled checks. The masters release retained versions when the session ends. */
   close(): void {
     this.#isClosed = true;
     for (const cancel of this.#planned.values()) cancel();
@@ -92,8 +95,8 @@ export class HeldVersions {
       // versions.
       if (this.#isOpen(file)) this.#release({ kind: "release", inode: file.inode, version });
     }
-    // Mark the file as unlinked, so that its last close tells the masters to release the inode.
-    // Releasing its versions does not do that.
+    // Remember the unlink, so that the last close tells the masters to free the inode. They retain
+    // an unlinked inode separately from its versions.
     if (status.nlink === 0) file.unlinked = true;
     for (const handle of file.handles) await handle.relocate(status);
   }

@@ -9,8 +9,8 @@ const sizes = [4, 16, 64, 128, 256, 1024].map((kibibytes) => kibibytes * 1024);
 /** Space for request or reply headers. */
 const headroom = 4096;
 /**
- * Maximum unused buffers kept of each size. It covers all the buffers that one writer releases when
- * it commits.
+ * Maximum unused buffers kept of each size. A file's writer returns many buffers at once when it
+ * commits, and this is enough to keep them all.
  */
 const maxIdle = 72;
 /** After `idleMs`, the pool shrinks to this many unused buffers of each size. */

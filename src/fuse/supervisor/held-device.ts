@@ -12,7 +12,10 @@ import type { SavedState } from "../saved-state.ts";
 
 /** FUSE_NOTIFY_RESEND (Linux 6.9) makes the kernel requeue unanswered requests. It never blocks. */
 const notifyResend = 7;
-/** ENOTCONN from statfs(2) is how `weir status` recognises a mount that nobody serves. */
+/**
+ * ENOTCONN, the reply to statfs(2) while no process serves the mount. `weir status` uses it to
+ * detect that state.
+ */
 const notConnected = -107;
 const maxRefusalsPerTurn = 1000;
 

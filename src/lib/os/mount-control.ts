@@ -12,7 +12,10 @@ const directory = "/run/weir/control";
 /** The pid of the new process that serves the mount, or the reason why the restart failed. */
 export type RestartOutcome = { readonly pid: number } | { readonly error: string };
 
-/** Accepts requests for the mount on `device` (`major:minor`). @throws Error from the system */
+/**
+ * Listens for restart requests for the mount with device number `device` (`major:minor`).
+ * @throws Error if the socket cannot be created
+ */
 export async function listenForRestarts(
   device: string,
   restart: () => Promise<RestartOutcome>,

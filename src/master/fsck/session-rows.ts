@@ -9,7 +9,7 @@ import { type CheckContext, facts, recordOf } from "./check-context.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 import { userOwnerPrefix } from "../state/sessions/commands.ts";
 
-/** Per-session tables, in the order their rows are delivered. */
+/** Key prefixes of the tables that hold per-session rows, in the order they are passed to `row`. */
 export const sessionTables = [
   "session/",
   "answers/",
@@ -30,7 +30,10 @@ export class SessionRows {
   readonly #orphanCounts = new Map<number, number>();
   /** For each user, the stored session count minus the sessions actually found. Should end at 0. */
   readonly #excess = new Map<string, number>();
-  /** For each reservation, its rows minus its mentions by its session. Should end at 0. */
+  /**
+   * Cross-checks inode id reservations: +1 for a reservation's own row, -1 when its session lists
+   * it. Every count should end at 0.
+   */
   readonly #reservations = new Map<string, number>();
   greatestReservedId = 0;
 
@@ -112,7 +115,9 @@ export class SessionRows {
     }
   }
 
-  /** Finishes the current session after its last row. */
+  /**
+   * Called after a session's last row. Reports its rows as orphans if the session does not exist.
+   */
   end(): void {
     for (const [table, count] of this.#orphanCounts) {
       this.#context.report({

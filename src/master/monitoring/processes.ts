@@ -1,4 +1,7 @@
-/** RPC handlers that list processes, and serve or relay diagnostic calls. They need no leader. */
+/**
+ * RPC handlers that list the cluster's processes and serve diagnostic calls, forwarding those meant
+ * for a gateway or FUSE mount. They work without a leader.
+ */
 import { type DiagnosticsOptions, serveDiagnostics } from "../../diagnostics/service.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { ProcessEntry } from "../../rpc/protocol/process-api.ts";
@@ -33,7 +36,7 @@ export function serveProcesses(
 
   server.handle(masterApi.processes, async (_, { principal }) => {
     const isAdmin = hasRole(principal, "admin");
-    // A mount point is a path on someone else's host.
+    // Hide mount points from non-admins, because they reveal paths on other users' hosts.
     const relayed = relay
       .list()
       .map((entry) => (entry.kind === "mount" && !isAdmin ? { ...entry, address: "" } : entry));

@@ -261,7 +261,10 @@ export class SnapshotSender {
     }
   }
 
-  /** Applies the rate limit if commands have arrived since the previous chunk. */
+  /**
+   * Waits as needed to keep within the snapshot rate limit. The limit applies only while the
+   * cluster is busy, that is, if the log has grown since the previous chunk.
+   */
   async #throttle(held: Held, bytes: number): Promise<void> {
     const { clock } = this.#options;
     const lastIndex = this.#options.lastIndex();
@@ -278,9 +281,9 @@ export class SnapshotSender {
   }
 
   /**
-   * Returns whether a snapshot at `index` must be sent without a rate limit. That is the case if
-   * the entries after it were compacted and their on-disk copy is missing or nearing its size
-   * limit.
+   * Returns whether a snapshot at `index` must be sent at full speed. The follower will need the
+   * log entries after it, so hurry if those have been compacted and their spill file on disk is
+   * missing or nearly full.
    */
   #isUrgent(index: number): boolean {
     const { baseIndex, overflow } = this.#options;

@@ -22,7 +22,9 @@ export const processEntry = struct({
   id: text,
   kind: word("master", "worker", "gateway", "mount"),
   host: text,
-  /** A server's RPC address, a gateway's URL, or a mount point (empty except for admins). */
+  /**
+   * A server's RPC address, a gateway's URL, or a FUSE mount point. Only admins see mount points.
+   */
   address: text,
   /** The base URL of `/metrics`, `/livez` and `/readyz`. Unknown for a master that is down. */
   metricsUrl: optional(text),
@@ -32,16 +34,21 @@ export type ProcessEntry = Infer<typeof processEntry>;
 
 export const diskSpace = struct({
   path: text,
-  /** `journal`, `scratch`, `audit`, or a tier such as `MEM tier`. */
+  /**
+   * What the directory is used for: `journal`, `scratch`, `audit`, or a tier such as `MEM tier`.
+   */
   purpose: text,
   totalBytes: unsigned(),
   freeBytes: unsigned(),
-  /** Why the sizes are unknown and given as 0. */
+  /** The error, if the disk could not be measured. Both sizes are then 0. */
   error: optional(text),
 });
 export type DiskSpace = Infer<typeof diskSpace>;
 
-/** `process` names a gateway or mount to which a master relays the call. */
+/**
+ * Fields common to all diagnostic requests. If `process` is set, the master forwards the request to
+ * the gateway or mount with that id.
+ */
 const target = { process: appended(text), caller: appended(caller) };
 
 /** Only admins may call these methods. None of them needs a leader. */
@@ -94,7 +101,7 @@ export const registration = struct({
 });
 export type Registration = Infer<typeof registration>;
 
-/** A call of a `processApi` method, with its encoded request. */
+/** A diagnostic (`processApi`) request that a master forwards to a gateway or mount. */
 export const relayedCall = struct({ id: unsigned(), method: text, body: bytes });
 export type RelayedCall = Infer<typeof relayedCall>;
 
@@ -106,5 +113,8 @@ export const relayedResult = struct({
 });
 export type RelayedResult = Infer<typeof relayedResult>;
 
-/** The longest time for which a master holds a `pollRelay` call. */
+/**
+ * Long-poll timeout of `pollRelay`, by which gateways and mounts fetch diagnostic requests from a
+ * master.
+ */
 export const relayPollMs = 5000;

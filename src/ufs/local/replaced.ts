@@ -41,7 +41,10 @@ export async function keepReplaced(
   await ignoring(link(anchor.child(name), retained), ...noLink);
 }
 
-/** Deletes the retained version if it has fingerprint `expected`, or if `expected` is undefined. */
+/**
+ * Deletes the hidden link to a file's previous version. If `expected` is given, does so only if
+ * that version has this fingerprint.
+ */
 export async function dropReplaced(
   anchor: Anchor,
   name: string,
@@ -52,7 +55,7 @@ export async function dropReplaced(
   await ignoring(unlink(retained), "ENOENT");
 }
 
-/** Moves the retained version along with its renamed file. */
+/** Moves the hidden link to a file's previous version when the file is renamed. */
 export async function moveReplaced(
   [from, name]: readonly [Anchor, string],
   [to, nextName]: readonly [Anchor, string],

@@ -20,13 +20,13 @@ export interface Part {
 
 const hourMs = 3_600_000;
 /**
- * Interval at which a running upload rewrites its record object, to show that it is not abandoned.
+ * How often a running upload rewrites its hidden tracking object, to show that it is not abandoned.
  */
 const renewalMs = hourMs;
 const abandonedMs = 24 * hourMs;
 /** Interval between sweeps for abandoned uploads. */
 const sweepMs = hourMs;
-/** Maximum number of records examined per sweep. */
+/** Maximum number of uploads examined in each search for abandoned ones. */
 const sweepLimit = 1000;
 
 export interface MultipartUploadsOptions {
@@ -116,8 +116,8 @@ export class MultipartUploads {
   }
 
   /**
-   * Checks the permission to write below the root with an upload that is never completed. A PUT
-   * and a DELETE would trigger notifications, and leave two versions in a versioned bucket.
+   * Tests write permission by starting a multipart upload and aborting it. Testing with a PUT and a
+   * DELETE would trigger bucket notifications, and leave two versions in a versioned bucket.
    */
   async probe(properties: ObjectProperties): Promise<void> {
     const { sdk, client, bucket: Bucket, root } = this.#options;
@@ -151,7 +151,7 @@ export class MultipartUploads {
         if (isGone) await this.#forget(Key!);
       }
     } catch {
-      // The next sweep handles the remaining records.
+      // Ignore the error. The next sweep will find the remaining abandoned uploads.
     }
   }
 

@@ -55,8 +55,8 @@ export async function renameObject(
     await bucket.delete(replaced!, operation);
   }
   if (head !== undefined) {
-    // An interrupted attempt may already have replaced the target. In that case, keep the hidden
-    // copy that it made of the original target.
+    // An interrupted attempt may already have saved the original target at `aside` and overwritten
+    // the target. Saving the target again would then destroy the original.
     const mayBeCopy = present?.ContentLength === head.ContentLength;
     if (aside !== undefined && present !== undefined && !(mayBeCopy && (await isRetained()))) {
       await retainHiddenCopy(bucket, { key: target, head: present }, aside, control, operation);
@@ -117,13 +117,13 @@ class DirectoryRename {
   readonly #control: Conditional;
   readonly #operation: string;
   /**
-   * The source fingerprint, by key, of each copied object whose copy cannot be recognized by its
-   * ETag. Later passes use this to avoid copying the object again.
+   * Objects that were already copied but cannot be matched to their copy by ETag. Maps the source
+   * key to its fingerprint, so that later passes do not copy it again.
    */
   readonly #changed = new Map<string, string>();
   /**
-   * Fingerprints of the copies that this attempt made, by source key. If a source changes, its copy
-   * may be overwritten without causing a conflict.
+   * Fingerprints of the copies that this attempt made, by source key. If a source changes and must
+   * be copied again, this shows that the existing target is ours and safe to overwrite.
    */
   readonly #copies = new Map<string, string | undefined>();
 

@@ -151,8 +151,8 @@ class S3FileSystem implements UnderFileSystem {
   }
 
   /**
-   * Sends a HEAD. An object that can be listed but not read (403, or 400 if it needs the customer's
-   * key) is described from the listing. Its mode is unknown, so such a file is private to root.
+   * Fetches an object's metadata with HEAD. If that is refused (403, or 400 for SSE-C encryption),
+   * falls back to a listing. A listing has no file mode, so the file is shown as private to root.
    */
   async #describe(key: string, operation: string): ReturnType<Bucket["head"]> {
     try {
@@ -234,7 +234,8 @@ class S3FileSystem implements UnderFileSystem {
       refuseIfAborted(signal, operation);
       let received = 0;
       try {
-        // A copy that stands in for the object may have other attributes.
+        // Report attributes only when reading the original object. A copy left by a rename or
+        // overwrite has the same content, but may have different attributes.
         const isOriginal = key !== replaced && fingerprint === options.fingerprint;
         const onAttributes = isOriginal ? options.onAttributes : undefined;
         const wanted = { offset, length, fingerprint, signal, onAttributes };

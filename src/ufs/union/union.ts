@@ -370,8 +370,9 @@ export class UnionFileSystem implements UnderFileSystem {
       found = (await layers.find(path, cannot(this, "delete", path))) ?? found;
     }
     const visible = fingerprint === undefined ? undefined : found.stat;
-    // The write layer may have a newer, hidden file that was written outside Weir. A whiteout
-    // cannot hide it and deleting it would lose data, so rename it.
+    // The write layer may have a newer file at this path, written outside Weir and shadowed by the
+    // file being deleted. Whiteouts do not hide files in the write layer, and deleting it would
+    // lose data, so rename it.
     const hidden =
       found.layer === layers.write ? undefined : await layers.statIn(layers.write, path);
     if (hidden !== undefined && isNewer(hidden, visible)) {
@@ -493,13 +494,14 @@ export class UnionFileSystem implements UnderFileSystem {
   }
 
   /**
-   * Clears the target of a directory rename, deleting a directory that appears empty. Returns false
-   * if the target has entries, which an interrupted attempt leaves behind.
+   * Makes way for a directory rename by deleting the target if it appears empty. Returns false if
+   * it has entries, as it may after an interrupted rename.
    */
   async #clearTarget(to: string, control: OperationControl): Promise<boolean> {
     const layers = this.#layers;
     const { ufs } = layers.write;
-    // Entries of other layers must never appear under the target.
+    // Hide the target path in the other layers, or their entries would be merged into the renamed
+    // directory.
     await layers.hideOthers(to, control);
     if ((await ufs.stat(to)) === undefined) return true;
     if ((await this.list(to, { limit: 1 })).entries.length > 0) return false;

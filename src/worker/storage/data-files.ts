@@ -26,8 +26,9 @@ const copiedBytes = 1024 * 1024;
 const zeros = Buffer.alloc(copiedBytes);
 
 /**
- * Writes the block file's sidecar or pack slot, after earlier writes of it have finished. Does
- * nothing if the block file was deleted.
+ * Writes a block file's metadata, either to its own sidecar file or, for a small block file, into
+ * the shared pack file that stores it. Waits for earlier metadata writes. Does nothing if the block
+ * file was deleted.
  */
 export async function writeSidecar(
   blockFile: BlockFile,
@@ -64,7 +65,7 @@ export async function writeSidecar(
 
 async function writeSlot(blockFile: BlockFile, record: PackRecord, sync: boolean): Promise<void> {
   const revision = ++blockFile.revision;
-  // The data of a record never changes, so it stays synced.
+  // Data in a pack file is immutable, so once it has been synced it always counts as synced.
   const synced = sync || blockFile.syncedRevision > 0;
   await record.pack.writeSlot(record, encodeSlot(blockFile, { synced }));
   if (!sync) return;
@@ -130,10 +131,16 @@ export async function removeCopy(directory: TierDirectory, key: string): Promise
   await removeFile(directory, directory.dataPath(key));
 }
 
-/** One stored copy of a block file: a record in a pack, or else files of its own. */
+/**
+ * Where a block file is stored in a tier directory: inside a shared pack file if `record` is set,
+ * and otherwise in its own data and metadata files.
+ */
 export type StoredCopy = Pick<BlockFile, "directory" | "key" | "record">;
 
-/** Deletes a copy. With `preserve`, its data is quarantined. */
+/**
+ * Deletes a block file from one tier directory. With `preserve`, its data is quarantined for manual
+ * recovery.
+ */
 export async function discard(
   { directory, key, record }: StoredCopy,
   { preserve } = { preserve: false },
@@ -196,7 +203,7 @@ export async function copyData(
   }
 }
 
-/** As `copyData`, for a packed block file. `source` is its pack file. */
+/** Like `copyData`, for a small block file that is stored inside the shared pack file `source`. */
 export async function copyRecord(
   blockFile: BlockFile,
   source: TierFile,
@@ -213,7 +220,9 @@ export async function copyRecord(
   return isIntact ? [] : [0];
 }
 
-/** Writes all the data of a new copy. */
+/**
+ * Writes a block file's entire data to a new location, either its own file or a shared pack file.
+ */
 export async function writeWhole(
   { directory, key, record }: StoredCopy,
   bytes: Uint8Array,

@@ -1,4 +1,4 @@
-/** Formats tree operations and migration policy runs. */
+/** Formats the status of background operations on directory trees, and of migration policy runs. */
 import type { DataPolicyRun, Timestamp, TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
 import { bytesText, countOf, countText, durationText, joinParts } from "../../output.ts";
 import { showPath } from "../../paths.ts";
@@ -83,7 +83,8 @@ export function progressText(progress: Progress & Partial<LiveProgress>): string
 
 function doneTexts(progress: Progress & Partial<LiveProgress>): readonly string[] {
   const { work, scanned, matched, matchedBytes, done, movedBytes = 0, totalBytes } = progress;
-  // Omit the number of scanned entries: it does not show the progress of these operations.
+  // For recursive attribute changes and removals, the number of scanned entries does not reflect
+  // progress, so omit it.
   if (work?.kind === "change" || work?.kind === "remove") return [`${countText(done)} done`];
   const scannedText = `${countOf(scanned, "entry", "entries")} scanned`;
   if (work?.kind === "data") {

@@ -1,4 +1,6 @@
-/** Routes for the names and attributes of files. */
+/**
+ * REST routes for file metadata: stat, list, block locations, mkdir, rename, attributes and delete.
+ */
 import { timestampAt } from "../../../rpc/posix/relatime.ts";
 import type { Api } from "../api.ts";
 import { fileInfoOf, locationsOf, parseMode } from "../file-info.ts";

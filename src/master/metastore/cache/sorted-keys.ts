@@ -93,7 +93,7 @@ export class SortedKeys {
     }
   }
 
-  /** Distributes newly added keys to their pieces without sorting them. */
+  /** Appends each newly added key to the key range (`Piece`) that it falls in, without sorting. */
   #takeAdded(): void {
     const added = this.#added;
     if (added.length === 0) return;
@@ -105,7 +105,7 @@ export class SortedKeys {
     }
     let c = 0;
     for (const key of added) {
-      // Try the piece that received the previous key before searching, because the keys of one
+      // Try the key range that received the previous key before searching, because the keys of one
       // directory usually arrive together.
       const next = pieces[c + 1];
       if (key < pieces[c]!.low || (next !== undefined && key >= next.low)) c = this.#pieceOf(key);
@@ -115,12 +115,12 @@ export class SortedKeys {
     }
   }
 
-  /** Returns the index of the last piece that starts at or before `key`. */
+  /** Returns the index of the last key range in `#pieces` that starts at or before `key`. */
   #pieceOf(key: string): number {
     return bisect(this.#pieces.length, (at) => this.#pieces[at]!.low <= key) - 1;
   }
 
-  /** Sorts the piece that would contain `key` and returns its index. */
+  /** Sorts the key range that would contain `key`, and returns its index in `#pieces`. */
   #leafFrom(key: string): number {
     let c = this.#pieceOf(key);
     while (this.#divide(c)) if (this.#pieces[c + 1]!.low <= key) c++;
@@ -128,8 +128,8 @@ export class SortedKeys {
   }
 
   /**
-   * Sorts the piece that holds the keys immediately below `key`, and returns its index. `key` must
-   * not be empty.
+   * Sorts the key range just below `key`, and returns its index in `#pieces`. `key` must not be
+   * empty.
    */
   #leafBefore(key: string): number {
     let c = this.#pieceOf(key);
@@ -138,7 +138,10 @@ export class SortedKeys {
     return c;
   }
 
-  /** Splits a large piece in two and returns true, or sorts a small one and returns false. */
+  /**
+   * Splits the key range `#pieces[c]` in two if it is large, and returns true. Otherwise sorts it
+   * and returns false.
+   */
   #divide(c: number): boolean {
     const piece = this.#pieces[c]!;
     if (piece.keys.length > maxInLeaf) {

@@ -1,10 +1,13 @@
 /**
- * Orders writes and readers to avoid a stale-read bug in LevelDB 1.20 (google/leveldb 320).
+ * Works around a stale-read bug in LevelDB 1.20 (google/leveldb 320) by making writes wait for
+ * long-running readers.
  *
- * While a reader is open, compaction retains several versions of a key. LevelDB may split them
- * across two tables, move the newer one down a level and then return the older value. A value
- * reaches a table only when a later batch starts, so each batch waits for readers older than the
- * previous batch. Compaction then retains only one version per key.
+ * The bug: while a reader is open, compaction retains several versions of a key. LevelDB may split
+ * them across two tables, move the newer one down a level and then return the older value.
+ *
+ * The workaround: a write's values stay in the memtable at least until the next write starts. That
+ * next write first waits for all readers that could need the older values. By the time compaction
+ * sees the new values, it therefore has only one version of each key to retain.
  *
  * Invariants
  * 1. Writes and `between` callbacks run serially.
@@ -17,7 +20,10 @@ export class WriteOrder {
   /** Resolves when the readers that were open at the end of the last write have finished. */
   #outdated: Promise<unknown> = Promise.resolve();
 
-  /** Registers a reader until the returned function is called. Readers must not await a write. */
+  /**
+   * Registers a reader, and returns a function to call when it has finished. A reader must not wait
+   * for a write, because that could deadlock.
+   */
   read(): () => void {
     let end = (): void => undefined;
     const ended = new Promise<void>((resolve) => {

@@ -66,7 +66,8 @@ export async function openCurrent(
 }
 
 /**
- * Builds and activates the successor of database `name`, and returns it with its state hash.
+ * Builds a new database from a snapshot and makes it active in place of database `name`. Returns it
+ * with its state hash.
  * @throws WeirError `Corrupt` on corruption or a hash mismatch; the old database stays active
  */
 export async function openNext(
@@ -85,8 +86,8 @@ export async function openNext(
     },
   );
   try {
-    // If updating `CURRENT` fails, keep the new database on disk, because the file may already name
-    // it.
+    // If updating the `CURRENT` file fails, do not delete the new database: `CURRENT` may already
+    // point to it.
     await pointTo(directory, next);
     return { name: next, database, sum };
   } catch (thrown) {

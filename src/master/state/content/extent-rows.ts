@@ -1,10 +1,11 @@
 /**
- * Extent rows: their encoding, the key ranges that a change reads, and reference counting.
+ * Stores a file's extents as metastore rows. Covers their encoding, the key ranges that a write
+ * must read, and the reference counts of the block files that they point to.
  *
  * Invariants
  * 1. Extents do not overlap, so only the last one starting before an offset can extend past it.
- * 2. A range is scanned only if the file had extents when the log entry began. `rangesOf` relies on
- *    this.
+ * 2. A file's extents are scanned only if it had some before the current log entry. `rangesOf`
+ *    relies on this when it chooses the key ranges to prefetch for the entry.
  */
 import type { WriteId } from "../../../lib/ids.ts";
 import { decode } from "../../../lib/codec/schema.ts";
@@ -110,8 +111,8 @@ export function isClearedAtOnce(inode: Inode): boolean {
 }
 
 /**
- * Returns the rows of a file whose only extent starts at offset 0, and otherwise undefined. Most
- * small files qualify, and a point read costs far less than a LevelDB scan.
+ * Fast path for a file with a single extent at offset 0, like most small files: fetches its row by
+ * key, which is far cheaper than a LevelDB scan. Returns undefined for other files.
  */
 export function soleExtentRows(reader: PointReader, inode: Inode): readonly KeyValue[] | undefined {
   if (inode.extentCount !== 1 || !isClearedAtOnce(inode)) return undefined;
@@ -120,7 +121,7 @@ export function soleExtentRows(reader: PointReader, inode: Inode): readonly KeyV
   return value === undefined ? undefined : [[key, value]];
 }
 
-/** Returns all extent rows of a file that has some. */
+/** Returns all extent rows of a file, which must have at least one. */
 export function allExtentRows({ state }: Context, inode: Inode): readonly KeyValue[] {
   return soleExtentRows(state, inode) ?? state.scan(extentRange(inode));
 }

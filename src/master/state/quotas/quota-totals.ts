@@ -80,7 +80,10 @@ export class QuotaTotals {
     return this.#waiting.get(limit);
   }
 
-  /** Returns the usage change per quota directory since the mark. */
+  /**
+   * Returns how the usage of each directory with a quota has changed since a savepoint from
+   * `mark()`.
+   */
   since({ charges }: QuotaMark): ReadonlyMap<InodeId, Usage> {
     const sums = new Map<InodeId, Sum>();
     for (let i = charges; i < this.#charges.length; i++) {
@@ -90,7 +93,7 @@ export class QuotaTotals {
     return sums;
   }
 
-  /** Clears the pending sums after the ledger has added them to the directory totals. */
+  /** Clears the pending usage changes, after `UsageLedger` has added them to the stored totals. */
   carriedUp(): void {
     this.#carried = this.#charges.length;
     this.#waiting.clear();
@@ -106,12 +109,12 @@ export class QuotaTotals {
     return { charges: this.#charges.length, carried: this.#carried, changes: this.#changes };
   }
 
-  /** Rolls back the charges made since the mark. */
+  /** Rolls back the usage changes made since a savepoint from `mark()`. */
   undo({ charges, carried, changes }: QuotaMark): void {
     const isUnsettled = carried === this.#carried;
     if (!isUnsettled) this.#waiting.clear();
-    // Normally, subtract the changes made since the mark. If the sums were written to the directory
-    // totals and cleared in the meantime, rebuild them as they were at the mark instead.
+    // Normally, subtract the changes made since the savepoint. If the pending sums have since been
+    // stored and cleared, recompute them as they were at the savepoint instead.
     const [from, to, direction] = isUnsettled
       ? [charges, this.#charges.length, -1]
       : [carried, charges, 1];

@@ -80,8 +80,8 @@ export class InodeClient implements FileSystem {
   }
 
   /**
-   * A view of this client whose commands keep retrying while the masters are unavailable, instead
-   * of timing out. See `Session.patient`.
+   * A view of this client whose commands are retried for up to a day if the masters are unavailable.
+   * See `Session.patient`.
    */
   get patient(): InodeClient {
     const options = this.#options;

@@ -31,7 +31,8 @@ export function compileGlob(
 }
 
 /**
- * Returns a predicate for pruning: it is false only if nothing under a directory can match.
+ * Returns a function that tells a tree walk whether to enter a directory. It returns false only if
+ * no path below that directory can match the pattern.
  * @throws WeirError `InvalidArgument` for an invalid pattern
  */
 export function compileGlobAbove(pattern: string): (directory: string) => boolean {
@@ -86,8 +87,8 @@ function tokensOf(pattern: string): Token[] {
 }
 
 /**
- * Stands for the slash that follows `**` in a pattern. It consumes no character, and matching can
- * pass it only at the start of a path component.
+ * Marks the token for a slash that follows `**`. Unlike a literal slash, it is a zero-width match
+ * at the start of a path component, so that `**` can also match no directory at all.
  */
 const never = () => false;
 

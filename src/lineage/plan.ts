@@ -25,7 +25,7 @@ export type Plan =
       readonly ok: false;
       /** The file that cannot be recomputed. */
       readonly inode: InodeId;
-      /** `noProducer`: no lineage produces the file. `cycle`: the file depends on itself. */
+      /** `noProducer`: no recorded job produces the file. `cycle`: the file depends on itself. */
       readonly reason: "noProducer" | "cycle";
       /** Dependency path from the requested file to `inode`, inclusive. */
       readonly chain: readonly InodeId[];
@@ -64,9 +64,9 @@ export function planRecovery(
 }
 
 /**
- * Returns a job's graph node with only its missing inputs and the outputs of which it is still the
- * producer. The job need not wait for an available input, because rerunning that input's producer
- * does not change its content.
+ * Returns a job's graph node, reduced to the inputs that are missing and the outputs that still
+ * belong to this job. Available inputs are left out because the job need not wait for them: their
+ * content stays the same even if the job that produced them is rerun.
  */
 function missingPart(
   graph: LineageGraph,

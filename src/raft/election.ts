@@ -36,8 +36,8 @@ function startElection(state: State, transfer: boolean): void {
 function requestVotes(state: State, preVote: boolean, term: Term): void {
   const { lastIndex, lastTerm } = state.log;
   for (const to of state.others) {
-    // Do not ask learners, because their votes do not count. A learner that is asked still votes,
-    // since it may have been promoted without knowing it yet.
+    // Skip learners, because their votes do not count. (A node that believes it is a learner still
+    // answers vote requests, since it may have been promoted without knowing it yet.)
     if (!isVoter(state.configuration, to)) continue;
     const body = {
       kind: "requestVote",

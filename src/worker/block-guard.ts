@@ -34,8 +34,8 @@ import type { AuditLog } from "../security/audit-log.ts";
 /** Up to this age, a write token is accepted as proof that its lease still exists. */
 const freshMs = 2000;
 /**
- * Number of recently opened block files to remember, in order to detect a token that is used to
- * open one twice. It exceeds the number that a worker can open within `freshMs`.
+ * Number of recently opened block files to remember, to detect a token that is replayed to open one
+ * again. It must exceed the number that a worker can open within `freshMs`.
  */
 const rememberedOpens = 50_000;
 
@@ -54,7 +54,10 @@ export interface BlockGuardOptions {
    * are committed.
    */
   writeState(blockFile: BlockFileId): Promise<{ isLeased: boolean; committedBytes: number }>;
-  /** Asks the masters whether all block files belong to reserved ids that are still unused. */
+  /**
+   * Asks the masters whether the inode id of every block file is still reserved for a new file that
+   * has not been committed yet.
+   */
   areReserved(blockFiles: readonly BlockFileId[]): Promise<boolean>;
 }
 
@@ -202,8 +205,8 @@ export class BlockGuard implements BlockService {
     try {
       return await this.#options.writeState(blockFile);
     } catch (cause) {
-      // A new write with a recently issued token needs no check with the masters. Throw
-      // `Unauthenticated`, so that the client fetches such a token.
+      // The masters are unreachable. Throwing `Unauthenticated` makes the client fetch a fresh
+      // token, with which this worker can accept a new write without asking the masters.
       const message = "Cannot confirm the block token: the worker cannot reach the masters";
       throw new WeirError("Unauthenticated", message, { cause });
     }

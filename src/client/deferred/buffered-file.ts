@@ -1,9 +1,10 @@
 /**
- * A new small file from its creation to its commit.
+ * A new small file that exists only in this client's memory until it is committed to the masters.
  *
  * Invariants
- * 1. It changes only while `isBuffering`. A method that returns false has changed nothing.
- * 2. If the file is still open when it is committed, it has an ordinary handle from then on.
+ * 1. Changes are accepted only while `isBuffering`. A method that cannot buffer a change returns
+ *    false and has no effect.
+ * 2. If the file is still open when it is committed, later I/O goes through a normal `FileHandle`.
  */
 import { maxPutBytes } from "../../blocks/put.ts";
 import type { Clock } from "../../lib/clock.ts";
@@ -21,7 +22,7 @@ import type { Effects, Overlay } from "./overlay.ts";
 import { withAttributes } from "./predictions.ts";
 import type { CommitQueue } from "./queue.ts";
 
-/** An open file is committed after this time. */
+/** A file is buffered for at most this long, and is then committed even if it is still open. */
 const maxAgeMs = 1000;
 const maxBufferedXattrBytes = 4096;
 
@@ -35,7 +36,7 @@ interface FileHost {
 
 interface Creation {
   readonly client: InodeClient;
-  /** The creator, with whose permissions the masters will apply all buffered changes. */
+  /** The user who created the file. The masters apply all buffered changes as this user. */
   readonly caller: Caller | undefined;
   readonly reserved: ReservedInode;
   readonly options: CreateOptions;
@@ -46,7 +47,9 @@ export class BufferedFile {
   readonly creation: Creation;
   readonly xattrs = new Map<string, Uint8Array>();
   isOpen = true;
-  /** The mtime was set explicitly, which programs do after their last write. */
+  /**
+   * True once the mtime was set explicitly, which suggests that the program has finished writing.
+   */
   hasFinalTime = false;
   status: FileStatus;
   handle: FileHandle | undefined;
@@ -74,7 +77,10 @@ export class BufferedFile {
     return this.#buffer.subarray(0, this.status.size);
   }
 
-  /** Copies `data` into the file, unless that leaves a hole or makes the file too large. */
+  /**
+   * Buffers a write. Returns false if buffering has ended, or if the write would leave a hole or
+   * make the file too large.
+   */
   write(offset: number | undefined, data: Uint8Array): boolean {
     const { size } = this.status;
     const from = this.creation.options.append === true ? size : (offset ?? size);
@@ -117,8 +123,11 @@ export class BufferedFile {
   }
 
   /**
-   * Ends buffering and queues the commit. A `finished` file takes one command. Otherwise it becomes
-   * a draft and its data moves to an ordinary handle, which also commits the data if `visible`.
+   * Stops buffering and queues the file's creation on the masters.
+   * - `finished`: creates the complete file with one command.
+   * - `draft`: creates it as still being written, and moves the data to a normal handle,
+   *   uncommitted.
+   * - `visible`: like `draft`, but also commits the data so far, so that other clients can read it.
    */
   commit(as: "finished" | "draft" | "visible"): void {
     if (!this.#host.buffering.delete(this)) return;

@@ -1,6 +1,7 @@
 /**
- * Keeps the data of deferred creates that the masters refused after the mount had lost its lease
- * or its session. It creates them again with new inode ids, and never replaces anything.
+ * Rescues new files that the client had buffered, but that the masters rejected because the client
+ * lost its directory lease or session. Creates them again with new inode ids, as `NAME.conflict-N`
+ * if the name is now taken. Never overwrites anything.
  */
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -11,16 +12,21 @@ import type { InodeClient } from "../inode-client.ts";
 const maxCopies = 100;
 
 export class Salvage {
-  /** The inodes that stand in for those that could not be created. */
+  /** Maps each inode id whose create failed to the id under which it was created again. */
   readonly #copies = new Map<InodeId, InodeId>();
 
-  /** Keeps what it can of a failed operation, and returns the error to report. Never rejects. */
+  /**
+   * Tries to rescue the file, directory or attribute change of a failed operation. Returns the
+   * error to report to the program, and never throws.
+   */
   async keep(client: InodeClient, operation: Operation, cause: WeirError): Promise<WeirError> {
-    // Programs do not expect errors about names from close(2) or fsync(2), so those become EIO.
+    // The error will be reported by close(2) or fsync(2), where programs do not expect EEXIST or
+    // ENOENT. Such conflicts are therefore turned into EIO below.
     const isConflict = hasCode(cause, "AlreadyExists", "NotFound", "NotEmpty", "VersionConflict");
     if (!isConflict && !hasCode(cause, "SessionExpired", "LeaseLost", "Cancelled")) return cause;
     if (operation.kind === "setAttributes") {
-      // Without its chmod or chown, what is created again could be open to other users.
+      // Apply the chmod or chown to the re-created inode, which could otherwise be left accessible
+      // to other users.
       const inode = this.#copies.get(operation.inode) ?? operation.inode;
       await client.commits.commitInOrder([{ ...operation, inode }]);
     }
@@ -35,7 +41,7 @@ export class Salvage {
   async #copy(client: InodeClient, original: NewFile | NewNode): Promise<string | undefined> {
     const { inode } = original.reserved;
     const size = original.kind === "createFile" ? original.data.length : undefined;
-    // The response to a successful command may have been lost with the session.
+    // Check whether the create succeeded after all, and only its response was lost.
     const existing = await client.getStatus(inode).catch(undefinedOn("NotFound"));
     if (existing !== undefined && existing.size >= (size ?? 0)) return undefined;
     const parent = this.#copies.get(original.parent) ?? original.parent;

@@ -22,7 +22,10 @@ import { type ChangeListener, feedSilenceMs } from "./change-feed.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 
-/** Maximum age of an entry while the feed is connected. Only a request starts a due UFS sync. */
+/**
+ * Maximum age of a cache entry, even while invalidations are being received. Entries must expire,
+ * because the masters look for changes in the UFS only when a client asks for the path.
+ */
 const feedLifetimeMs = 10_000;
 const blindLifetimeMs = feedSilenceMs;
 
@@ -33,7 +36,10 @@ export interface ResponseFreshness {
    * does not reflect later commands in the same entry.
    */
   readonly index: number;
-  /** Monotonic time of the request. The response reflects everything acknowledged before it. */
+  /**
+   * Monotonic time at which the request was sent. The response reflects every change that was
+   * acknowledged before then.
+   */
   readonly requestedAtMs: number;
 }
 
@@ -51,7 +57,7 @@ interface CacheEntry<T> {
   /** The value reflects changes up to this log index. */
   readonly index: number;
   readonly requestedAtMs: number;
-  /** Negative entries only: the cache's change counter when the request was sent. */
+  /** Only for "not found" entries: how many changes the cache had seen when the lookup was sent. */
   readonly changeCount?: number;
 }
 
@@ -118,7 +124,10 @@ export class MetadataCache implements ChangeListener {
     for (const changes of [this.#changed, this.#renamed, this.#relisted]) changes.noteAll(at);
   }
 
-  /** Call this before sending a request whose response will be cached. */
+  /**
+   * Records the current time and change count, to detect later whether a response is outdated. Call
+   * it before sending a request whose response will be cached.
+   */
   mark(): Mark {
     return { changeCount: this.#changeCount, requestedAtMs: this.#clock.monotonicMs() };
   }

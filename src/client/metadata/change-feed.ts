@@ -38,13 +38,13 @@ export interface ChangeListener {
   /** Called when the feed connects (`live` is true) or is lost. */
   onLive(live: boolean, index: number): void;
   /**
-   * Confirms that the feed is up to date as of monotonic time `atMs`: every change after the index
-   * given to `onLive` that was acknowledged by then has been delivered.
+   * Called when the feed is known to be up to date as of monotonic time `atMs`: it has delivered
+   * every change that was acknowledged between its start (`onLive`) and that time.
    */
   onConfirmed(atMs: number): void;
 }
 
-/** How long a feed is trusted after its last confirmation. */
+/** The subscription counts as lost if it has not been confirmed to be up to date for this long. */
 export const feedSilenceMs = 1000;
 /**
  * How often to check that the feed is up to date. Several checks fit in `feedSilenceMs`, so a late
@@ -148,10 +148,7 @@ export class ChangeFeed {
 class FeedProgress {
   /** All changes up to this log index were delivered. */
   index: number;
-  /**
-   * Responses from the master, oldest first, that name a log index which the feed has not delivered
-   * yet.
-   */
+  /** Up-to-date checks that are waiting for the feed to deliver log index `index`, oldest first. */
   readonly #ahead: { readonly index: number; readonly requestedAtMs: number }[] = [];
   readonly #clock: Clock;
   readonly #onConfirmed: (atMs: number) => void;
@@ -204,7 +201,10 @@ class FeedProgress {
   }
 }
 
-/** Fetches a master's applied index and feed index with a linearizable read. */
+/**
+ * Fetches, with a linearizable read, a master's last applied log index and the index of the last
+ * change that it published on its feed.
+ */
 async function fetchIndexes(
   master: Pick<RpcClient, "call">,
   deadlineMs: number,

@@ -1,13 +1,14 @@
 /**
- * Reads small files from the tier files of co-located workers, with one `pread` and no request.
+ * Reads small files directly from the storage of a worker on this machine, with one `pread` and no
+ * RPC, using locations that were fetched in advance.
  *
- * It takes no block leases: a shuffled epoch would have to hold one on every file throughout,
- * which would stop eviction and compaction. A location is only a hint.
+ * No leases are taken. A program that reads a data set in random order would need a lease on every
+ * file the whole time, which would block eviction and compaction. So a location may be stale.
  *
  * Invariants
  * 1. Every read verifies the checksum of the whole file. After a mismatch or an error the location
- *    is forgotten, and the caller reads in the ordinary way.
- * 2. Descriptors are closed within `sweepMs`, so they do not keep deleted files' space in use.
+ *    is forgotten, and the caller falls back to a normal read.
+ * 2. Descriptors are closed within `sweepMs`, so that the space of deleted files can be freed.
  */
 import type { BlockFileId } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
@@ -26,7 +27,7 @@ import {
 import { LocalBlockFile } from "../short-circuit/local-block-file.ts";
 import type { SmallFile } from "./small-file.ts";
 
-/** A location takes about 150 bytes. */
+/** Maximum number of cached file locations. Each takes about 150 bytes of memory. */
 const maxLocations = 500_000;
 const maxDescriptors = 256;
 const sweepMs = 2000;
@@ -52,7 +53,10 @@ export class LocatedFiles {
   readonly #clock: Clock;
   readonly #locations = lru<InodeId, Location>(maxLocations);
   readonly #descriptors = lru<string, Descriptor>(maxDescriptors, retire);
-  /** Reads that the workers have not been told about. */
+  /**
+   * Block files that were read directly. They are reported to their worker periodically, so that it
+   * counts them as recently used.
+   */
   readonly #unreported = new Map<ColocatedWorker, BlockFileId[]>();
   #cancelSweep: (() => void) | undefined;
 
@@ -76,7 +80,8 @@ export class LocatedFiles {
     for (const [index, { inode, writeId, size }] of blockFiles.entries()) {
       const place = found.places[index];
       const file = place && files[place.file];
-      // Bytes beyond the file's size may be uncommitted, and could still be replaced.
+      // Skip a block file whose length differs from the file's size. Extra bytes may be uncommitted
+      // and could still change.
       if (file === undefined || place?.length !== size) continue;
       const { offset, length, crc } = place;
       this.#locations.set(inode, { writeId, file, offset, length, crc });
@@ -87,7 +92,8 @@ export class LocatedFiles {
   async read(small: SmallFile, target: Uint8Array, position: number): Promise<boolean> {
     if (!this.has(small)) return false;
     const { file, offset, length, crc } = this.#locations.get(small.inode)!;
-    // A disk read that times out may still write to its buffer later.
+    // Read straight into the caller's buffer only from a memory tier. A disk read that times out
+    // could still write to the buffer later.
     const isDirect = target.length === length && file.directory.inMemory;
     const whole = isDirect ? target : Buffer.allocUnsafe(length);
     const isRead = await this.#open(file)

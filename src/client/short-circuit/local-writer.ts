@@ -79,7 +79,9 @@ export class LocalWriter implements BlockFileWriter {
     return this.writeAll([chunk]);
   }
 
-  /** Uses one vectored write, so that the I/O thread does not wait for the event loop per chunk. */
+  /**
+   * Appends all chunks with one vectored write, which avoids an event loop round trip per chunk.
+   */
   async writeAll(chunks: readonly Uint8Array[]): Promise<void> {
     await this.#both(
       async () => {

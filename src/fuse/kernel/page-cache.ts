@@ -113,7 +113,10 @@ export class PageCache {
     this.#enter(handle, { inode, version: () => use.reads?.(), writes, isSoleWriter: false });
   }
 
-  /** Switches open handles to this version, dropping the pages unless they are still valid. */
+  /**
+   * Records that the file's open handles now read this version. Calls `drop` to invalidate the
+   * kernel's cached pages if they hold different content.
+   */
   async renew(status: FileStatus, drop: () => Promise<void>): Promise<void> {
     const { inode, version } = status;
     if (!this.has(status)) {

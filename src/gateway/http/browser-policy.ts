@@ -1,21 +1,27 @@
-/** Defences against hostile web pages and hostile file contents. */
+/**
+ * Browser security for the gateway: blocks cross-site requests, and scripts inside users' files.
+ */
 import { isIP } from "node:net";
 import { hostname as ownHostname } from "node:os";
 import type { FastifyRequest } from "fastify";
 import type { Config } from "../../lib/config/config.ts";
 import { WeirError } from "../../lib/errors.ts";
 
-/** Sent with every response. `sandbox` denies a stored HTML or SVG file scripts and our origin. */
+/**
+ * Headers sent with every response. If a browser opens a user's HTML or SVG file, `sandbox` keeps
+ * it from running scripts or acting with the gateway's origin.
+ */
 export const securityHeaders = {
   "content-security-policy": "default-src 'none'; frame-ancestors 'none'; sandbox allow-downloads",
   "x-content-type-options": "nosniff",
   "cross-origin-resource-policy": "same-origin",
-  // With `no-referrer`, browsers would send `Origin: null` with the dashboard's own forms.
+  // Not `no-referrer`: browsers would then send `Origin: null` for the dashboard's own forms, which
+  // would look like cross-site requests.
   "referrer-policy": "same-origin",
   "cache-control": "no-store",
 } as const;
 
-/** Replaces the default policy for the dashboard's own files. */
+/** The Content-Security-Policy for the dashboard, which must load its own scripts and styles. */
 export const dashboardPolicy = [
   "default-src 'none'",
   "script-src 'self'",
@@ -29,8 +35,8 @@ export const dashboardPolicy = [
 ].join("; ");
 
 /**
- * Refuses cross-site requests and DNS rebinding. Without tokens, any page that the operator's
- * browser opens could otherwise use the API.
+ * Rejects cross-site requests and DNS rebinding. When authentication is off, any web page open in
+ * the operator's browser could otherwise call the API.
  * @throws WeirError `NotPermitted`
  */
 export function refuseForeignPages(

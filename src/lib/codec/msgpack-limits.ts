@@ -1,6 +1,7 @@
 /**
- * Checks untrusted msgpack before it is decoded. msgpackr allocates a list at its announced length,
- * recurses without a limit, and has extensions that build cycles, regular expressions and code.
+ * Checks untrusted msgpack before it is decoded, because the msgpackr library is not safe on
+ * hostile input. It allocates a list at whatever length is declared, recurses without a limit, and
+ * has extensions that build cycles, regular expressions and code.
  *
  * Source: https://github.com/msgpack/msgpack/blob/master/spec.md#formats
  */

@@ -1,7 +1,7 @@
 /**
- * Finds the configuration in this order: --config, $WEIR_CONFIG, that of a running `weir start`,
- * ./weir.yaml, ./.weir/weir.yaml. A ./weir.yaml that lists no masters comes last: it holds settings
- * for `weir start`, and the generated file includes them.
+ * Finds the configuration file. The order is: --config, $WEIR_CONFIG, the file of a running `weir
+ * start`, ./weir.yaml, and the generated ./.weir/weir.yaml. If ./weir.yaml lists no masters, it is
+ * only input for `weir start`, so the generated file takes precedence.
  */
 import { existsSync, readFileSync, statSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
@@ -43,7 +43,10 @@ export function findConfig(place: ConfigPlace, flag: string | undefined): string
   );
 }
 
-/** Inside the mount of this user's `weir start`, returns its directory. Otherwise returns `cwd`. */
+/**
+ * Returns the directory in which to look for the configuration. That is `cwd`, unless `cwd` is
+ * inside the FUSE mount of this user's local cluster; then it is where `weir start` was run.
+ */
 function homeOf(cwd: string): string {
   const mounts = process.platform === "linux" ? mountTable().filter(isWeirMount) : [];
   const mount = mounts.findLast(({ mountPoint }) => `${cwd}/`.startsWith(`${mountPoint}/`));

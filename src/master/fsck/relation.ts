@@ -26,7 +26,10 @@ export class Relation {
   readonly #high: Int32Array;
   readonly #hash: RowHash = { low: 0, high: 0 };
   #facts = 0;
-  /** Buckets that the second pass collects. Undefined during the first pass. */
+  /**
+   * The hash buckets with a mismatch, whose strings the second pass collects. Undefined during the
+   * first pass.
+   */
   #wanted: Set<number> | undefined;
   readonly #collected = new Map<string, number>();
 

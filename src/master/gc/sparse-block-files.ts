@@ -32,7 +32,10 @@ export async function sparseBlockFiles(
   });
 }
 
-/** Yields the extents in these block files in file order, in batches that fit one command. */
+/**
+ * Yields the file's extents that point into the given block files, by ascending offset. Each batch
+ * is small enough to be moved by one command.
+ */
 export async function* extentsToMove(
   reader: StateReader,
   inode: InodeId,

@@ -51,7 +51,7 @@ export interface RecoveryOptions
   propose(commands: Command[]): Promise<readonly CommandResult[]>;
   /** Returns the workers that currently accept jobs. */
   hosts(): readonly JobHost[];
-  /** Returns whether a worker with the needed abilities is live or may return soon. */
+  /** Returns whether a worker that meets a job's requirements is live or may come back soon. */
   expectsWorkerFor(needs: JobNeeds): boolean;
   /** Returns the first `max` extents of a file's layout. The worker fetches the rest. */
   layoutOf(inode: InodeId, max: number): Promise<FileLayout>;
@@ -93,7 +93,10 @@ interface JobRun {
   interruption: WeirError | undefined;
 }
 
-/** Number of interrupted attempts after which a run ends. A waiting caller starts a new run. */
+/**
+ * Give up on a job after this many attempts were interrupted through no fault of the job. If a
+ * caller is still waiting for its outputs, it is then planned and started again.
+ */
 const maxBlameless = 10;
 /** Errors that may clear with time or on another worker. Others are reported to the caller. */
 const transientCodes: readonly ErrorCode[] = [
@@ -115,7 +118,7 @@ export class RecoveryService {
   readonly #attempts: JobAttempts;
   readonly #scheduler: JobScheduler;
   readonly #runs = new Map<LineageId, JobRun>();
-  /** Number of active runs that read each file. */
+  /** For each file, the number of running or queued jobs that have it as an input. */
   readonly #inputs = new Map<InodeId, number>();
   /** Settles when the most recently started planning pass finishes. */
   #surveyed: Promise<unknown> = Promise.resolve();
@@ -193,8 +196,8 @@ export class RecoveryService {
   }
 
   /**
-   * Computes a lineage's missing outputs and their missing inputs. Retries a failed lineage.
-   * @throws WeirError as `recover`; `NotFound` if the lineage or all of its outputs were deleted
+   * Computes a recorded job's missing outputs, after any missing inputs. Retries a job that failed.
+   * @throws WeirError as `recover`; `NotFound` if the job or all of its outputs were deleted
    */
   async run(id: LineageId, signal: AbortSignal): Promise<{ jobs: number }> {
     const { reader } = this.#options;
@@ -272,8 +275,8 @@ export class RecoveryService {
         throw new WeirError(code, `Cannot rebuild ${file}: ${message}`, { cause: interruption });
       }
       const isDone = results.every((result) => result === "done");
-      // Pause before checking the files again, unless the jobs have just succeeded for the first
-      // time. Two successes in a row mean that the outputs were lost again.
+      // After a success, recheck the files at once. Otherwise back off, and also after two
+      // successes in a row, which mean that the outputs were lost again right after being rebuilt.
       if (!isDone || wasDone) {
         await abortable(this.#pause(pauseMs), waiting, operation);
         pauseMs = backoffMs(1, pauseMs, longestPauseMs);
@@ -299,7 +302,7 @@ export class RecoveryService {
     return runs;
   }
 
-  /** Returns a run for each step, starting it if necessary. */
+  /** Starts the job of each step in the plan, unless it is already active, and returns them all. */
   #startRuns(steps: readonly PlanStep[]): JobRun[] {
     return steps.map(({ lineage, after }) => {
       const present = this.#runs.get(lineage);
@@ -491,9 +494,11 @@ export class RecoveryService {
 }
 
 /**
- * Throws if another user has replaced one of the job's inputs (`weir lineage invalidate`) since the
- * job was recorded. The new content could be private or malicious. An input counts as replaced if
- * its version rose by more than one, since its first computation adds only one.
+ * Throws if another user has replaced one of the job's inputs (with `weir lineage invalidate`)
+ * since the job was recorded, because the new content could be private or malicious.
+ *
+ * Computing an input for the first time raises its version by one, so only a larger increase means
+ * that it was replaced.
  */
 function requireSameInputs(
   reader: PointReader,
@@ -523,7 +528,7 @@ function persistentErrorOf(runs: Iterable<JobRun>): WeirError | undefined {
   return undefined;
 }
 
-/** Marks a run and its ancestors as having a waiting reader. */
+/** Records that a reader is waiting for this job, and thus for all the jobs that it depends on. */
 function markRead(run: JobRun): void {
   const open = [run];
   for (let next = open.pop(); next !== undefined; next = open.pop()) {

@@ -20,9 +20,9 @@ const hashDigits = 16;
 /** Maximum rows read and verified per event loop iteration. */
 const rowsPerTurn = 300;
 /**
- * The LevelDB binding frees a cursor's last page during garbage collection, which causes pauses. If
- * the page has at least this many rows, `close` reads one extra row, which makes the binding free
- * the page on a background thread instead.
+ * The LevelDB binding holds a cursor's last batch of rows until garbage collection, and freeing a
+ * large batch there causes a pause. If the batch has at least this many rows, `close` reads one
+ * more row, so that the binding frees it on a background thread instead.
  */
 const heavyPageRows = 64;
 

@@ -7,10 +7,15 @@ import type { Layouts } from "./layouts.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import { nearestValue } from "../state/policies/path-policies.ts";
 
-/** Bounds the work of one request. Each file gets an equal share of what is left. */
+/**
+ * Maximum extents examined per request. The budget is divided evenly among the files, and what one
+ * file does not use passes to the rest.
+ */
 const extentsPerRequest = 16_384;
 
-/** Returns the state of each inode that exists. */
+/**
+ * Returns how many bytes of each inode are cached and whether it is pinned. Skips missing inodes.
+ */
 export async function cacheStatesOf(
   reader: PointReader,
   layouts: Layouts,
@@ -33,7 +38,10 @@ export async function cacheStatesOf(
   return states;
 }
 
-/** Counts holes as cached, and extrapolates from a partial layout to the whole file. */
+/**
+ * Returns how many bytes of a file are cached, counting holes as cached. If the layout covers only
+ * part of the file, the result is extrapolated.
+ */
 function cachedBytesOf({ segments, status, end }: FileLayout): number {
   const bytes = segments
     .filter(({ block, locations }) => block === undefined || locations.length > 0)

@@ -60,7 +60,10 @@ interface Check {
   /** Scan cursor. If undefined, a new scan starts at `walkAtMs`. */
   after: BlockFileName | undefined;
   walkAtMs: number;
-  /** Missing replicas, each with the sequence number of the report that will confirm the loss. */
+  /**
+   * Replicas that appear to be missing. Each counts as lost if the worker's block report number
+   * `decidedBy` still lacks it.
+   */
   readonly suspects: Map<string, BlockFileName & { readonly decidedBy: number }>;
 }
 
@@ -158,7 +161,8 @@ export class HolderCheck {
     const { reader, locations, registry } = this.#options;
     const usage = blockFileOf(reader, inode, writeId)!;
     const { blockSizeBytes } = clusterOf(reader)!;
-    // An unresponsive holder does not count: its replica may be damaged too.
+    // Rely on another worker's replica only if that worker has sent a heartbeat recently. Otherwise
+    // its replica may be damaged too.
     const isWholeAt = (holder: WorkerId) =>
       registry.silentMs(holder) <= silentMs &&
       locations.holds(holder, { inode, writeId }, usage.size, blockSizeBytes);

@@ -11,7 +11,7 @@ const shardCount = 1024;
 const initialSlots = 16;
 
 interface Shard {
-  /** Row numbers plus 1. Zero marks an empty slot. */
+  /** The hash table. Each entry is a row number of the location table plus 1, or 0 if empty. */
   slots: Int32Array;
   count: number;
 }

@@ -80,7 +80,7 @@ export interface RaftNodeOptions {
   readonly listen: { readonly host: string; readonly port: number };
   /** The master's certificate for mutual TLS. Undefined with `security.insecure`. */
   readonly credentials?: Credentials | undefined;
-  /** Reports a peer without a master's certificate. */
+  /** Called, for the audit log, when a peer connects without a valid master certificate. */
   readonly onDenied?: ((event: AuditEvent) => void) | undefined;
   /** An open journal. The caller closes it after `stop`. */
   readonly journal: Journal;

@@ -6,7 +6,7 @@
  *    duration and number.
  * 2. Messages to an unreachable or slow peer are dropped to bound memory. The core retransmits.
  * 3. Silent connections are closed, so recovery from a partition does not wait for TCP backoff.
- * 4. Without an outgoing link to a caller, such as an unknown leader, replies use its connection.
+ * 4. If there is no outgoing connection to a peer, replies go back over its incoming connection.
  * 5. A member is tried at its logged address and then at its configured address, because all
  *    members may have moved at once. The handshake confirms its identity.
  * 6. Both ends present a master's certificate. Nothing from any other peer is decoded.
@@ -59,7 +59,7 @@ export interface TransportOptions {
   readonly peers: readonly Peer[];
   /** The master's certificate for mutual TLS. Undefined with `security.insecure`. */
   readonly credentials?: Credentials | undefined;
-  /** Reports a peer without a master's certificate. */
+  /** Called, for the audit log, when a peer connects without a valid master certificate. */
   readonly onDenied?: ((event: AuditEvent) => void) | undefined;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -101,8 +101,8 @@ export class Refusal extends WeirError {
 interface Inbound {
   readonly socket: FramedSocket;
   /**
-   * Log index of the latest committed configuration in which the peer knows it was a member. Used
-   * to tell whether it has been removed since.
+   * Log index of the latest committed membership that, according to the peer, includes the peer.
+   * Used to tell whether it has been removed since.
    */
   readonly knownAt: number | undefined;
   /** The caller's advertised address. */
@@ -131,8 +131,8 @@ export class Transport {
    */
   readonly #refusing = new Set<FramedSocket>();
   /**
-   * Connections that need no membership, oldest first. They serve to form a cluster, add a master
-   * or check an address.
+   * Connections from peers that need not be members, oldest first. They are used to form a cluster,
+   * add a master or check an address.
    */
   readonly #nonMembers = new Set<FramedSocket>();
   #isClosed = false;
@@ -200,7 +200,7 @@ export class Transport {
     }
   }
 
-  /** The peers that have an outgoing link. */
+  /** The peers to which this node maintains an outgoing connection. */
   get targets(): ReadonlyMap<NodeId, Peer> {
     return new Map([...this.#links].map(([id, { peer }]) => [id, peer]));
   }
@@ -277,7 +277,9 @@ export class Transport {
     return claims;
   }
 
-  /** Returns the best known address of a linked member. */
+  /**
+   * Returns the best known address of a member, or undefined if this node does not connect to it.
+   */
   peerOf(id: NodeId): Peer | undefined {
     const link = this.#links.get(id);
     return link === undefined ? undefined : (this.#moved.get(id) ?? link.peer);

@@ -30,7 +30,10 @@ export class LocalDirectories {
     return this.#hidden.some((hidden) => isWithin(path, hidden));
   }
 
-  /** Rejects a hidden path and, with `isMoved`, a directory that contains one. */
+  /**
+   * Throws `PermissionDenied` if the path is hidden. With `isMoved`, also if it contains a hidden
+   * path, because renaming it would expose that path.
+   */
   requireVisible(path: string, operation: string, { isMoved = false } = {}): void {
     if (this.isHidden(path) || (isMoved && this.#hidden.some((each) => isWithin(each, path)))) {
       const reason = "it holds files that are private to the worker (see worker.hiddenPaths)";
@@ -65,7 +68,11 @@ export class LocalDirectories {
     );
   }
 
-  /** Like `within`, on the parent of `path`. For the root, passes the root and the name "". */
+  /**
+   * Opens the parent directory of `path`, and calls `use` with the entry's host path, that
+   * directory and the entry's name. For the root, the directory is the root itself and the name is
+   * empty.
+   */
   async at<T>(
     path: string,
     operation: string,

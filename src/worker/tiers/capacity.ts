@@ -20,9 +20,9 @@ export interface WatermarkParts {
 }
 
 /**
- * If a tier has more block files than this and a search finds too little to evict, searches pause
- * for ten times as long as that one took. Otherwise every write would rescan a tier full of dirty
- * data.
+ * Number of block files above which searching a tier for eviction candidates is expensive. After
+ * such a search fails, the next one is delayed by ten times its duration. Otherwise every write
+ * would rescan a tier that is full of dirty data.
  */
 const longSearchCount = 1000;
 
@@ -109,8 +109,8 @@ export class Capacity {
   }
 
   /**
-   * Like `make`, but evicts only block files whose score is below `evictionScore`, and examines at
-   * most `longSearchCount` of them.
+   * Tries to make room for `bytes` by evicting only block files that are colder than
+   * `evictionScore`. Examines at most `longSearchCount` of them, and returns whether it succeeded.
    */
   makeOfColder(tier: Tier, bytes: number, evictionScore: number): boolean {
     const colder = firstOf(colderThan(tier, evictionScore), longSearchCount);

@@ -33,7 +33,7 @@ import { once } from "node:events";
 
 /** Read errors after which the directory is taken out of service. */
 const maxReadErrors = 5;
-/** A disk is reported as full if less than this, and less than 1 % of it, is free. */
+/** A disk is reported as full if its free space is below both this value and 1 % of its size. */
 const minFreeBytes = 64 * 1024 ** 2;
 const hanging = "its disk does not answer";
 
@@ -173,7 +173,8 @@ export class TierDirectory {
     try {
       const { device, totalBytes, freeBytes, hasInodes } = await this.call(() => this.fileSystem());
       this.#device = device;
-      // Eviction keeps 5 % free by default, so a cache as large as its disk does not count.
+      // The threshold is at most 1 %, below the 5 % that eviction keeps free by default. A healthy
+      // cache that uses its whole disk is therefore not reported as full.
       this.isDiskFull = !hasInodes || freeBytes < Math.min(minFreeBytes, totalBytes / 100);
       this.#spaceBytes = this.usedBytes + freeBytes;
     } catch (error) {
@@ -254,8 +255,9 @@ export class TierDirectory {
 }
 
 /**
- * Creates a directory, or accepts an existing one of this user. In a world-writable place such as
- * /dev/shm, another user could create the directory or a parent first, and then read or replace it.
+ * Creates a directory, or checks that the existing one belongs to this user. The check matters in a
+ * world-writable place such as /dev/shm, where an attacker could create the directory or a parent
+ * first, and later read or replace its contents.
  */
 async function makeOwnDirectory(path: string): Promise<void> {
   const ownUid = process.geteuid?.();

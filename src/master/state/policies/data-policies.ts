@@ -112,7 +112,10 @@ export function deleteDataPolicy(
   return { ok: true, id };
 }
 
-/** Runs a data policy and returns the tree operation `id`. Dry runs leave the schedule as it is. */
+/**
+ * Starts a data policy and returns the `id` of the background operation that executes it. A dry run
+ * does not postpone the next scheduled run.
+ */
 export function runDataPolicy(
   context: Context,
   command: CommandOf<"runDataPolicy">,

@@ -21,7 +21,10 @@ import { layerOf } from "../mounts/fingerprints.ts";
 
 type Migrate = Extract<TreeWork, { kind: "migrate" }>;
 
-/** Queues a file's migration if it is eligible. The leader has already matched its name. */
+/**
+ * Queues a file's migration if it is eligible. The leader has already checked the file's name
+ * against the policy's pattern.
+ */
 export function migrateFile(
   context: Context,
   options: { treeOp: TreeOpId; work: Migrate; child: Inode; progress: TreeProgress },
@@ -36,9 +39,10 @@ export function migrateFile(
 }
 
 /**
- * Returns the cluster time at which the directory or an ancestor was last moved, or undefined if
- * the directory has been listed since. On a union mount, a move transfers files to the write layer,
- * but their fingerprints name the old layer until the next listing.
+ * Detects a directory whose files may have an outdated layer on record. On a union mount, renaming
+ * a directory moves its files to the write layer, but the metadata shows that only after the next
+ * UFS listing. Returns the cluster time of the last rename of the directory or an ancestor, or
+ * undefined if it has been listed since.
  */
 export function unlistedMoveOf(reader: PointReader, directory: Inode): number | undefined {
   if (directory.persistence !== "persisted") return undefined;

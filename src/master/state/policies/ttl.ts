@@ -3,8 +3,8 @@ import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import type { StateClock } from "../core/model.ts";
 
 /**
- * Maximum drift between wall time and cluster time. Cluster time stops without a leader, so
- * downtime counts as drift.
+ * How far wall time may drift from cluster time before the wall clock is no longer trusted. Cluster
+ * time advances only while there is a leader, so downtime counts as drift.
  */
 export const clockToleranceMs = 24 * 3_600_000;
 
@@ -14,7 +14,10 @@ export function clockDriftMs(from: StateClock, to: StateClock): number {
   return wallMs - (to.clusterTimeMs - from.clusterTimeMs);
 }
 
-/** Returns whether the drift is tolerable. False if no reference time has been recorded yet. */
+/**
+ * Returns whether the wall clock has stayed within `clockToleranceMs` of cluster time since the
+ * reference reading `from`. False if there is no such reading yet.
+ */
 export function isClockTrusted(from: StateClock | undefined, now: StateClock): boolean {
   return from !== undefined && Math.abs(clockDriftMs(from, now)) <= clockToleranceMs;
 }

@@ -25,13 +25,16 @@ import type { ResponseFreshness, PostOpAttributesListener } from "./metadata/cac
  */
 const maxOutstanding = 2048;
 
-/** A process that resumes a session starts this many sequence numbers after its predecessor. */
+/**
+ * When a new process takes over a session, its first sequence number is this much higher than the
+ * previous process's first, so that their numbers never overlap.
+ */
 const sequencesPerProcess = 2 ** 38;
 
 const patientTimeoutMs = 24 * 3600_000;
 const patientRetryMs = 200;
 
-/** Lets another process continue a session. */
+/** The information that another process needs to take over a session. */
 export interface SessionTicket {
   readonly session: SessionId;
   readonly timeoutMs: number;
@@ -65,7 +68,7 @@ export interface SentRequest {
   readonly commands: readonly ClientCommand[];
 }
 
-/** Learns the outcome of every request before its caller does. */
+/** A listener that is told the outcome of every request, before the request's caller is. */
 export interface SessionObserver {
   onResponse(request: SentRequest, response: Mutated): void;
   /** The request failed, but it may have been applied or may still be. */
@@ -116,12 +119,15 @@ export class Session {
     this.#shared = shared ?? { waiters: [], closed: false, onExpired: [] };
   }
 
-  /** Returns a view of this session that uses another caller's connection. */
+  /** Returns a view of this session that sends commands as another user, through `masters`. */
   through(masters: MasterConnection): Session {
     return new Session({ ...this.#options, masters }, this.#shared);
   }
 
-  /** Returns a view that retries commands for a day, for changes that no program waits for. */
+  /**
+   * Returns a view of this session that retries commands for up to a day. It is meant for
+   * background commits, on which no program is blocked.
+   */
   patient(): Session {
     return new Session({ ...this.#options, isPatient: true }, this.#shared);
   }

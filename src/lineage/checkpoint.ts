@@ -150,8 +150,9 @@ function remainingTimes({ jobs }: Recovery): ReadonlyMap<LineageId, number> {
 }
 
 /**
- * Chooses a set of jobs to checkpoint. Walking from the target job towards its ancestors, it picks
- * on each path the first persistable job that is followed by at least `placeMs` of recomputation.
+ * Builds one candidate set of jobs to checkpoint. Walks from the target job towards its ancestors,
+ * and on each path picks the first persistable job whose distance from the target, measured in
+ * recomputation time, is at least `placeMs`.
  */
 function cutAt(
   { jobs }: Recovery,
@@ -218,7 +219,10 @@ export class EdgeSurvey {
     this.#rest = jobs.values();
   }
 
-  /** Visits about `visits` jobs, counting ancestors. Returns undefined until the scan is done. */
+  /**
+   * Advances the scan by about `visits` job visits, including visits to ancestors. Returns the
+   * result once the scan is complete, and undefined until then.
+   */
   step(visits: number): EdgeChoice | undefined {
     for (let left = visits; left > 0; ) {
       const next = this.#rest.next();
@@ -228,7 +232,10 @@ export class EdgeSurvey {
     return undefined;
   }
 
-  /** Classifies one job. Returns the number of jobs visited. */
+  /**
+   * Decides whether, and for which reason, to checkpoint one job. Returns the number of jobs
+   * visited to decide that.
+   */
   #classify(job: UnpersistedJob): number {
     const { maxMs, isInTransit, isUrgent, blocksEviction, isSettled } = this.#options;
     const { timeMs, visits: seen } = this.#timeOf(job);

@@ -1,7 +1,7 @@
 /**
- * A latency histogram for hot paths. prom-client's own validates, sorts and hashes the labels on
- * every observation. This one finds a series by map lookups and allocates nothing; prom-client
- * only formats it.
+ * A latency histogram for hot paths. The histogram in the prom-client library validates, sorts and
+ * hashes the labels on every observation. This one needs only map lookups and allocates nothing;
+ * prom-client just formats its output.
  */
 import type { MetricDefinition } from "./catalog.ts";
 
@@ -28,7 +28,10 @@ export class LatencyHistogram {
     if (definition.labelNames.length === 0) this.#add("", "");
   }
 
-  /** Records a duration, with up to two label values in the order of the catalog. */
+  /**
+   * Records a duration. `first` and `second` are label values, in the order of the metric's
+   * `labelNames`.
+   */
   observe(durationMs: number, first = "", second = ""): void {
     const series = this.#series.get(first)?.get(second) ?? this.#add(first, second);
     let bucket = 0;

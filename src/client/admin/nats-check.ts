@@ -23,7 +23,7 @@ export async function checkNats(
   try {
     await connection.ready(deadlineMs);
   } finally {
-    // Closing waits for the current connection attempt, which may hang.
+    // Do not await the close: it waits for any connection attempt in progress, which may hang.
     void connection.close().catch(() => undefined);
   }
 }

@@ -1,11 +1,11 @@
-/** Selects the files that can be read in bulk. */
+/** Decides which files are small and simple enough to be prefetched in batches. */
 import type { BlockFileId } from "../../blocks/types.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import { maxBulkFileBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 
-/** A file version whose content is the first `size` bytes of one block file. They never change. */
+/** A file version stored as the first `size` bytes of one block file. Those bytes are immutable. */
 export interface SmallFile extends BlockFileId {
   readonly size: number;
   readonly locations: readonly WorkerId[];
@@ -16,7 +16,10 @@ export function isSmallSize(size: number): boolean {
   return size > 0 && size <= maxBulkFileBytes;
 }
 
-/** Returns undefined for a file that is large or fragmented, or whose reads request promotion. */
+/**
+ * Describes a file for prefetching. Returns undefined if it is too large, is fragmented, or must be
+ * moved to the fastest tier when read.
+ */
 export function smallFileOf(layout: FileLayout): SmallFile | undefined {
   const { inode, size } = layout.status;
   const [segment] = layout.segments;

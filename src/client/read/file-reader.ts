@@ -34,8 +34,9 @@ import { ReadAhead, type ReadBudget, ReadRun } from "./read-ahead.ts";
 import type { Workers } from "../workers.ts";
 
 /**
- * Block locations are fetched in fixed-size ranges of the file, called windows. At most this many
- * are fetched in advance. Fetching a later one switches the reader to the latest file version.
+ * Limit on how much of a file's block locations are fetched in advance, in ranges of
+ * `layoutWindowBytes`. Locations beyond that are fetched on demand, which switches the reader to
+ * the file's latest version.
  */
 const maxWindows = 256;
 /** Number of concurrent layout requests. The leader serves them with one quorum round trip. */
@@ -50,7 +51,10 @@ const runBytes = 128 * 1024;
 const aheadOfRun = 2;
 const aheadOfBlock = 1 / 4;
 const maxAhead = 3;
-/** How long an open waits for the first block lease. Short, since the caller may never read. */
+/**
+ * How long opening a file waits for a lease on its first block, which speeds up the first read. The
+ * wait is short, because the caller may never read.
+ */
 const firstLeaseMs = 10;
 
 /** Dependencies shared by all readers of a client. */
@@ -74,8 +78,8 @@ export class FileReader {
   readonly #readAhead: ReadAhead;
   readonly #run = new ReadRun();
   /**
-   * How many bytes from the start of the file have been read without a gap. Set to infinity once
-   * `#cacheLocally` has run or is known to be needless.
+   * Bytes read contiguously from the start of the file. Used to detect that a small file was read
+   * in full and should be cached on this machine. Infinity once that is done or unnecessary.
    */
   #readUpTo = 0;
   /** File offsets of the blocks being prefetched. */
@@ -245,8 +249,9 @@ export class FileReader {
   }
 
   /**
-   * Passes bytes of an open local block file directly to `take`; see `FileHandle.readInPlace`.
-   * Returns false if it cannot, as for small files and blocks that are still loading.
+   * Zero-copy read: if the range is in a block file that is already open on this machine, passes
+   * its location to `take` (see `FileHandle.readInPlace`). Returns false if a normal read is
+   * needed, as it is for small files and for blocks that are still loading.
    */
   readInPlace({ offset, length }: ReadRange, take: BytesTaker): boolean {
     const { inode, size } = this.#status;

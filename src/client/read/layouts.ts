@@ -71,7 +71,10 @@ export class Layouts {
     this.#known = known;
   }
 
-  /** Returns a view that shares this cache but uses another caller's connection. */
+  /**
+   * Returns a `Layouts` that shares this cache, but sends requests as another user through
+   * `masters`.
+   */
   through(masters: MasterConnection): Layouts {
     return new Layouts({ ...this.#options, masters }, this.#known);
   }
@@ -195,7 +198,9 @@ export class Layouts {
     return { status, blockFiles };
   }
 
-  /** Caches the whole layout of a small file that came with a listing. */
+  /**
+   * Caches a small file's complete layout, which the masters sent as part of a directory listing.
+   */
   adopt(layout: FileLayout): void {
     this.#keep(layout.status.inode, 0, readAs(layout, this.#options.readType));
   }
@@ -281,8 +286,8 @@ export async function inPages(
       for (const segment of last.segments) segments.push(segment);
       tokens?.push(...(last.tokens ?? []));
     }
-    // Data may have moved to other block files while the pages were fetched. Keep the first page's
-    // `placement` counter, so that such a move marks the whole layout as outdated.
+    // Data may have moved to other block files while the pages were fetched. `placement` counts
+    // such moves, so use its value from the first page: the layout is then recognized as outdated.
     const status = { ...last.status, placement: first.status.placement };
     if (isSame(first, last)) return { ...last, status, segments, ...(tokens && { tokens }) };
   }

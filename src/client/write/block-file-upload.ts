@@ -22,7 +22,9 @@ import { maxUnsentBytes, WriteFlowControl } from "./flow-control.ts";
 import type { WriteTargets } from "./targets.ts";
 import { SpaceWait } from "./space-wait.ts";
 
-/** How often to look for another worker when a write may not proceed with too few replicas. */
+/**
+ * Polling interval while waiting for another worker, for a write that requires all its replicas.
+ */
 const othersPauseMs = 200;
 /** A complete block file up to this size is sent with the open request. */
 const wholeBytes = 64 * 1024;
@@ -89,16 +91,16 @@ export class BlockFileUpload {
   #sent = 0;
   #published = 0;
   /**
-   * Set if the open request carried data. Even a failed request may have stored it, so a retry
-   * needs a new write id.
+   * True if data was sent along with the request that opens the block file. A worker may have
+   * stored it even if the request failed, so a retry needs a new write id.
    */
   #isWriteIdSpent = false;
   /** Set once the block file is closed for good. Further writes need a new write id. */
   #isSealed = false;
   #hasUnsyncedSealed = false;
   /**
-   * Whether the larger size limit of a file's first block file still applies. Cleared once a block
-   * file with committed data reaches that limit or runs out of space.
+   * True while writing the file's first block file, which may grow larger than later ones. Cleared
+   * once a block file with committed data reaches that size or runs out of space.
    */
   #isFirst = true;
 
@@ -268,13 +270,16 @@ export class BlockFileUpload {
     return extentsOf(pieces, { writeId: this.#lease.held!.writeId, base, blockSizeBytes });
   }
 
-  /** Drops the log up to `to`, which has been committed. */
+  /** Records that the write log is committed up to position `to`, and frees that part of it. */
   published(to: number): void {
     this.#published = to;
     this.#log.dropBefore(to);
   }
 
-  /** Runs a commit and marks the block file as referenced, unless the commit is rejected. */
+  /**
+   * Runs a commit. From then on the masters may reference the block file, so it is marked as not to
+   * be discarded, unless the commit was definitely rejected.
+   */
   async #runCommit<T>(commit: (holders: readonly WorkerId[]) => Promise<T>): Promise<T> {
     const blockFile = this.#blockFile!;
     const namedBefore = blockFile.named;
@@ -407,7 +412,10 @@ export class BlockFileUpload {
     }
   }
 
-  /** Extends the deadline for a second attempt, in case a slow disk used up all the time. */
+  /**
+   * Extends the deadline if needed to leave time for one retry, because a slow disk may have used
+   * it all up on the first attempt.
+   */
   #withTimeForAnother(endMs: number): number {
     const { clock, operationTimeoutMs } = this.#targets;
     return Math.max(endMs, clock.monotonicMs() + operationTimeoutMs / 3);

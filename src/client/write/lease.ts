@@ -38,7 +38,10 @@ interface LeaseOptions {
   readonly onTaken: (status: FileStatus) => void;
   /** Returns the session under which the lease must be acquired, or undefined if any will do. */
   readonly requiredSession: () => SessionId | undefined;
-  /** Each periodic check calls `onIdle` if the lease must be released, otherwise `onWatch`. */
+  /**
+   * The lease is checked every `watchMs`. The check calls `onIdle` if the lease must be released,
+   * and `onWatch` if it may be kept.
+   */
   readonly onIdle: () => void;
   readonly onWatch: () => void;
 }

@@ -42,7 +42,10 @@ export function onHandOver(listener: () => void): void {
   });
 }
 
-/** Sends a line of saved state to the supervisor synchronously, so that a crash cannot lose it. */
+/**
+ * Sends the supervisor one line of the state that a replacement process would need. The write is
+ * synchronous, so that a crash cannot lose it.
+ */
 export function saveLine(line: string): void {
   try {
     writeFileSync(inheritedDescriptor.state, line);

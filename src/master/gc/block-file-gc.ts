@@ -50,9 +50,9 @@ interface Progress extends Retry {
   /** The running pass over the file's extents. Each step writes one block file. */
   pass?: AsyncGenerator<void, void> | undefined;
   /**
-   * Set if the last pass skipped a sparse block file because a client was still writing to it.
-   * While that write lasts, the next pass waits for the file's overwritten bytes to grow well
-   * beyond `deadBytes`.
+   * Set if the last pass skipped a mostly overwritten block file because a client was still writing
+   * to it. `deadBytes` is how much garbage the file had then. The file is not examined again until
+   * that write ends or much more garbage has accumulated.
    */
   written?: { readonly writeId: WriteId; readonly deadBytes: number };
   /** The version being written back, and the deadline for waiting on it. */

@@ -1,10 +1,10 @@
 /**
- * Reclaims deleted data: empties the trash and removes garbage whose grace period has ended. Runs
- * for one leader term.
+ * Frees deleted directory trees (the "trash"), and deleted or overwritten file data ("garbage")
+ * whose grace period has ended. Runs for one leader term.
  *
  * Invariants
- * 1. The reaper proposes one small entry at a time. It then sleeps for as long as the process was
- *    busy during that entry, or three times as long if clients were writing. It therefore uses at
+ * 1. The reaper proposes one small log entry at a time. It then sleeps for as long as the process
+ *    was busy with that entry, or three times as long if clients were writing. It therefore uses at
  *    most half of an idle leader's time and a quarter of a busy one's.
  * 2. State changes only through explicit commands, and each step re-reads the state.
  */

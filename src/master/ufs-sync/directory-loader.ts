@@ -85,7 +85,7 @@ export class DirectoryLoader {
   readonly #lookups = new Map<string, Promise<void>>();
   /** Results of recently completed syncs. */
   readonly #done = lru<InodeId, { startedAtMs: number; counts: SyncCounts }>(cacheCapacity);
-  /** Monotonic end of the backoff for directories that failed to sync. */
+  /** For each directory that failed to sync, the monotonic time before which it is not retried. */
   readonly #backoffUntilMs = lru<InodeId, number>(cacheCapacity);
   /** Directories whose running sync has outlasted `syncWaitMs`: later readers do not wait. */
   readonly #overdue = new Set<InodeId>();
@@ -169,9 +169,9 @@ export class DirectoryLoader {
   }
 
   /**
-   * Looks up a name in the UFS, for a directory that is not fully loaded. Returns true only if the
-   * name is confirmed absent. Returns false if the metastore can now answer the question itself, or
-   * if it takes a full listing to tell.
+   * Returns true if a lookup in the UFS confirms that `name` is absent from a directory that is not
+   * fully loaded. False does not mean that it exists: the caller must check the metastore, and may
+   * need a full listing.
    * @throws WeirError as `load`
    */
   async lacks(directory: InodeId, name: string, signal: AbortSignal): Promise<boolean> {
@@ -220,7 +220,8 @@ export class DirectoryLoader {
   }
 
   /**
-   * Syncs a name that is about to be changed. Skipped while its directory has a pending rename.
+   * Refreshes one directory entry from the UFS before a client modifies it. Does nothing while a
+   * rename of its directory is waiting for write-back.
    * @throws WeirError as `load`
    */
   async revalidate(
@@ -242,8 +243,8 @@ export class DirectoryLoader {
   }
 
   /**
-   * Syncs the directory unless a sync began at or after cluster time `since`. Returns the counts so
-   * far, and whether the sync is complete, after at most `waitMs`.
+   * Syncs the directory with the UFS, unless a sync has begun since cluster time `since`. Waits at
+   * most `waitMs`, then returns the sync's statistics so far and whether it has finished.
    * @throws WeirError as `load`
    */
   async sync(

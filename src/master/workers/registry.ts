@@ -67,8 +67,9 @@ interface WorkerReport {
   /** The latest heartbeat, without its block report. */
   latest: Omit<Heartbeat, "changed" | "removed">;
   /**
-   * Write-back operations whose task failed but may still be running on the worker. The value is
-   * the number of heartbeats that may omit the operation before it counts as ended.
+   * Write-back operations whose task failed but that may still be running on the worker. Heartbeats
+   * list such operations, but one already in flight may not. The value is how many more heartbeats
+   * to wait for before assuming that an unlisted operation has ended.
    */
   readonly stillRunning: Map<WritebackOpId, number>;
   /** Monotonic time of the last heartbeat. */
@@ -249,8 +250,8 @@ export class WorkerRegistry {
   }
 
   /**
-   * Returns the abandoned write-back operations that are still running on the worker, or undefined
-   * until it has reported in `term`.
+   * Returns the write-back operations that are still running on the worker although their task
+   * failed or came from an earlier leader. Undefined until the worker has reported in `term`.
    */
   endingAt(worker: WorkerId, term: number): readonly WritebackOpId[] | undefined {
     const state = this.#reports.get(worker);
@@ -259,8 +260,8 @@ export class WorkerRegistry {
   }
 
   /**
-   * Records that a write-back operation is still running on the worker. The next heartbeat may have
-   * been sent before this was known, so omitting the operation there does not clear the record.
+   * Records that a failed write-back operation is still running on the worker. The record outlasts
+   * the next heartbeat, which may have been sent too early to mention the operation.
    */
   isStillRunning(worker: WorkerId, op: WritebackOpId): void {
     this.#reports.get(worker)?.stillRunning.set(op, 1);

@@ -35,7 +35,7 @@ export const leavingTimeouts = 3;
 const overflowFactor = 32;
 
 export interface ParticipantOptions extends Omit<RaftNodeOptions, "onStatus" | "onFatal"> {
-  /** Must be in stage `member`. */
+  /** This node's identity. The node must already have joined a cluster (stage `member`). */
   readonly identity: Identity;
   readonly transport: Transport;
   /** Creates the error to throw if this node is not the leader. */
@@ -61,7 +61,10 @@ export class Participant {
   #cancelPruning: () => void = () => undefined;
   #cancelWatch: () => void = () => undefined;
 
-  /** @throws WeirError `Corrupt` when journal and state do not fit together */
+  /**
+   * Reconciles the journal with the state machine and starts taking part in Raft.
+   * @throws WeirError `Corrupt` if the two are inconsistent
+   */
   static async take(options: ParticipantOptions): Promise<Participant> {
     const { journal, machine, peers, logger, identity } = options;
     const { members: bindings = [] } = identity;
@@ -110,8 +113,9 @@ export class Participant {
       lastIndex: () => driver.core.lastIndex,
       overflow: this.#overflow,
       self: nodeId!,
-      // Report every finished transfer as failed, so that the core never waits forever. If the
-      // transfer succeeded, the follower's own `snapshotDone` message prevents a retry.
+      // Tell the Raft core that the transfer has ended, so that it never waits forever. Always
+      // report failure: after a success, the follower sends its own `snapshotDone`, which prevents
+      // a retry.
       onOver: (to) => driver.step({ kind: "snapshotDone", to, ok: false, index: zeroIndex }),
     });
     this.changes = new MemberChanges({
@@ -161,9 +165,9 @@ export class Participant {
   }
 
   /**
-   * Logs advice if this node has no leader and its peers do not recognize it. It may have been
-   * removed while offline. Peers cannot always tell it so, because it looks like a node that is
-   * about to be added.
+   * Logs advice for the operator if this node has no leader and its peers do not recognize it. It
+   * may have been removed while offline, but peers cannot always distinguish a removed node from
+   * one that is about to be added.
    */
   #watchIdleness(): void {
     const { name, clock, transport } = this.#options;
@@ -188,8 +192,8 @@ export class Participant {
       id: identity.nodeId!,
       configuration: this.#start.configuration,
       configurationIndex: this.#start.index,
-      // Bootstrap appends term 1 to the journal, but appends do not update `journal.state`. Supply
-      // that term here if the node has only just bootstrapped.
+      // `journal.state` is the state when the journal was opened. If the cluster was bootstrapped
+      // since then, it still shows term 0 although term 1 has been written, so use term 1.
       hardState: hardState.term > 0 ? hardState : { term: 1 as Term, vote: undefined },
       appliedIndex: machine.appliedIndex as Index,
       ...log,

@@ -124,8 +124,8 @@ export async function openNoFollow(
 
 /** Yields the names in a directory as latin1 strings, reading `bufferSize` of them at a time. */
 export async function* namesIn({ self }: Anchor, bufferSize = 32): AsyncGenerator<string> {
-  // On file systems that report no entry types, Node joins each name to the directory's path in
-  // order to stat it. That works for arbitrary bytes only if both are buffers.
+  // Read the names as buffers, so that names that are not valid UTF-8 work. On file systems that
+  // report no entry types, Node stats each entry, and needs its exact bytes to build the path.
   const directory = await opendir(self, { encoding: "buffer" as BufferEncoding, bufferSize });
   for await (const { name } of directory) yield (name as unknown as Buffer).toString("latin1");
 }

@@ -1,7 +1,8 @@
 /**
- * Extended attributes of local files, which include POSIX ACLs. A write replaces the file with a
- * new one, so they must be copied. A file copied from S3 keeps its object properties in one
- * attribute, so that copying it back restores them. Does nothing without Linux and koffi.
+ * Preserves the extended attributes of local UFS files, including POSIX ACLs. Write-back replaces a
+ * file with a new one, so they must be copied over. A file copied from S3 also keeps its S3
+ * properties in one attribute, so that copying it back restores them. Does nothing unless running
+ * on Linux with the koffi FFI library.
  */
 import type { FileHandle } from "node:fs/promises";
 import { promisify } from "node:util";
@@ -47,7 +48,10 @@ function systemCalls(): NonNullable<typeof calls> {
   return calls;
 }
 
-/** Reads a file's properties; undefined if it is missing or its file system has no attributes. */
+/**
+ * Reads the extended attributes to preserve, and any S3 properties stored in them. Returns
+ * undefined if the file is missing or its file system has no extended attributes.
+ */
 export async function readProperties(host: Buffer): Promise<PortableProperties | undefined> {
   const system = await systemCalls();
   if (system === undefined) return undefined;
@@ -64,7 +68,10 @@ export async function readProperties(host: Buffer): Promise<PortableProperties |
   return { ...parseObject(xattrs.get(objectName)), xattrs };
 }
 
-/** Gives a new file the properties, as far as the process and the file system allow. */
+/**
+ * Stores the properties as extended attributes of a new file. Errors are ignored, because the
+ * process or the file system may not allow all of them.
+ */
 export async function applyProperties(
   { fd }: FileHandle,
   { xattrs, ...object }: PortableProperties,

@@ -67,8 +67,8 @@ export class Bucket {
   readonly #nowMs: () => number;
   readonly #fence = new Fence();
   /**
-   * A `Fence` sends conditional requests and remembers whether the server supports them. Copies
-   * have their own, because a server may support conditional uploads but not conditional copies.
+   * Sends conditional copy requests, and remembers whether the server supports them. It is separate
+   * from `#fence`, which does the same for uploads, because a server may support only those.
    */
   readonly #copyFence = new Fence();
   readonly #uploads: MultipartUploads;

@@ -1,4 +1,7 @@
-/** Tells co-located clients where small block files are stored, in batches and without leases. */
+/**
+ * Tells clients on this machine the path and offset of many small block files at once, so that they
+ * can read them directly. No lease is taken, so a block file may move afterwards.
+ */
 import type { BlockFileId } from "../../blocks/types.ts";
 import { checksumOfChecksums } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -8,7 +11,10 @@ import type { RpcServer } from "../../rpc/transport/server.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 
-/** `shared` returns the tier directories to which a connection has proved its access. */
+/**
+ * Registers the RPC handlers. `shared` returns the tier directories that the client on a connection
+ * has proved it can access; block files elsewhere are not reported.
+ */
 export function serveLocations(
   server: RpcServer,
   blockStore: BlockStore,

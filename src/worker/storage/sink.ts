@@ -44,7 +44,8 @@ export interface LentBlockFile extends Pick<BlockFileSink, "close" | "abort"> {
    */
   makeSpace(ends: { readonly min: number; readonly max: number }): Promise<LentFile>;
   /**
-   * Publishes the blocks that the client has written and releases its unused reservation.
+   * Makes the blocks that the client has written visible to readers, and releases unused reserved
+   * space.
    * @throws WeirError `InvalidArgument` if the blocks do not match the file
    */
   publish(
@@ -81,8 +82,9 @@ export class BlockFileWriters {
   }
 
   /**
-   * Stores a whole dirty block file, unsynced. Concurrent calls share one write to a pack file.
-   * Repeating a call is harmless. `bytes` must not change until the call ends.
+   * Stores a complete, unpersisted block file in one call, without fsync. Small block files go into
+   * a shared pack file, where concurrent calls are combined into one write. Idempotent. `bytes`
+   * must not change until the call ends.
    * @throws WeirError `InvalidArgument` if it exists with other content; `NoSpace`; `Unavailable`
    */
   put(id: BlockFileId, bytes: Uint8Array): Promise<void> {
@@ -95,10 +97,13 @@ export class BlockFileWriters {
         this.#writtenBytes += bytes.length;
         return;
       }
-      // A sink also handles a full disk, by moving to another one.
+      // Fall back to a normal writer, which can also move the block file to another disk if one is
+      // full.
       const sink = await this.#open(id, isRepeated ? bytes.length : 0);
       try {
-        // Without new data, only a sync records that a released block file is dirty again.
+        // On a repeated call the data is already here, but may have been marked evictable since.
+        // Force a sync to record that it is dirty again; a plain flush does nothing without new
+        // data.
         await (isRepeated ? sink.flush({ sync: true }) : sink.append(bytes));
         await sink.close({ keep: true });
       } finally {
@@ -108,8 +113,8 @@ export class BlockFileWriters {
   }
 
   /**
-   * Creates a block file for a short-circuit write. Returns undefined if it already exists or its
-   * directory is not shared.
+   * Creates a block file that a client on this machine will write directly. Returns undefined if it
+   * already exists, or if the client cannot access the directory chosen for it.
    * @throws WeirError `NoSpace`
    */
   lend(
@@ -151,7 +156,7 @@ export class BlockFileWriters {
     });
   }
 
-  /** As `close`, and refuses new writers, so that no more data is acknowledged. */
+  /** Aborts all writers and refuses new ones, so that no more data is acknowledged. */
   async stop(): Promise<void> {
     this.#isStopping = true;
     await Promise.allSettled(this.#openings.values());
@@ -301,8 +306,8 @@ class StoreSink implements BlockFileSink, LentBlockFile {
   }
 
   /**
-   * Flushes and fsyncs this writer's data for a sync request that did not come through its stream.
-   * Returns false if the writer has already closed.
+   * Flushes and fsyncs the data written so far, on behalf of a separate sync RPC. Returns false if
+   * this writer has already closed.
    */
   syncUnlessEnded({ toDisk }: { toDisk: boolean }): Promise<boolean> {
     return this.#serialized(async () => {
@@ -358,8 +363,8 @@ class StoreSink implements BlockFileSink, LentBlockFile {
         } else {
           await this.#rollBack(this.#opened);
         }
-        // The client closed the file properly and will not write again, so the next writer need not
-        // copy it to protect it from that client.
+        // The client closed the file properly and can no longer write to it, so the next writer may
+        // append in place instead of making a copy.
         this.#blockFile.isOwn = true;
       } finally {
         await this.#end();

@@ -1,4 +1,4 @@
-/** `weir bench`: a quick test of any directory with large and small files. */
+/** `weir bench`: a quick I/O benchmark of any directory, with large and small files. */
 import { resolve } from "node:path";
 import { type Command, Option } from "commander";
 import type { PageCache } from "../../bench/page-cache.ts";
@@ -16,7 +16,7 @@ import {
 import { integerUpTo, parseSize } from "../../units.ts";
 import { withProgress } from "../../progress/progress.ts";
 
-/** The size of Node's I/O thread pool. More streams would only wait for each other. */
+/** Maximum for --parallel. Node has four I/O threads, so more streams would only queue. */
 const maxParallel = 4;
 
 const cacheNotes: Record<PageCache, string> = {

@@ -32,7 +32,7 @@ const settings = {
     .optional(),
 };
 
-/** Body of `POST /lineage/jobs`, which returns the `LineageJob` without running it */
+/** Body of `POST /lineage/jobs`, which records a job without running it. */
 export const newLineageJob = z.strictObject({
   inputs: z.array(apiPath).max(10_000).default([]),
   outputs: z.array(apiPath).min(1).max(10_000),
@@ -115,7 +115,10 @@ const step = z.object({
 });
 export type PlanStep = z.infer<typeof step>;
 
-/** `GET /lineage/plan?path=`: in dependency order, and empty if the file is intact */
+/**
+ * Response of `GET /lineage/plan?path=`: the jobs that would recompute the file, in dependency
+ * order. Empty if the file is intact.
+ */
 export const recoveryPlan = z.object({ steps: z.array(step) });
 export type RecoveryPlan = z.infer<typeof recoveryPlan>;
 
@@ -162,7 +165,10 @@ const recovery = z.object({
 });
 export type Recovery = z.infer<typeof recovery>;
 
-/** `GET /lineage/recoveries`: active reruns, then this leader's recent ones, newest first */
+/**
+ * Response of `GET /lineage/recoveries`: the jobs now recomputing lost files, followed by those
+ * that recently ended under the current leader, newest first.
+ */
 export const recoveryList = z.object({ recoveries: z.array(recovery) });
 export type RecoveryList = z.infer<typeof recoveryList>;
 

@@ -76,7 +76,10 @@ export const logRecord = z.object({
 });
 export type LogRecord = z.infer<typeof logRecord>;
 
-/** GET /api/v1/processes/:id/logs?after=&limit=. Oldest first. A cursor survives restarts. */
+/**
+ * Response of GET /api/v1/processes/:id/logs?after=&limit=, oldest line first. A cursor from before
+ * the process restarted is accepted, and reads from the start of the new log.
+ */
 export const logPage = z.object({
   records: z.array(logRecord),
   cursor: z.string(),
@@ -111,7 +114,7 @@ export const auditRecord = z.looseObject({
 });
 export type AuditRecord = z.infer<typeof auditRecord>;
 
-/** GET /api/v1/audit?category=&process=&limit=. The newest records, oldest first. */
+/** Response of GET /api/v1/audit?category=&process=&limit=: the latest records, in time order. */
 export const auditTail = z.object({
   records: z.array(auditRecord),
   unreachable: z.array(z.string()).describe("Processes whose records are missing"),

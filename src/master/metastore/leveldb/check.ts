@@ -73,10 +73,10 @@ export async function findTableCorruption(table: Buffer): Promise<number | undef
 }
 
 /**
- * Checks the live write-ahead logs, oldest first. LevelDB appends to a new log only once earlier
- * logs are synced or obsolete. A truncated or empty log is therefore corrupt if a later log has
- * appends. Each append is a batch, sequence (8) | count (4) | changes, and sequence numbers must be
- * contiguous across logs.
+ * Checks the live write-ahead logs, oldest first, and describes any corruption. LevelDB writes to a
+ * new log only once the earlier ones are synced or obsolete, so only the last log in use may be cut
+ * short. Sequence numbers must also be contiguous across logs. Each record is a write batch:
+ * sequence (8 bytes) | count (4 bytes) | changes.
  */
 function damageInLogs(logs: readonly Log[]): string | undefined {
   const lastUsed = logs.findLastIndex(({ appends }) => appends.length > 0);

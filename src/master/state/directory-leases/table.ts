@@ -1,11 +1,12 @@
 /**
- * The rows of directory leases; see docs/internals/leases.md. All are found by point reads.
+ * Stores directory leases in the metastore; see docs/internals/leases.md. Every row can be read by
+ * key, without a scan.
  *
  * Invariants
  * 1. An exclusive lease is the only lease on its directory.
- * 2. A session's holdings list exactly its leases, and the summary lists exactly the sessions with
- *    holdings. Empty rows are deleted.
- * 3. A recalled lease keeps its id until the recall is answered.
+ * 2. The two indexes are exact: `holdings` lists each session's leases, and `leaseSummary` lists
+ *    the sessions that have any. Empty rows are deleted.
+ * 3. A recalled lease keeps its id until it has been released or downgraded.
  */
 import type { InodeId, Position, SessionId } from "../../../lib/ids.ts";
 import {
@@ -27,16 +28,22 @@ const directoryLease = struct({
   session: sessionId,
   id: unsigned<Position>(),
   isExclusive: boolean,
-  /** The holder is an ordinary user, whose access also depends on the directory's ancestors. */
+  /**
+   * True if an ordinary user holds the lease. That user's right to cache the directory also depends
+   * on the permissions of its ancestors.
+   */
   isUntrusted: boolean,
   recall: optional(word("downgrade", "release")),
 });
 export type DirectoryLease = Infer<typeof directoryLease>;
 
-/** `dirlease/<directory>`. */
+/** The row `dirlease/<directory>`: all leases on one directory. */
 export const directoryLeases = list(directoryLease);
 
-/** `dirholder/<session>`: the directories that a session has leased, and two subsets of them. */
+/**
+ * The row `dirholder/<session>`: all directories that a session has leased, those leased
+ * exclusively, and those leased as an ordinary user (`untrusted`).
+ */
 export const holdings = struct({
   all: list(inodeId),
   exclusive: list(inodeId),
@@ -45,7 +52,9 @@ export const holdings = struct({
 export type Holdings = Infer<typeof holdings>;
 export type LeaseClass = keyof Holdings;
 
-/** `meta/directoryLeases`. */
+/**
+ * The row `meta/directoryLeases`: the sessions that hold leases, and the total number of leases.
+ */
 export const leaseSummary = struct({ sessions: list(sessionId), count: unsigned() });
 export type LeaseSummary = Infer<typeof leaseSummary>;
 
@@ -103,14 +112,20 @@ export function recallOf(
   return { session, directory, id, keepsShared };
 }
 
-/** Returns the unanswered recalls of these leases. */
+/**
+ * Returns the pending recalls among these leases: requests to release or downgrade a lease with
+ * which the holder has not yet complied.
+ */
 export function openRecalls(leases: readonly DirectoryLease[]): LeaseRecall[] {
   return leases
     .filter(({ recall }) => recall !== undefined)
     .map((lease) => recallOf(lease, lease.recall === "downgrade"));
 }
 
-/** Returns whether the holder no longer has what the recall asks for. */
+/**
+ * Returns whether a recall is complete: the lease is gone or, if only a downgrade was requested, is
+ * no longer exclusive.
+ */
 export function isAnswered(reader: PointReader, recall: LeaseRecall): boolean {
   const lease = leaseOf(reader, recall);
   return lease?.id !== recall.id || (recall.keepsShared && !lease.isExclusive);
@@ -147,7 +162,10 @@ export function putLeases(
   else state.write(leaseSummary, leaseSummaryKey, { sessions, count });
 }
 
-/** Like `putLeases`, for a change that does not affect the indexes. */
+/**
+ * Writes or deletes one lease without updating the per-session indexes. Use `putLeases` if the
+ * change affects them.
+ */
 export function putLeaseRow(
   state: StateWriter,
   { directory, session }: LeaseName,

@@ -26,8 +26,9 @@ export function isUnfinished({ draft, size, pendingRestore }: Inode): boolean {
 }
 
 /**
- * Returns whether an upload is needed because a queued rename will move its object over another
- * file. Skipping it would put outdated content there, such as the empty file from mktemp(1).
+ * Returns whether an upload must run because a rename queued after it will replace another file
+ * with this one. If the upload were skipped, the rename would move an outdated UFS object into
+ * place, such as the empty file that mktemp(1) created.
  */
 function updatesReplacement({ precedesReplacement, failed }: WritebackOp, file: Inode): boolean {
   if (precedesReplacement !== true || failed !== undefined) return false;

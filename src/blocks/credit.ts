@@ -177,7 +177,7 @@ export class CreditPool {
         leave(
           new WeirError(
             "Busy",
-            `Cannot open a block stream: ${this.#openFrom(0)} are open and none ended in ${options.waitMs} ms`,
+            `Cannot open a block stream: too many are open (${this.#openFrom(0)}); gave up after waiting ${options.waitMs} ms`,
           ),
         );
       }, options.waitMs);

@@ -50,7 +50,7 @@ export function putXattr(
     if (count > maxXattrs)
       refuse("NoSpace", `it has ${maxXattrs} extended attributes, which is the limit`);
     if (bytes > maxXattrBytes) {
-      const detail = `its extended attributes would have ${bytes} bytes, expected at most ${maxXattrBytes}`;
+      const detail = `its extended attributes would total ${bytes} bytes, over the limit of ${maxXattrBytes}`;
       refuse("NoSpace", detail);
     }
     // Copy the value. It is a view that would keep the whole log entry in memory.

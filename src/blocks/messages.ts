@@ -85,7 +85,9 @@ export const header = union({
   close: { id: unsigned(), keep: boolean },
   /** Acknowledges a `flush` or `close`. The other fields are as in `opened`. */
   done: { id: unsigned(), holders: list(worker), trouble: optional(text) },
-  /** Asks for the first `length` bytes of each block file. It uses the subject of reads. */
+  /**
+   * Requests the first `length` bytes of each block file. Sent on the same NATS subject as `read`.
+   */
   readBatch: {
     files: list(
       struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>(), length: unsigned() }),
@@ -97,7 +99,10 @@ export const header = union({
   error: { code: text, message: text },
   cancel: {},
   alive: {},
-  /** Stores whole new block files, which the payload contains in order. `crc` covers all of it. */
+  /**
+   * Stores several new block files in one request. The payload is their concatenated content, and
+   * `crc` is the payload's checksum.
+   */
   put: {
     parts: list(struct({ blockFile, length: unsigned() })),
     crc: unsigned(),

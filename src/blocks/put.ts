@@ -1,7 +1,7 @@
 /**
- * Stores several small block files on one worker with one message and one response. There is no
- * stream and no credit. Instead, a client has one `put` in flight per worker, and a worker that is
- * behind answers `Busy`.
+ * The `put` request stores several small block files on a worker in one round trip, without opening
+ * a stream. For flow control, a client has only one `put` in flight per worker, and an overloaded
+ * worker responds with `Busy`.
  */
 import { crc32 } from "../lib/codec/crc32.ts";
 import { knownCode, toWeirError, WeirError } from "../lib/errors.ts";
@@ -19,17 +19,20 @@ import type { BlockPut, BlockService, WholeBlockFile } from "./types.ts";
 
 type PutHeader = Extract<Header, { kind: "put" }>;
 
-/** Limits of one message. */
+/** Maximum payload size and number of block files in one `put` request. */
 export const maxPutBytes = 256 * 1024;
 export const maxPutFiles = 128;
 
-/** Messages that a worker stores at a time, in total and for one user. */
+/** Maximum number of concurrent `put` requests on a worker, in total and per user. */
 const maxRunning = 256;
 const maxRunningPerUser = 64;
-/** Short, because the caller can still write the data as a stream. */
+/** The timeout of a `put` is short, because the caller can fall back to streaming the data. */
 const timeoutMs = 2000;
 
-/** @throws WeirError `Unavailable`, or the worker's error. Some files may be stored even then. */
+/**
+ * Sends small block files to a worker and waits until it has stored them.
+ * @throws WeirError `Unavailable`, or the worker's error. Some files may be stored even then.
+ */
 export async function sendPut(
   connection: BlockConnection,
   { clusterName, worker }: { readonly clusterName: string; readonly worker: WorkerId },
@@ -68,14 +71,16 @@ export async function sendPut(
 /** The worker's side of `put`. */
 export class PutServer {
   readonly #service: BlockService;
-  /** The user of each message that is being stored; undefined if exempt from the user limit. */
+  /**
+   * Maps each running request to its user, or to undefined if the per-user limit does not apply.
+   */
   readonly #running = new Map<Promise<void>, string | undefined>();
 
   constructor(service: BlockService) {
     this.#service = service;
   }
 
-  /** Returns the response. Never rejects. */
+  /** Stores the request's block files and returns a `stored` or `error` response. Never rejects. */
   async serve(header: PutHeader, payload: Uint8Array, user: string | undefined): Promise<Header> {
     try {
       this.#requireCapacity(user);
@@ -93,7 +98,7 @@ export class PutServer {
     }
   }
 
-  /** Waits for the messages that are being stored. */
+  /** Waits for the running `put` requests to finish. */
   async close(): Promise<void> {
     await Promise.allSettled(this.#running.keys());
   }

@@ -194,7 +194,10 @@ function validateOutputs(jobs: readonly PipelineJob[]): ValidationError[] {
   );
 }
 
-/** Sorts jobs topologically, otherwise in file order. `waiting` lists those blocked by a cycle. */
+/**
+ * Orders jobs so that each follows the jobs that produce its inputs, keeping the file's order where
+ * possible. `waiting` lists the jobs blocked by a dependency cycle.
+ */
 function inOrder(jobs: readonly PipelineJob[]): {
   readonly ordered: readonly PipelineJob[];
   readonly waiting: readonly PipelineJob[];

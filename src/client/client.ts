@@ -300,7 +300,8 @@ export class WeirClient {
       read: true,
       write: mode !== "r",
       append: isAppending,
-      // Appending needs no read permission; that is checked on the first read.
+      // For an append, check only write permission now. Read permission is checked on the first
+      // read.
       access: isAppending ? permission.write : undefined,
     });
   }

@@ -19,7 +19,10 @@ import { Session, type SessionTicket } from "./session.ts";
 import { loadCredentials } from "../security/credentials.ts";
 import { withTokenRenewal } from "./token-renewal.ts";
 
-/** Leased entries are more compact than others, so `client.cacheEntries` allows more of them. */
+/**
+ * The cache of leased directory listings holds this many times `client.cacheEntries` entries,
+ * because its entries take less memory than those of the ordinary metadata cache.
+ */
 const leasedPerCacheEntry = 4;
 
 export interface ClientOptions {
@@ -31,9 +34,15 @@ export interface ClientOptions {
   readonly role?: "admin" | "mount" | undefined;
   /** Identity for permission checks. Default: see `defaultCaller`. */
   readonly caller?: Caller | undefined;
-  /** Maximum uncommitted data of one file. Less memory costs more commits. Default: 64 MiB. */
+  /**
+   * Maximum uncommitted bytes buffered per file. A smaller buffer means more frequent commits.
+   * Default: 64 MiB.
+   */
   readonly writeBufferBytes?: number | undefined;
-  /** Takes directory leases, which suits long-running clients. Default: false. */
+  /**
+   * Whether to lease directories, so that lookups and listings can be served from the client's
+   * cache. Useful for long-running clients. Default: false.
+   */
   readonly leases?: boolean | undefined;
   /** Called for each new session before it is used. */
   readonly onSession?: ((ticket: SessionTicket) => void) | undefined;
@@ -144,7 +153,10 @@ export function connectionAs(wanted: Caller | undefined, connection: Connection)
   return { ...connection, masters, session, inodes: connection.inodes.as(caller), caller };
 }
 
-/** Forwards change feed events to the caches and then to the open files, which read them. */
+/**
+ * Returns a listener that forwards the masters' change notifications. The caches are updated before
+ * the open files, because open files consult the caches when they handle a change.
+ */
 function toAll(caches: readonly ChangeListener[], inodes: InodeClient): ChangeListener {
   return {
     onChange: (change) => {

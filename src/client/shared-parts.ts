@@ -74,7 +74,7 @@ export interface SharedParts {
   readonly unlocking: Map<string, Promise<void>>;
   /** The clock for read deadlines. It does not count time during which this process is paused. */
   readonly awakeClock: AwakeClock;
-  /** The change feed is connected. */
+  /** Whether the client is connected to the masters' stream of metadata changes. */
   isFeedLive: boolean;
 }
 
@@ -136,7 +136,9 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
 /** Longest wait for an unresponsive worker. A healthy one sends keep-alives twice a second. */
 const maxAttemptMs = 10_000;
 
-/** Returns how long to wait for one worker, leaving the operation time to try others. */
+/**
+ * Returns the timeout for one worker: a fraction of the operation's, so others can still be tried.
+ */
 export function attemptTimeoutMs(operationTimeoutMs: number): number {
   return Math.min(maxAttemptMs, operationTimeoutMs / 3);
 }

@@ -9,7 +9,10 @@ import type { DiskSpace, ProcessEntry } from "../rpc/protocol/process-api.ts";
 type Space = Omit<DiskSpace, "path" | "purpose">;
 
 const timeoutMs = 3000;
-/** Running calls by path. Sharing them keeps a hung disk from taking one I/O thread per query. */
+/**
+ * The statfs calls in flight, by path. Queries share them, so that a hung disk does not block one
+ * more I/O thread with every query.
+ */
 const running = new Map<string, Promise<Space>>();
 
 export function disksOf(kind: ProcessEntry["kind"], config: Config): Promise<DiskSpace[]> {
@@ -41,7 +44,7 @@ function directoriesOf(kind: ProcessEntry["kind"], { master, worker, security }:
 async function spaceAt(path: string): Promise<Space> {
   const found = await ignoring(statfs(path), "ENOENT");
   if (found === undefined) return spaceAt(dirname(path));
-  // Elastic file systems report 8 EiB.
+  // Clamp the size, because file systems with no fixed capacity report 8 EiB, an unsafe integer.
   const bytesOf = (blocks: number) => Math.min(blocks * found.bsize, Number.MAX_SAFE_INTEGER);
   return { totalBytes: bytesOf(found.blocks), freeBytes: bytesOf(found.bavail), error: undefined };
 }

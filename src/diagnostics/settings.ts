@@ -4,7 +4,10 @@ import { redactUri } from "../lib/redact-uri.ts";
 import { withoutCredentials } from "../rpc/protocol/credentials.ts";
 
 const redacted = "[redacted]";
-/** Slurm options can export variables, and so may hold secrets too. */
+/**
+ * Matches the settings to redact. This includes `engine.options`, because Slurm job options can set
+ * environment variables that contain secrets.
+ */
 const secretKey = /(token|password|secret|secretKey|engine\.options)$/i;
 
 export function settingsOf(config: Config): { key: string; json: string; isDefault: boolean }[] {
@@ -16,7 +19,10 @@ export function settingsOf(config: Config): { key: string; json: string; isDefau
   return shown.map(([key, json]) => ({ key, json, isDefault: defaults.get(key) === json }));
 }
 
-/** Returns dotted keys with redacted JSON values. A list is one value. */
+/**
+ * Flattens nested settings into pairs of dotted key and JSON value, with secrets redacted. Arrays
+ * are not flattened.
+ */
 function flattened(section: object, prefix = ""): [key: string, json: string][] {
   return Object.entries(section).flatMap(([name, value]: [string, unknown]) => {
     const key = prefix + name;

@@ -32,7 +32,7 @@ interface Hidden {
 
 export class HiddenFiles {
   readonly #files = new Map<string, Hidden>();
-  /** Handles that were opened by a hidden name. */
+  /** The `.fuse_hidden…` name of each handle that was opened through such a name. */
   readonly #names = new Map<number, string>();
   #count = 0;
 
@@ -86,7 +86,9 @@ export class HiddenFiles {
     if (name !== undefined) this.forget(name);
   }
 
-  /** Drops one reference to a name. Returns whether the name was hidden. */
+  /**
+   * Drops one reference to a `.fuse_hidden…` name. Returns false if the name is not tracked here.
+   */
   forget(name: string): boolean {
     const file = this.#files.get(name);
     if (file !== undefined && --file.users === 0) this.#files.delete(name);

@@ -69,7 +69,7 @@ export class FileTester {
     }
   }
 
-  /** The result is valid until the next call. */
+  /** Generates the file's content at `offset`, in a buffer that the next call overwrites. */
   #chunkAt({ id, size }: TestFile, offset: number): Buffer {
     const length = Math.min(chunkBytes, size - offset);
     for (let at = 0; at < length; at += pageBytes) {

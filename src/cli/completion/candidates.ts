@@ -1,4 +1,4 @@
-/** Finds the completions of a command line in the command definitions and the namespace. */
+/** Computes shell tab completions: subcommands, options, option values and Weir paths. */
 import { homedir } from "node:os";
 import type { Argument, Command, Option } from "commander";
 import { fromText } from "../../client/path-names.ts";
@@ -9,7 +9,7 @@ import { parsePath, showPath } from "../paths.ts";
 import type { Candidate } from "./shells.ts";
 
 const localPlaceholders = ["file", "dir", "directory", "local", "source", "target", "argv"];
-/** The shell is blocked while the cluster is asked. */
+/** Timeout for listing a Weir directory. It is short because the user's shell hangs meanwhile. */
 const timeoutMs = 3000;
 const maxEntries = 2000;
 
@@ -42,11 +42,15 @@ export async function complete(
   const path = word.startsWith(namespacePrefix) ? word.slice(namespacePrefix.length) : word;
   if (path === "") return [{ rest: "/" }];
   const entries = path.startsWith("/") ? await inTime(entriesAt(context, config, path)) : [];
-  // A path that Weir does not have may lead into a local mount.
+  // If no Weir path matches, let the shell complete local files: the user may be typing a path
+  // under a FUSE mount point.
   return entries.length > 0 ? entries : "files";
 }
 
-/** Works out what may follow `words`. */
+/**
+ * Parses the words typed so far. Returns the current subcommand and the argument or option value
+ * that it expects next.
+ */
 function positionAfter(program: Command, words: readonly string[]) {
   let command = program;
   let option: Option | undefined;
@@ -81,7 +85,8 @@ async function entriesAt(
 ): Promise<Candidate[]> {
   const directory = path.slice(0, path.lastIndexOf("/") + 1);
   const prefix = fromText(path.slice(directory.length));
-  // Start the listing just before the prefix, so that a large directory costs one page.
+  // Start listing just before the typed prefix in sort order, to skip the earlier entries of a
+  // large directory.
   const after = prefix.replace(
     /.$/s,
     (last) => `${String.fromCharCode(last.charCodeAt(0) - 1)}\xff`,
@@ -92,7 +97,8 @@ async function entriesAt(
     for await (const { name, status } of client.inodes.list(inode, after || undefined)) {
       if (name < prefix) continue;
       if (!name.startsWith(prefix)) break;
-      // The empty candidate keeps the shell from inserting the common prefix of a partial list.
+      // The list is truncated, so its common prefix may not be common to all matches. Add an empty
+      // candidate to keep the shell from inserting that prefix.
       if (found.length === maxEntries) return [{ rest: "" }, ...found];
       const rest = showPath(name.slice(prefix.length));
       const isUtf8 = prefix + fromText(rest) === name;

@@ -93,7 +93,8 @@ async function addLocalLogs(add: Add, directory: string): Promise<void> {
 async function tailOf(path: string): Promise<string> {
   const start = Math.max(0, (await stat(path)).size - logTailBytes);
   const tail = await text(createReadStream(path, { start, end: start + logTailBytes }));
-  // Drop a partial first line, because half of a secret would not be recognized.
+  // Drop the truncated first line. It may start in the middle of a secret, which redaction would
+  // then fail to recognize.
   return start === 0 ? tail : tail.replace(/^[^\n]*\n?/, "");
 }
 

@@ -36,7 +36,7 @@ export async function checkCluster(results: Results, cluster: Cluster): Promise<
     results.skipReason = "no master responds";
     return false;
   }
-  // Otherwise each call would first wait for a hung master that comes earlier in the list.
+  // Send later calls to a responsive master first, so that they do not each wait for a hung one.
   masters.noteLeader(responding[0]!);
   const leader = view.leader === undefined ? "" : `, ${view.leader} leads`;
   results.done("masters", `${responding.length} of ${view.masters.length} respond${leader}`);
@@ -53,13 +53,14 @@ export async function checkCluster(results: Results, cluster: Cluster): Promise<
 /** Adds the problems that `weir status` lists. Returns whether the leader responded. */
 async function checkProblems(results: Results, { masters, config }: Cluster, view: ClusterView) {
   const limits = { deadlineMs, idempotent: true };
-  // Allow time for the UFS tests only if a majority confirms the leader.
+  // A linearizable read succeeds only if the masters have a quorum. Run the slow UFS access tests
+  // only in that case.
   const confirm = () => masters.call(masterApi.workers, { consistency: "linearizable" }, limits);
   const isUp = view.masters.some(({ error }) => error === undefined);
   const thorough = isUp && (await confirm().catch(() => undefined)) !== undefined;
   const limitMs = thorough ? deadlineMs + ufsTestTimeoutMs : outageDeadlineMs;
   const problems = await listProblems(masters, config, limitMs, { thorough });
-  // `checkFuseMounts` covers all mounts, even without a usable credential.
+  // Skip dead FUSE mounts here, because `checkFuseMounts` reports them.
   for (const each of problems) if (each.kind !== "deadMount") results.problem(each);
   const isSecure = masters.credentials !== undefined;
   results.done(
@@ -118,11 +119,13 @@ async function inspectProcesses(results: Results, { masters, config }: Cluster):
     config,
     listed.filter(({ kind }) => kind === "master"),
   );
-  // Do not make calls that would be refused, because the audit log records them as denials.
+  // Only admins may inspect processes. Do not try as another user, because each attempt would
+  // appear in the audit log as a denial.
   if ((masters.credentials?.user?.role ?? "admin") !== "admin") return;
   const inspect = async (each: ListedProcess): Promise<Inspected[]> => {
     try {
-      // Read the settings first, so that connecting does not blur the clock comparison.
+      // Fetch the settings first to open the connection. Connection set-up time would otherwise
+      // distort the clock skew that `info` measures.
       const settings = await processes.config(each);
       return [{ ...each, settings, info: await processes.info(each) }];
     } catch (error) {

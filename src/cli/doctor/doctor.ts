@@ -69,7 +69,10 @@ async function connectAndCheck(results: Results, config: Config | undefined, loc
   }
 }
 
-/** Leaves a Weir mount for its parent directory, because any lookup inside it may hang. */
+/**
+ * Returns `directory`, or the mount point's parent if `directory` is inside a Weir mount. The mount
+ * may be broken, in which case any access to it could hang.
+ */
 function outsideMounts(directory: string): string {
   const mount = mountTable().find(
     (each) => isWeirMount(each) && `${directory}/`.startsWith(`${each.mountPoint}/`),

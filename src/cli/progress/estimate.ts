@@ -4,7 +4,7 @@ import { bytesText, countText, joinParts } from "../output.ts";
 export interface Amounts {
   readonly done?: number | undefined;
   readonly total?: number | undefined;
-  /** The remaining time, if the caller knows it better than the recent rate predicts. */
+  /** The caller's own estimate of the remaining time. Overrides the one computed from the rate. */
   readonly leftMs?: number | undefined;
   readonly detail?: string | undefined;
 }
@@ -12,7 +12,7 @@ export interface Amounts {
 /** One progress report, as --json prints it. Unknown values are absent. */
 export interface Report extends Amounts {
   readonly label: string;
-  /** `bytes`, or another plural noun. */
+  /** The unit of `done` and `total`: "bytes", or another plural noun such as "inodes". */
   readonly unit?: string | undefined;
   readonly perSecond?: number | undefined;
   readonly elapsedMs: number;
@@ -20,17 +20,21 @@ export interface Report extends Amounts {
 
 const windowMs = 20_000;
 
-/** A moving average of the rate. */
+/** Estimates the rate of progress and the remaining time, using a moving average. */
 export class Estimator {
   readonly #samples: { readonly atMs: number; readonly done: number }[] = [];
 
-  /** Records a sample. A total that `done` exceeds was a wrong estimate, and is dropped. */
+  /**
+   * Records the progress so far and returns it with the estimated rate and remaining time. Omits
+   * `total` if `done` has already exceeded it.
+   */
   sample(atMs: number, amounts: Amounts): Amounts & Pick<Report, "perSecond"> {
     const { done } = amounts;
     if (done === undefined) return amounts;
     const samples = this.#samples;
     if (samples.at(-1)?.done !== done) samples.push({ atMs, done });
-    // Keep the last step even if it is old, so that work with rare steps still has a rate.
+    // Drop old samples but keep at least two, so that a rate can be computed even if progress is
+    // rare.
     while (samples.length > 2 && samples[1]!.atMs <= atMs - windowMs) samples.shift();
     const first = samples[0]!;
     const total = (amounts.total ?? 0) >= Math.max(done, 1) ? amounts.total : undefined;

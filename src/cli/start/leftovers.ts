@@ -51,7 +51,10 @@ export async function clearLeftovers(layout: Layout): Promise<string[]> {
   return done;
 }
 
-/** Deletes the memory tiers and the state, keeping only the lock and the names in `except`. */
+/**
+ * Deletes the local cluster's memory tiers and empties its state directory, except for `run`, which
+ * contains the lock file, and the entries named in `except`.
+ */
 export function wipeState(layout: Layout, except: readonly string[] = []): void {
   for (const name of safeList(layout.state)) {
     if (name !== "run" && !except.includes(name)) removeTree(join(layout.state, name));

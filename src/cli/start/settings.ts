@@ -16,7 +16,7 @@ import type { Layout } from "../../lib/config/local-layout.ts";
 /** A tier setting. Each worker uses a subdirectory of `directories`, or a default location. */
 export type TierSetting = Omit<TierConfig, "directories"> & { directories?: readonly string[] };
 
-/** Only the keys that the user wrote, without defaults. */
+/** The contents of weir.yaml as the user wrote them, with no defaults filled in. */
 export type Settings = {
   readonly [Key in Exclude<keyof Config, "worker">]?: Partial<Config[Key]>;
 } & {

@@ -1,6 +1,7 @@
 /**
- * How `weir stop` and the supervisor talk: JSON lines appended to one file. The supervisor removes
- * the file before it exits, and `weir stop` reads the last lines through its open descriptor.
+ * Carries messages between `weir stop` and the supervisor (the `weir start` process), as JSON lines
+ * appended to one file. The supervisor unlinks the file before it exits, but `weir stop` keeps it
+ * open and can still read the final messages.
  */
 import { appendFileSync, closeSync, openSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
@@ -10,7 +11,7 @@ import type { ShutdownReport, ShutdownStep } from "./shutdown.ts";
 export interface StopMessage {
   /** The write-back timeout, sent by `weir stop`. */
   readonly timeoutMs?: number | undefined;
-  /** The current step, sent by the supervisor. */
+  /** The shutdown step in progress, sent by the `weir start` process. */
   readonly progress?: ShutdownStep;
   readonly report?: ShutdownReport;
 }

@@ -1,6 +1,7 @@
 /**
- * Records lineage for existing files. The job is verified by running it on a worker, and its
- * outputs replace the files only if the content is identical.
+ * Records which job produced some existing files, so that they can be recomputed if lost. The job
+ * is verified by a trial run on a worker, whose outputs replace the files only if the content is
+ * identical.
  *
  * Invariant: each file keeps its name and content throughout. Trial outputs have hidden names.
  */

@@ -24,7 +24,7 @@ const pinoLevels = new Map<unknown, LogLevel>([
 
 export function logRecordOf(line: string): LogRecord {
   const { time, level, msg, ...fields } = fieldsOf(line);
-  // These are the same on every line of a process.
+  // Omit `component` and `pid`, which are the same on every line that a process logs.
   delete fields["component"];
   delete fields["pid"];
   return {
@@ -35,7 +35,7 @@ export function logRecordOf(line: string): LogRecord {
   };
 }
 
-/** Skips incomplete lines, which a crash or a full disk can leave. */
+/** Parses audit log lines, skipping any that a crash or a full disk left incomplete. */
 export function auditRecordsOf(process: string, lines: readonly string[]): AuditRecord[] {
   return lines.flatMap((line) => {
     const { time, ...fields } = fieldsOf(line);

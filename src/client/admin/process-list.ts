@@ -1,4 +1,4 @@
-/** Merges the lists of processes that the individual masters know. */
+/** Lists the cluster's processes by querying every master and merging the responses. */
 import type { Config } from "../../lib/config/config.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
@@ -6,7 +6,10 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { ProcessEntry } from "../../rpc/protocol/process-api.ts";
 
 export interface ListedProcess extends ProcessEntry {
-  /** The RPC port that serves this process's diagnostics: its own, or a master's that relays. */
+  /**
+   * Where to send diagnostic requests for this process. Masters and workers serve them directly.
+   * For a gateway or mount, this is the address of a master that forwards them.
+   */
   readonly rpcAddress: string;
 }
 
@@ -30,7 +33,7 @@ export async function listProcesses(
       .catch((error: unknown) => void failures.push(error));
     if (response === undefined) return;
     responses.push({ via, ...response });
-    // The cluster may have members that the configuration lacks.
+    // Also query the masters named in the response, which the local configuration may not list.
     const members = response.processes.filter(({ kind }) => kind === "master");
     await Promise.all(members.map(({ id, address }) => ask(id, address)));
   };
@@ -53,7 +56,8 @@ export async function listProcesses(
       const { id, kind, isUp, address } = entry;
       const known = merged.get(id);
       const isServer = kind === "master" || kind === "worker";
-      // Only the most up-to-date master decides which servers belong to the cluster.
+      // Ignore masters and workers that the most up-to-date response does not list. Replace an
+      // existing entry only if it says "down" and this one says "up".
       if (known === undefined ? isServer && rank > 0 : known.isUp || !isUp) continue;
       merged.set(id, { ...entry, rpcAddress: kind === "worker" || !isUp ? address : via });
     }

@@ -27,7 +27,7 @@ export interface FileLocations {
   readonly status: FileStatus;
   readonly blockSizeBytes: number;
   readonly segments: readonly Segment[];
-  /** The UFS object with the same content. */
+  /** The UFS object that holds the file's current content, if there is one. */
   readonly ufs: UfsObject | undefined;
   readonly workers: readonly WorkerInfo[];
 }
@@ -87,7 +87,9 @@ export class Replicas {
     return blockFiles;
   }
 
-  /** Returns the cached bytes and the pin of each inode that still exists. */
+  /**
+   * Returns how many bytes of each inode are cached and whether it is pinned. Omits deleted inodes.
+   */
   async cacheStates(all: readonly InodeId[]): Promise<Map<InodeId, CacheState>> {
     const found = new Map<InodeId, CacheState>();
     for (let from = 0; from < all.length; from += inodesPerRequest) {

@@ -1,10 +1,11 @@
 /**
- * A file system that defers changes in directories that it has leased exclusively. A new small file
- * is committed in one command when it is closed. With `writeback`, closes and changes of names are
- * queued. See docs/internals/deferred.md.
+ * A file system layer that saves round trips by delaying changes to directories on which this
+ * client has an exclusive lease. A new small file is buffered in memory and sent to the masters in
+ * one command when it is closed. With the `fuse.writeback` setting, close, mkdir, unlink and rename
+ * return at once and are committed from a queue. See docs/internals/deferred.md.
  *
- * Invariant: every other change first commits the deferred changes that it depends on, which with
- * `writeback` include the whole queue, and then runs as it would without this layer.
+ * Invariant: a change that cannot be deferred first commits the deferred changes that it depends on
+ * (with `fuse.writeback`, the whole queue), and then runs as it would without this layer.
  */
 import { isDeepStrictEqual } from "node:util";
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
@@ -39,11 +40,14 @@ const maxBufferingFiles = 128;
 export class DeferredFiles extends OverlaidFiles {
   /** Undefined if nothing can be deferred for this caller. */
   readonly #planner: Planner | undefined;
-  /** The same planner, with `writeback` only. */
+  /**
+   * Equal to `#planner` if `fuse.writeback` is on, and undefined otherwise. Used for the operations
+   * that are deferred only in that mode.
+   */
   readonly #queuePlanner: Planner | undefined;
   readonly #caller: Caller | undefined;
 
-  /** Wraps `client`, which must make no changes except through the result. */
+  /** Wraps `client`. From then on, all changes must go through the returned wrapper. */
   static over(client: InodeClient, options: DeferralOptions): DeferredFiles {
     const pending = new PendingChanges(options);
     client.leases?.table.beforeRelease((directory) => pending.beforeRelease(directory));
@@ -68,7 +72,11 @@ export class DeferredFiles extends OverlaidFiles {
     return this.pending.barrier("all");
   }
 
-  /** Like `commitAll`. @throws WeirError also for a failure that no fsync has reported */
+  /**
+   * Commits all deferred changes.
+   * @throws WeirError on a timeout, or if a deferred change failed and no fsync has reported that
+   *   yet
+   */
   async close(): Promise<void> {
     await this.commitAll();
     this.pending.report();
@@ -158,7 +166,8 @@ export class DeferredFiles extends OverlaidFiles {
     const movesTree = moved?.kind === "directory" || options.exchange === true;
     await this.#direct(movesTree ? "all" : [source.parent, target.parent], async () => {
       guard();
-      // The directories below a moved one have new paths, and may inherit other policies.
+      // After moving a directory, release the exclusive leases. They were granted for the old
+      // paths, and the moved subdirectories may now inherit different policies.
       try {
         await this.client.rename(source, target, options);
       } finally {
@@ -171,7 +180,8 @@ export class DeferredFiles extends OverlaidFiles {
     const file = this.#ownFile(inode);
     if (file?.setAttributes(changes) === true) return file.status;
     if (this.pending.queue.isFull) await this.pending.queue.wait();
-    // The files that were created in a directory must precede a change of its mode or mtime.
+    // If the inode is a directory, queue the creation of its buffered files first. Creating them
+    // later could be denied by the new mode, or would overwrite the new mtime.
     this.pending.queueOpenFiles([inode]);
     const queued = this.#enqueue(this.#queuePlanner?.setAttributes(inode, changes));
     return queued ?? this.#direct([inode], () => this.client.setAttributes(inode, changes));
@@ -218,7 +228,11 @@ export class DeferredFiles extends OverlaidFiles {
     return this.client.lock(inode, lock, options);
   }
 
-  /** Calls `accept` at the moment of the decision, if the creation can be deferred. */
+  /**
+   * Tries to defer the creation of a file or directory, and returns undefined if it cannot.
+   * `accept` records the creation. It runs synchronously after the final check, so the directory's
+   * lease cannot be released in between.
+   */
   async #createDeferred<T>(
     place: PathPlace,
     attributes: NewAttributes,
@@ -234,7 +248,10 @@ export class DeferredFiles extends OverlaidFiles {
     return undefined;
   }
 
-  /** Queues a plan, if there is one, and returns the new status of the inode that it concerns. */
+  /**
+   * Queues a planned change and returns the predicted status of its inode. Does nothing if `plan`
+   * is undefined.
+   */
   #enqueue(plan: Plan | undefined): FileStatus | undefined {
     if (plan === undefined) return undefined;
     this.pending.overlay.add(plan);
@@ -242,7 +259,10 @@ export class DeferredFiles extends OverlaidFiles {
     return plan.statuses[0];
   }
 
-  /** A program that saves by renaming must not publish a file whose data was lost after close. */
+  /**
+   * Throws `Lost` if the file is empty because its deferred commit failed. Otherwise a program that
+   * saves by writing a temporary file and renaming it would replace good data with an empty file.
+   */
   async #requireComplete({ parent, name }: PathPlace): Promise<void> {
     const { inode, kind, size } = await this.lookup(parent, name);
     const cause = this.pending.incomplete.get(inode);

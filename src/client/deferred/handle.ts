@@ -1,8 +1,9 @@
 /**
- * The handle of a buffered file, which continues on an ordinary handle after the commit. With
- * `writeback` it also wraps ordinary handles, so that their changes do not overtake the queue.
+ * A handle to a new file that so far exists only in client memory. Once the file is committed to
+ * the masters, calls are forwarded to an ordinary handle. With `fuse.writeback`, this class also
+ * wraps the handles of existing files, so that their writes wait for earlier queued changes.
  *
- * Invariant: calls that have to wait reach the ordinary handle in the order of their arrival.
+ * Invariant: calls that wait for a commit are forwarded in the order in which they arrived.
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -24,7 +25,10 @@ export class DeferredHandle implements FileHandle {
   readonly #file: BufferedFile | undefined;
   readonly #wrapped: FileHandle | undefined;
   #turn: Promise<unknown> = Promise.resolve();
-  /** The file was queued by a close, which does not wait with `writeback`. */
+  /**
+   * Set if closing the file queued its commit. With `fuse.writeback`, the close then returns
+   * without waiting for that commit.
+   */
   #isFinished = false;
 
   constructor(pending: PendingChanges, inode: InodeId, source: BufferedFile | FileHandle) {
@@ -103,8 +107,9 @@ export class DeferredHandle implements FileHandle {
 
   async flush(isLastClose?: () => Promise<boolean>): Promise<void> {
     const file = this.#file;
-    // A shell closes one descriptor of `> file` before the command writes to another, and the
-    // empty file must not reach the UFS in between.
+    // Do not treat a file as finished while it is empty, unless its mtime was set. For `cmd >
+    // file`, the shell closes a duplicate descriptor before `cmd` writes anything, and that close
+    // must not cause an empty file to be written to the UFS.
     if (file !== undefined && (file.status.size > 0 || file.hasFinalTime)) this.#finish();
     if (!this.#closesAtOnce) await (await this.#committed()).flush(isLastClose);
   }
@@ -148,7 +153,10 @@ export class DeferredHandle implements FileHandle {
     return file?.isBuffering === true ? file.data.subarray(offset, offset + length) : undefined;
   }
 
-  /** Returns the ordinary handle once the file, or the whole ordered queue, is committed. */
+  /**
+   * Waits until this file is committed to the masters, and returns the underlying handle. With
+   * scope "queue" and `fuse.writeback` on, waits for all queued changes.
+   */
   #committed(scope: "file" | "queue" = "file"): Promise<FileHandle> {
     const { queue } = this.#pending;
     this.#file?.commit("draft");

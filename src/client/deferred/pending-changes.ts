@@ -1,4 +1,7 @@
-/** A mount's uncommitted changes and unreported failures, shared by all its callers. */
+/**
+ * Tracks the changes that a mount has deferred and not yet committed to the masters, and the commit
+ * errors that fsync has yet to report. Shared by all users of the mount.
+ */
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -15,10 +18,16 @@ const maxTracked = 10_000;
 export interface DeferralOptions {
   readonly clock: Clock;
   readonly logger: Logger;
-  /** See the setting `fuse.writeback`. */
+  /**
+   * Whether close, mkdir, unlink and rename may return before they are committed
+   * (`fuse.writeback`).
+   */
   readonly writeback: boolean;
   readonly operationTimeoutMs: number;
-  /** Tells the mount's next process whether this one left changes or failures behind. */
+  /**
+   * A flag that survives a restart of the mount process. It is set while there are queued changes
+   * or unreported errors. `inherited` is the value that the previous process left.
+   */
   readonly unsynced?: { readonly inherited: boolean | undefined; set(value: boolean): void };
 }
 
@@ -29,10 +38,15 @@ export class PendingChanges {
   readonly overlay = new Overlay();
   readonly queue: CommitQueue;
   readonly clock: Clock;
-  /** The files that have not been committed, and those of them that are not queued yet. */
+  /**
+   * `files` holds all new files that are not committed yet. `buffering` is the subset that is still
+   * collecting writes in memory and has not entered the commit queue.
+   */
   readonly files = new Map<InodeId, BufferedFile>();
   readonly buffering = new Set<BufferedFile>();
-  /** The number of changes that were made in each directory without a lease. */
+  /**
+   * Counts the changes made in each unleased directory, to decide when a lease is worth acquiring.
+   */
   readonly demand = lru<InodeId, number>(maxTracked);
   /** Queued files whose commit failed. They may exist without their data. */
   readonly incomplete = lru<InodeId, WeirError>(maxTracked);
@@ -71,7 +85,9 @@ export class PendingChanges {
     return !this.queue.hasFailed && (this.#busy.get(inode) ?? this.#busy.get("all")) === undefined;
   }
 
-  /** Queues the open files that are in the scope, or whose directory is. */
+  /**
+   * Queues the commit of each file still buffered in memory, if `scope` includes it or its parent.
+   */
   queueOpenFiles(scope: Scope): void {
     for (const file of this.buffering) {
       const { inode, parent } = file.creation.effects.created!;
@@ -79,7 +95,9 @@ export class PendingChanges {
     }
   }
 
-  /** Commits the changes that rest on a directory's lease, which is about to be released. */
+  /**
+   * Commits the changes that were deferred under a directory's lease, before the lease is released.
+   */
   async beforeRelease(directory: InodeId): Promise<void> {
     for (const file of this.buffering) {
       if (this.#isNewBelow(file.status.inode, directory)) file.commit("visible");
@@ -92,22 +110,26 @@ export class PendingChanges {
     return parent !== undefined && (parent === directory || this.#isNewBelow(parent, directory));
   }
 
-  /** Commits the changes that touch an inode, so that the masters can answer a read of it. */
+  /** Commits the deferred changes to an inode, so that a read from the masters will see them. */
   async settle(inode: InodeId): Promise<void> {
     if (!this.overlay.has(inode)) return;
     this.queueOpenFiles([inode]);
     await this.queue.wait([inode]);
   }
 
-  /** Commits everything that must precede a change of the scope. */
+  /**
+   * Commits the deferred changes to the inodes in `scope`. With `fuse.writeback`, waits for the
+   * whole queue, to keep changes in order.
+   */
   async barrier(scope: Scope): Promise<void> {
     this.queueOpenFiles(scope);
     await this.queue.wait(scope === "all" || this.queue.isOrdered ? undefined : scope);
   }
 
   /**
-   * Extends invariant 2 of the queue to a call that destroys data after waiting for the queue.
-   * Returns a check that throws `Lost` if a change has failed ahead of that call.
+   * Returns a check to run just before an unlink, truncate or rename. It throws `Lost` if a change
+   * queued ahead of that operation has failed. This keeps a program from destroying the original of
+   * a file whose new copy was never stored.
    */
   guardRemoval(): () => void {
     const known = this.queue.hasFailed ? undefined : this.#lastFailure;
@@ -118,7 +140,10 @@ export class PendingChanges {
     };
   }
 
-  /** Defers no change in the scope while `call` runs, since its outcome cannot be predicted. */
+  /**
+   * Runs `call`, and meanwhile prevents changes to the inodes in `scope` from being deferred.
+   * Deferring needs their current state, which is unknown until `call` returns.
+   */
   async excluding<T>(scope: Scope, call: () => Promise<T>): Promise<T> {
     const keys = scope === "all" ? [scope] : scope;
     for (const key of keys) this.#busy.add(key, true);
@@ -130,8 +155,9 @@ export class PendingChanges {
   }
 
   /**
-   * Throws the failure of a queued change. The next fsync on the mount reports it, and so does the
-   * first fsync of each inode that it touched, because the former may be another program's.
+   * Called by fsync to throw the error of a failed deferred change. The error goes to the next
+   * fsync anywhere on the mount. Since that may come from an unrelated program, it also goes to the
+   * first fsync of each affected inode.
    */
   report(inode?: InodeId): void {
     const error = (inode && this.#failures.get(inode)) ?? this.#unreported;

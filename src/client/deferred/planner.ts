@@ -1,10 +1,13 @@
 /**
- * Decides, for one caller, whether a change can be deferred, and computes its effects.
+ * Decides whether a user's change can be applied locally now and sent to the masters later. If so,
+ * returns a plan: the command to send and its predicted effects.
  *
  * Invariants
- * 1. Decisions are synchronous. A plan that is accepted at once therefore rests on exclusive leases
- *    that are still held, and their release waits for it.
- * 2. A plan is made only if the masters would accept the change. Undefined means "ask them".
+ * 1. Planning is synchronous. If the caller queues the plan without awaiting anything, the
+ *    exclusive directory leases that were checked are still held. Releasing them waits for the
+ *    commit.
+ * 2. A plan is returned only if the masters would accept the change. On undefined, the caller must
+ *    send the change to the masters and wait for the result.
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { isDeniedBySticky, permission } from "../../rpc/posix/access.ts";
@@ -39,7 +42,7 @@ export class Planner {
   readonly #pending: PendingChanges;
   readonly #caller: Caller | undefined;
 
-  /** `client` must take leases, and `caller` is its identity on the masters. */
+  /** `client` must have directory leases enabled. `caller` is the user whose permissions apply. */
   constructor(client: InodeClient, pending: PendingChanges, caller: Caller | undefined) {
     this.#client = client;
     this.#leases = client.leases!;
@@ -53,7 +56,8 @@ export class Planner {
     if (queue.isFull) await queue.wait();
     if (overlay.has(directory)) return;
     if (!this.#leases.holds(directory, "exclusive")) {
-      // A single change justifies neither a lease nor the listing of a large directory.
+      // Acquiring a lease requires listing the directory, so wait until it has seen several
+      // changes. The larger the directory, the more changes are required.
       const changes = demand.get(directory) ?? (queue.isOrdered ? 1 : 0);
       demand.set(directory, changes + 1);
       if (changes === 0) return;
@@ -67,7 +71,10 @@ export class Planner {
     if (this.#status(directory) === undefined) await this.#client.getStatus(directory);
   }
 
-  /** Like `prepare`, with the UFS check of a new name. Returns whether the name can be used. */
+  /**
+   * Calls `prepare` on the parent directory and, if necessary, checks that a new name does not
+   * already exist in the UFS. Returns whether a deferred create or rename may use the name.
+   */
   async prepareName(place: PathPlace): Promise<boolean> {
     const { parent, name } = place;
     await this.prepare(parent);
@@ -75,7 +82,7 @@ export class Planner {
     const isKnown =
       this.#pending.overlay.child(place) !== undefined || this.child(place) !== "absent";
     if (isKnown || !this.#leases.table.needsUfsCheck(parent)) return true;
-    // On any error, the ordinary command repeats the check and reports the outcome.
+    // On an error, do not defer. The masters then repeat the check and report any error.
     return this.#client.commits.isNameFree(parent, name).catch(() => false);
   }
 
@@ -83,7 +90,10 @@ export class Planner {
     return this.#pending.overlay.child(place) ?? this.#leases.child(place.parent, place.name);
   }
 
-  /** The new inode's status is the first of `statuses`. */
+  /**
+   * Predicts the effects of creating an inode, or returns undefined if that cannot be deferred.
+   * `statuses` in the result holds the new inode, then its parent.
+   */
   create(place: PathPlace, inode: InodeId, attributes: NewAttributes): Effects | undefined {
     const parent = this.#directory(place.parent);
     if (parent === undefined || !this.#mayName(place)) return undefined;
@@ -171,7 +181,10 @@ export class Planner {
     return this.#pending.overlay.status(inode) ?? this.#leases.status(inode);
   }
 
-  /** An uncommitted directory is covered by the lease of its parent. */
+  /**
+   * Returns the limits that the directory's exclusive lease puts on deferred changes, or undefined
+   * if none may be deferred. A directory whose own mkdir is still queued uses its parent's lease.
+   */
   #terms(directory: InodeId): DeferralTerms | undefined {
     if (!this.#pending.accepts(directory)) return undefined;
     const origin = this.#pending.overlay.originOf(directory);
@@ -183,7 +196,7 @@ export class Planner {
     return terms && { ...terms, roomBytes: terms.roomBytes - pathBytesOf(origin.name) };
   }
 
-  /** Returns the status of a directory whose entries the caller may change without the masters. */
+  /** Returns a directory's status if the user may write to it and changes to it can be deferred. */
   #directory(inode: InodeId): FileStatus | undefined {
     const status = this.#terms(inode) && this.#status(inode);
     if (status?.kind !== "directory" || status.nlink === 0) return undefined;
@@ -217,7 +230,10 @@ export class Planner {
   }
 }
 
-/** The masters compare a persisted file with the UFS before they rename or replace it. */
+/**
+ * Only renames of unpersisted files can be deferred. Before a persisted file is renamed or
+ * replaced, the masters must check it against the UFS.
+ */
 function isUnpersistedFile({ kind, persistence }: FileStatus): boolean {
   return kind === "file" && persistence !== "persisted";
 }

@@ -1,6 +1,7 @@
 /**
- * Predicts the results of master/state/namespace/commands.ts in the common cases. Pure. Nothing is
- * denied here: false or undefined means that the masters must decide.
+ * Pure functions that predict how the masters will apply common namespace changes (see
+ * master/state/namespace/commands.ts), so that the client need not wait for them. A result of false
+ * or undefined is not a denial: it means that the client must ask the masters.
  */
 import { escapePrefix } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -15,7 +16,7 @@ import type { AttributeChanges, Ownership } from "../file-system.ts";
 const setIdBits = setUserId | setGroupId;
 const reservedPrefixes = [temporaryPrefix, markPrefix, escapePrefix];
 const greatestId = 2 ** 32 - 2;
-/** A name counts at least this much towards the limit on directory depth. */
+/** Directory depth is limited by total path bytes. Shorter names are counted as this long. */
 const minNameBytes = 8;
 
 export function may(caller: Caller | undefined, status: FileStatus, access: number): boolean {
@@ -27,7 +28,10 @@ export function pathBytesOf(name: string): number {
   return 1 + Math.max(minNameBytes, Buffer.byteLength(partOf(name)));
 }
 
-/** Returns whether every UFS can store the name in a directory with `roomBytes` left for paths. */
+/**
+ * Returns whether the name is valid in every kind of UFS and fits in `roomBytes`, the path length
+ * still available below its directory.
+ */
 export function isPlainName(name: string, roomBytes: number): boolean {
   if (name.length > maxNameBytes || /^\.{0,2}$|\//.test(name) || name.includes("\0")) return false;
   if (reservedPrefixes.some((prefix) => name.startsWith(prefix))) return false;

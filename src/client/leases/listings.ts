@@ -1,12 +1,13 @@
 /**
  * The cached entries of leased directories. Attributes and layouts are kept in their wire format,
- * which takes less than half the memory of objects. Callers check that the lease is trusted.
+ * which takes less than half the memory of objects. Callers must check that the lease is valid.
  *
  * Invariants
- * 1. A listing has exactly the directory's names up to `upTo`, or all of them if it is complete.
+ * 1. A listing is loaded in name order. It has exactly the directory's names up to the name `upTo`,
+ *    or all of them if it is complete.
  * 2. `covered` returns only entries whose attributes the lease protects: those of the directory
  *    itself and of its non-directory children with one link.
- * 3. Attributes are never replaced by older ones, as ordered by log position.
+ * 3. Attributes are never replaced by older ones, as ordered by Raft log position.
  */
 import { decodeSpan, encode, type Schema } from "../../lib/codec/schema.ts";
 import { type InodeId, positionOf } from "../../lib/ids.ts";
@@ -18,7 +19,10 @@ import {
 } from "../../rpc/protocol/namespace.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 
-/** Returns the position of a read at a log index, which follows all commands of that entry. */
+/**
+ * Returns a position for ordering a read against changes. A read served at Raft log entry `index`
+ * sorts after every command in that entry and before those in the next.
+ */
 export function positionOfRead(index: number): number {
   return positionOf(index + 1, 0) - 0.5;
 }
@@ -27,13 +31,16 @@ export class Entry {
   readonly listing: Listing;
   readonly name: string;
   readonly inode: InodeId;
-  /** The log position of the attributes, or of the change that made them unknown. */
+  /** The Raft log position at which the cached attributes were last updated or invalidated. */
   position = 0;
-  /** With `lagging`, only fields that leases do not cover, such as atime, may have changed. */
+  /**
+   * Whether the cached attributes are up to date. `lagging` means that they are, except perhaps for
+   * fields that can change without a lease recall, such as atime.
+   */
   state: "current" | "lagging" | "unknown" = "unknown";
   /** The log index at which this client last set the atime. */
   touchedIndex = 0;
-  /** Whether a layout was ever fetched or asked for. */
+  /** Whether this client has ever received or requested the file's layout (its block locations). */
   isLocated = false;
   #status = "";
   #statusPosition = 0;
@@ -66,9 +73,13 @@ export class Entry {
     this.isLocated = true;
   }
 
-  /** Records the attributes at `position`, or with undefined that they changed there. */
+  /**
+   * Caches the attributes as of Raft log `position`. An undefined `status` invalidates them
+   * instead.
+   */
   update(status: FileStatus | undefined, position: number): void {
-    // Keep even a status that a later change has outdated: a directory's mode is still used.
+    // Store the newest attributes seen, even if a later change has already invalidated them.
+    // Callers still use the last known mode of a directory.
     if (status !== undefined && position >= this.#statusPosition) {
       this.#status = pack(fileStatus, status);
       this.#statusPosition = position;
@@ -87,7 +98,10 @@ export class Listing {
   readonly entries = new Map<string, Entry>();
   upTo = "";
   isComplete = false;
-  /** Caches `names`. It is replaced, never changed, so it can be iterated slowly. */
+  /**
+   * The cached result of `names`. The array is never modified in place, so callers can keep
+   * iterating over it while the directory changes.
+   */
   sorted: readonly string[] | undefined;
 
   constructor(status: FileStatus, since: number) {
@@ -101,7 +115,7 @@ export class Listing {
     return (this.sorted ??= [...this.entries.keys()].sort());
   }
 
-  /** Returns whether the listing tells if this name exists. */
+  /** Returns whether enough of the directory has been loaded to tell whether `name` exists. */
   decides(name: string): boolean {
     return this.isComplete || name <= this.upTo;
   }
@@ -158,7 +172,7 @@ export class Listings {
     if (this.#covered.get(entry.inode) === entry) this.#covered.delete(entry.inode);
   }
 
-  /** Updates an inode if it is covered; see `Entry.update`. */
+  /** Updates or invalidates an inode's cached attributes, if a directory lease protects them. */
   update(inode: InodeId, status: FileStatus | undefined, position: number): void {
     const entry = this.#covered.get(inode);
     if (entry === undefined) return;

@@ -19,7 +19,10 @@ import { positionOfRead } from "./listings.ts";
 import type { ChangeLog } from "./own-changes.ts";
 
 export const pageSize = 500;
-/** The sync interval ends slightly later on the leader, so a first renewal may gain no time. */
+/**
+ * Delay before retrying a lease renewal that did not refresh the listing. That happens when the
+ * client considers the directory due for a UFS sync slightly before the leader does.
+ */
 const renewAgainMs = 500;
 
 interface PageRequest {
@@ -57,21 +60,26 @@ export class PageLoader {
     if (listing !== undefined && this.isHeld(directory, mode)) {
       return this.load(directory, { after: listing.upTo, limit: pageSize, namesOnly: true });
     }
-    // An untrusted lease needs a confirmation of the feed, and a new grant would not help.
+    // The client has the lease but cannot use it until the masters' change feed confirms that no
+    // recall was missed. Requesting the lease again would not help.
     if (table.has(directory) && table.remainingMs(directory) === 0) return false;
     if (demand.isRefused(directory, mode)) return false;
-    // A renewal needs no entries: if the UFS sync finds a change, it recalls the lease.
+    // When renewing, request only one entry, because the cached listing is still valid. If the
+    // leader finds that the directory has changed in the UFS, it recalls the lease.
     const limit = listing === undefined ? pageSize : 1;
     return this.load(directory, { lease: mode, after: undefined, limit, namesOnly: true });
   }
 
-  /** Returns whether the lease is trusted and the directory is within its sync interval. */
+  /** Returns whether the lease is still valid and the directory is not yet due for a UFS sync. */
   isHeld(directory: InodeId, mode: LeaseMode): boolean {
     const { table } = this.#holder;
     return table.freshMs(directory) > 0 && table.remainingMs(directory, mode) > 0;
   }
 
-  /** Fetches a page, or waits for the one in flight. Returns and throws as `advance`. */
+  /**
+   * Fetches a page of the listing, or waits for the fetch in flight. Returns false if the caller
+   * should proceed without a lease. Throws if the masters do not respond.
+   */
   async load(directory: InodeId, request: PageRequest): Promise<boolean> {
     const { loading, ownChanges, demand } = this.#holder;
     const running = loading.get(directory);
@@ -82,7 +90,8 @@ export class PageLoader {
     const fetching = this.#fetch(directory, request, log)
       .catch((error: unknown) => {
         demand.refuse(directory, "shared");
-        // Another attempt would double the timeout. The ordinary request reports other errors.
+        // If the masters are unreachable, fail now instead of waiting for a second timeout. After
+        // any other error the caller retries without a lease, and that request reports the error.
         if (hasCode(error, "Unavailable", "DeadlineExceeded")) throw error;
         return false;
       })

@@ -1,8 +1,11 @@
-/** Accounts for prefetched files until they are read, which bounds the cost of wrong guesses. */
+/**
+ * Tracks files that were prefetched but not read yet. Their total size is capped, to limit the
+ * waste from prefetching files that nobody reads.
+ */
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 
-/** A file that stays unread for this long may give its share of the budget to another. */
+/** After this long, an unread prefetched file may be forgotten to make space for another. */
 const keepMs = 60_000;
 
 export class UnreadFiles<T extends { readonly size: number }> {
@@ -15,7 +18,10 @@ export class UnreadFiles<T extends { readonly size: number }> {
     this.#clock = clock;
   }
 
-  /** Adds a file, unless that would exceed the budget. Newer files never displace recent ones. */
+  /**
+   * Tracks a prefetched file, or returns false if it does not fit in `budgetBytes`. Only files
+   * older than `keepMs` are dropped to make space.
+   */
   add(inode: InodeId, file: T, budgetBytes: number): boolean {
     const atMs = this.#clock.monotonicMs();
     this.delete(inode);
@@ -42,7 +48,9 @@ export class UnreadFiles<T extends { readonly size: number }> {
   }
 }
 
-/** Counts at least a page for each file, which also bounds the number of files. */
+/**
+ * Returns the bytes charged to the prefetch budget. The 4 KiB minimum bounds the number of files.
+ */
 function weightOf({ size }: { readonly size: number }): number {
   return Math.max(size, 4096);
 }

@@ -194,7 +194,8 @@ export class ReadAhead {
       this.#release(found);
     }
     const { start, end } = this.#rangeAt(position, requested, limit);
-    // Reuse an evicted buffer. It has lived too long to be freed before a full garbage collection.
+    // Reuse the memory of an evicted buffer. Such buffers are usually in V8's old generation, so
+    // they would otherwise pile up until the next full garbage collection.
     let spare: Buffer | undefined;
     while (this.#windows.length >= windowsPerReader) {
       const idle = this.#windows.findIndex((each) => each.readers === 0);

@@ -7,7 +7,7 @@ import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
 import { spaceOf } from "./placement.ts";
 import type { Workers } from "../workers.ts";
 
-/** If there are more writers than this, they share the memory of this many. */
+/** All writers together may buffer this many times the per-writer maximum, divided evenly. */
 const fullShares = 8;
 /** Maximum uncommitted bytes per writer. It is large because each commit costs a Raft log entry. */
 const defaultMaxBytes = 64 * 1024 * 1024;

@@ -110,8 +110,9 @@ function isTransient(error: unknown): boolean {
 }
 
 /**
- * Returns whether a file must be truncated before its content is replaced. A file of size 0 also
- * needs this if a job may yet fill it, or if another writer's overwrite of it is unfinished.
+ * Returns whether a file must be truncated before its content is replaced. Even an empty file must
+ * be if it is the output of a recorded job, which may yet fill it, or if another writer is in the
+ * middle of overwriting it.
  */
 export function needsEmptying({ size, lineageId, draft }: FileStatus): boolean {
   return size > 0 || lineageId !== undefined || draft === "overwrite";

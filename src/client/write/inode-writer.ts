@@ -127,8 +127,8 @@ export class InodeWriter {
         this.#checkBaseSynced(taken);
         this.#status = taken;
         this.#size = taken.size;
-        // Switch open handles to the version just leased, so that their reads combine uncommitted
-        // writes with the version that those writes apply to.
+        // Acquiring the lease may reveal a newer version of the file. Switch open handles to it, so
+        // that reads overlay our uncommitted writes on the right content.
         targets.onLeased(taken);
       },
       onIdle: () => this.recall(),
@@ -194,7 +194,9 @@ export class InodeWriter {
     this.#upload.markSealedSynced();
   }
 
-  /** Buffers a write, waiting while the log is full. An undefined `offset` appends to the file. */
+  /**
+   * Buffers a write, waiting while the buffer is full. An undefined `offset` appends to the file.
+   */
   async write(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {
     if (this.#throttled === undefined && this.#fits(data.length))
       return this.#append(offset, data, loan);
@@ -287,7 +289,10 @@ export class InodeWriter {
     this.#mtime = mtime;
   }
 
-  /** Dates the pending writes back to times that programs have already seen. */
+  /**
+   * Sets the mtime and ctime that the pending writes will be committed with. Used when `stat` has
+   * already reported these times, so that the commit does not appear to modify the file again.
+   */
   keepTimes({ mtime, ctime }: Pick<FileStatus, "mtime" | "ctime">): void {
     this.#mtime = mtime;
     this.#writtenAt = ctime;
@@ -389,13 +394,13 @@ export class InodeWriter {
       // size.
       this.#size = Math.max(fresh.size, this.#pending.end);
       if (fresh.size === 0) this.synced(fresh.version);
-      // Do not record this version as our own: if the command changed nothing, another client may
-      // have created it. Passing it as the previous version too has that effect.
+      // Pass the new version as the previous one too, so that it is not recorded as written by this
+      // client. If the command was a no-op, that version may be another client's.
       this.#targets.onCommitted(fresh, at, fresh.version);
     });
   }
 
-  /** Updates the base status after this client changed the file's attributes. */
+  /** Updates the cached committed status after this client changed the file's attributes. */
   refresh(status: FileStatus): void {
     if (status.version < this.#status.version) return;
     this.#checkBaseSynced(status);
@@ -539,7 +544,7 @@ export class InodeWriter {
     return this.#exclusively(() => this.#commit({ release: false, sync: false }));
   }
 
-  /** Starts a background commit to free space in the log. */
+  /** Starts a background commit to free space in the write buffer. */
   #commitAhead(): void {
     this.#committingAhead ??= this.#commitPending().finally(() => {
       this.#committingAhead = undefined;

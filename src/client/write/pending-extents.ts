@@ -1,10 +1,10 @@
 /**
- * Which bytes of a file were written and not yet committed, and where they lie in the write log.
- * Pure.
+ * Maps a file's uncommitted byte ranges (pieces) to their data in the write log, the client's
+ * append-only memory buffer. Does no I/O.
  *
  * Invariants
  * 1. Pieces are sorted by file offset and do not overlap: the latest write of a byte wins.
- * 2. Neighbours that are contiguous in the file and in the log are one piece.
+ * 2. Pieces that are adjacent both in the file and in the log are merged.
  */
 import type { WriteId } from "../../lib/ids.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
@@ -24,13 +24,13 @@ export class PendingExtents {
     return this.#pieces.length;
   }
 
-  /** File offset after the last piece; 0 if there is none. */
+  /** The file offset at which the last uncommitted range ends; 0 if there is none. */
   get end(): number {
     const last = this.#pieces[this.#pieces.length - 1];
     return last === undefined ? 0 : last.fileOffset + last.length;
   }
 
-  /** All pieces by file offset. */
+  /** All uncommitted ranges, sorted by file offset. */
   get pieces(): readonly Piece[] {
     return this.#pieces;
   }

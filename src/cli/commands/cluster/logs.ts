@@ -90,7 +90,8 @@ async function follow(
   let isReachable = true;
   while (!signal.aborted) {
     try {
-      // Look up the id each time, because a restarted worker may have a new port.
+      // Resolve the process's address on every poll, because a restarted worker may have a new
+      // port.
       const page = await processes.logs(start.id, { after, limit: pageLines });
       if (page.dropped > 0) context.stderr.write(`Skipped ${page.dropped} lines\n`);
       printRecords(output, page.records);
@@ -116,7 +117,9 @@ function printRecords(output: Output, records: readonly LogRecord[]): void {
   }
 }
 
-/** Escapes control characters, with which a file name in a log could control the terminal. */
+/**
+ * Escapes control characters, so that a logged file name cannot inject terminal escape sequences.
+ */
 function printable(text: string): string {
   return text.replace(
     /\p{Cc}/gu,

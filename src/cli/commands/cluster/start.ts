@@ -170,7 +170,10 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
   context.setExitCode(exitStatusOf[outcome]);
 }
 
-/** Replaces the sign-in tokens of earlier runs. The cluster stays usable if this fails. */
+/**
+ * Creates a dashboard sign-in token, replacing those of earlier runs. A failure is only logged,
+ * because the cluster is usable without the token.
+ */
 async function ownerToken(
   context: CliContext,
   { config, layout, url }: LocalCluster,

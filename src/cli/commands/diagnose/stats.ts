@@ -78,7 +78,10 @@ function lineOf(cells: readonly string[]): string {
   return cells.map((cell) => cell.padStart(8)).join(" ");
 }
 
-/** Yields the newest sample and all later ones. Only the first request fails without a leader. */
+/**
+ * Polls the leader and yields its newest statistics sample, then each new one. Throws if there is
+ * no leader at the start; if the leader is lost later, waits for a new one.
+ */
 async function* follow(masters: MasterConnection, { stderr }: CliContext, signal: AbortSignal) {
   let lastMs: number | undefined;
   let state: "starting" | "following" | "waiting" = "starting";
@@ -86,7 +89,8 @@ async function* follow(masters: MasterConnection, { stderr }: CliContext, signal
     try {
       const { samples } = await clusterStats(masters, { signal });
       state = "following";
-      // Search instead of comparing times, because a new leader's clock may be behind.
+      // Resume after the last sample yielded. Filtering for later timestamps could skip samples,
+      // because a new leader's clock may be behind the old leader's.
       const seen = samples.findLastIndex(({ timeMs }) => timeMs === lastMs);
       yield* samples.slice(seen < 0 ? -1 : seen + 1);
       lastMs = samples.at(-1)?.timeMs ?? lastMs;

@@ -154,7 +154,8 @@ async function changeAcls(client: WeirClient, path: string, options: SetAclOptio
     removed: removed.access,
     keepsMask: !options.mask,
   });
-  // A new default ACL starts with the base entries of the access ACL.
+  // If there is no default ACL to modify, a new one starts with the owner, group and other entries
+  // of the access ACL.
   const base = takesDefaults ? undefined : before.defaults;
   const changesDefaults = added.defaults.length + removed.defaults.length > 0;
   const defaults = changesDefaults

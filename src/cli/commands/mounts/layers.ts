@@ -13,7 +13,7 @@ export interface LayerChangeFlags {
   readonly unset?: readonly string[];
 }
 
-/** Separates the mount's own options from those of its layers. */
+/** Splits a union mount's options into mount-wide ones (`KEY`) and per-layer ones (`LAYER.KEY`). */
 export function splitOptions(options: Options): { own: Options; layered: Options } {
   const all = Object.entries(options);
   return {

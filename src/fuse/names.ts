@@ -10,7 +10,7 @@ import { fromText } from "../client/path-names.ts";
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const ascii = /^\p{ASCII}*$/u;
 const escaped = /[\uF780-\uF7FF]/;
-/** Characters that must be escaped because `nameOf` would misread them. */
+/** Valid characters that must still be escaped: the range used for escapes, and U+FFFD. */
 const ambiguous = /[\uF780-\uF7FF\uFFFD]/;
 const escapeBase = 0xf700;
 
@@ -64,7 +64,9 @@ function decode(bytes: Uint8Array): string | undefined {
   }
 }
 
-/** Decodes the character at byte `at`. Returns undefined if it is invalid or ambiguous. */
+/**
+ * Decodes the UTF-8 character at byte `at`. Returns undefined if it is invalid or needs escaping.
+ */
 function characterAt(bytes: Buffer, at: number): { text: string; length: number } | undefined {
   const first = bytes[at]!;
   const length = first < 0x80 ? 1 : first < 0xe0 ? 2 : first < 0xf0 ? 3 : 4;

@@ -73,7 +73,7 @@ async function main(): Promise<void> {
   const { clusterId } = await client.masters.call(masterApi.status, { exact: false }, limits);
 
   const { hasDevice, entries, backlog } = await awaitTurn();
-  // After a restart, the previous process has only now released the port.
+  // Try to bind the metrics port again. After a restart, the previous process held it until now.
   await monitor.listen();
   const state = new SavedState(entries, saveLine);
   const savedSession = state.value<SessionTicket & { clientName: string }>("session");
@@ -81,8 +81,8 @@ async function main(): Promise<void> {
   const sessionFile = new SessionFile(config.fuse.mountPoint);
   let connection: RunningMount["connection"] = undefined;
   onSession = (ticket) => {
-    // Save handle state before the new session. Otherwise a successor process would not know that
-    // some handles lost their locks with the old session.
+    // Save the handles' state before recording the new session. If this process crashed in between
+    // with the order reversed, the next one would not know that some handles had lost their locks.
     connection?.save();
     const { session } = ticket;
     const clientName = session === inherited?.session ? inherited.clientName : name;

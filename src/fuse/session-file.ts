@@ -1,9 +1,11 @@
 /**
- * Records a mount's session in a local file. If the mount is killed, its locks last until the
- * session expires. That blocks other programs, and SQLite can lose commits by assuming that the
- * holders are alive. The next mount at the same path therefore ends the old session first.
+ * Records a mount's session in a local file, so that the next mount at the same path can end the
+ * session if this one is killed. Otherwise the dead mount's file locks would remain until the
+ * session expires. They would block other programs, and SQLite can lose commits because it takes a
+ * held lock to mean that its owner is alive.
  *
- * Invariant: a session is ended only if its process ran in this boot and PID namespace.
+ * Invariant: a session is ended only if its process ran in this boot and PID namespace, where it
+ * can be proved dead.
  */
 import { createHash } from "node:crypto";
 import {
@@ -20,7 +22,9 @@ import { join } from "node:path";
 import type { SessionId } from "../lib/ids.ts";
 import { identify, isAlive, type ProcessIdentity } from "../lib/os/process-identity.ts";
 
-/** A session with its client's name, since another cluster may use the same session id. */
+/**
+ * Identifies a session. The client name is included because ids are unique only within a cluster.
+ */
 export interface NamedSession {
   readonly session: SessionId;
   readonly clientName: string;

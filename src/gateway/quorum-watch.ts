@@ -1,6 +1,6 @@
 /**
- * Polls the masters to tell an election from an outage. Requests wait for an election to finish,
- * but fail at once during an outage instead of running into their timeouts.
+ * Polls the masters to distinguish a brief leader election from a loss of quorum. Requests wait for
+ * an election to finish, but fail at once without a quorum instead of timing out.
  */
 import { EventEmitter, once } from "node:events";
 import { sleep, systemClock } from "../lib/clock.ts";
@@ -87,7 +87,10 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
     }
   }
 
-  /** Returns `master` if it leads, or the leader that it follows if that one is not configured. */
+  /**
+   * Returns `master` if it is the leader. If it names a leader that is missing from the local
+   * configuration, probes that one instead. Otherwise throws.
+   */
   async #probe(master: RpcClient): Promise<RpcClient> {
     const { role, leaderAddress } = await master.call(
       masterApi.status,

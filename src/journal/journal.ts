@@ -25,8 +25,8 @@ import type { Journal, JournalBatch, JournalIdentity, JournalState } from "../ra
 /** Size limit for batching appends into one group commit. */
 const maxGroupBytes = 8 * 1024 * 1024;
 /**
- * Idle time after which an empty frame is appended. A later frame shows recovery that the write
- * before it was synced, so damage to that write is not mistaken for a torn tail.
+ * Idle time after which an empty frame is appended. During recovery, that frame proves that the
+ * preceding write was synced, so damage to that write is not mistaken for a torn tail.
  */
 const attestAfterMs = 100;
 
@@ -104,7 +104,7 @@ async function recover(
 interface Job {
   readonly records: readonly JournalRecord[];
   readonly bytes: number;
-  /** Whether to start a new segment: `always`, or `toFree` only if that frees disk space. */
+  /** Whether this write starts a new segment. "toFree" means only if that would free disk space. */
   readonly rolls: "always" | "toFree" | undefined;
   readonly resolve: () => void;
   readonly reject: (error: Error) => void;
@@ -133,8 +133,8 @@ class FileJournal implements Journal {
   #writingSinceMs: number | undefined;
   #lastWriteMs = 0;
   /**
-   * True if another frame was written after the last frame with data. That later frame proves to
-   * recovery that the data was synced (invariant 4).
+   * Whether the last write with records has been followed by an empty frame. During recovery, that
+   * frame proves that the write was synced, so damage to it is corruption and not a torn write.
    */
   #isAttested = true;
   #cancelAttestation: (() => void) | undefined;

@@ -112,7 +112,10 @@ export class Segments {
     return this.hasNext && (this.#active?.segment.header.sizeBytes ?? 0) > firstSegmentBytes;
   }
 
-  /** The record that announces the preallocated next segment, if it still has to be written. */
+  /**
+   * Returns the `next` record that notes the preallocated segment's existence in the active one.
+   * Empty if no segment is preallocated or the record has already been written.
+   */
   get announcement(): readonly JournalRecord[] {
     if (this.#next === undefined || this.#active?.segment.isNextAnnounced !== false) return [];
     return [{ type: "next", startOffset: this.#next.segment.header.startOffset }];

@@ -36,7 +36,9 @@ export type Position = Branded<"Position">;
 /** Maximum number of commands in one log entry. A `Position` cannot encode more. */
 export const maxCommandsPerEntry = 1024;
 
-/** The position of the command at `place` (0 … 1,023) of the entry at log index `index`. */
+/**
+ * Combines a Raft log index and a command's index within that entry (0 … 1,023) into one number.
+ */
 export function positionOf(index: number, place: number): Position {
   return (index * maxCommandsPerEntry + place) as Position;
 }

@@ -1,4 +1,4 @@
-/** Keeps peers from flooding the log. */
+/** Rate-limits log messages, so that remote peers cannot flood the log by provoking errors. */
 import type { Logger } from "./logger.ts";
 
 const linesPerMinute = 100;

@@ -1,6 +1,6 @@
 /**
- * S3's size limits, and the encodings of names and symlink targets whose length they restrict.
- * Shared by masters and workers.
+ * S3's size limits, and the encodings of file names and symlink targets in S3. Masters and workers
+ * share this module so that they agree on which names fit the limits.
  */
 import { isUtf8 } from "node:buffer";
 

@@ -21,7 +21,7 @@ export const maxBytes = 1024 * 1024;
 
 /** A libuv stream on a descriptor. Node's public API only offers it for pipes and sockets. */
 interface StreamHandle {
-  /** 0, or a negative errno. */
+  /** Attaches the stream to a descriptor. Returns 0 or a negative errno. */
   open(descriptor: number): number;
 }
 

@@ -2,7 +2,10 @@
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 
 export interface CLibrary {
-  /** Binds a C declaration. Each variadic argument must be preceded by its type name. */
+  /**
+   * Returns a callable function for a C prototype. When calling a variadic function, pass the name
+   * of each variadic argument's C type before its value.
+   */
   declare(declaration: string): (...args: unknown[]) => number;
   /** Returns the errno of the last call. */
   errno(): number;

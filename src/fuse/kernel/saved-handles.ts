@@ -65,8 +65,8 @@ export class SavedHandles {
   }
 
   /**
-   * Reopens the handles of the previous serving process. Those in `failed` lost a write while no
-   * process served the mount, so every later call on them fails.
+   * Reopens the handles that were open before the mount process restarted. `failed` lists those
+   * that lost a write during the restart; every later call on them fails.
    */
   async reopenAll(
     failed: readonly number[],
@@ -90,9 +90,9 @@ export class SavedHandles {
     const refresh = () => this.#refresh(handle);
     if (body.kind === "write" && !body.isSynchronous) return this.#writing(handle, serve);
     if (kind === "write" || kind === "fallocate" || kind === "setattr") {
-      // Save the handle as clean only after the reply is sent. If this process crashed before
-      // replying, the kernel would resend the request, and on a clean handle an append would be
-      // applied twice.
+      // Clear the handle's saved dirty flag only after the reply is sent. If this process crashes
+      // before replying, the kernel resends the request. The flag makes the next process fail that
+      // request instead of applying an append twice.
       return this.#writing(handle, serve).finally(() => setImmediate(refresh));
     }
     if (kind === "flush" || kind === "fsync") return serve().finally(refresh);
@@ -103,7 +103,10 @@ export class SavedHandles {
     return serve();
   }
 
-  /** Returns the handle already opened for a FUSE request that is resent after a restart. */
+  /**
+   * Returns the handle that a FUSE request opened, if any. Used when the kernel resends an open
+   * after a restart.
+   */
   openedBy(request: number): number | undefined {
     return [...this.#open].find(([, { saved }]) => saved.request === request)?.[0];
   }

@@ -74,7 +74,7 @@ type BodyOf<K extends Body["kind"]> = Extract<Body, { kind: K }>;
 
 const done: KernelResponse = { reply: emptyReply };
 
-/** Dummy handle for opens by the `PageDropper`. */
+/** Dummy handle returned when `PageDropper` opens a file only to invalidate its cached pages. */
 const dropperHandle = 0;
 const uncached: Lifetimes = { nameMs: 0, attributesMs: 0 };
 
@@ -463,8 +463,9 @@ export class Service {
     if (typeof backing !== "number") {
       const open = this.#openFlags(handle, flags);
       if (backing === "cached") return openReply(handle, open);
-      // This open used an outdated node id, so it does not refresh the pages cached under the
-      // inode's current node id. Mark those as invalid, so that the next open drops them.
+      // The kernel keeps a page cache per node id, and this open used an old node id of the inode.
+      // The pages under the current id were therefore not refreshed, so make the next open drop
+      // them.
       this.#pages.forget(node);
       this.#direct.add(handle);
       return openReply(handle, open | openFlag.directIo);
@@ -474,8 +475,9 @@ export class Service {
   }
 
   /**
-   * Opens a node that the kernel may have found through a cached name. If the file has been
-   * unlinked, ESTALE forces a new lookup, because another client may have replaced it.
+   * Opens a file by node id. The kernel may have taken the id from a stale dentry. If the file has
+   * been unlinked, fails with ESTALE, so that the kernel looks the name up again and finds any file
+   * that another client has put in its place.
    */
   async #openNamed(header: Header, flags: number): Promise<number> {
     const { node, pid } = header;

@@ -8,7 +8,10 @@ import type { SavedEntries } from "../saved-state.ts";
  */
 export const handoverVersion = 1;
 
-/** Descriptors that a serving process inherits. */
+/**
+ * File descriptors that the supervisor passes to the FUSE server process: the channel for saving
+ * its state, and /dev/fuse.
+ */
 export const inheritedDescriptor = { state: 4, device: 5 } as const;
 
 export interface Serving {
@@ -36,5 +39,8 @@ export type ToSupervisor =
   /** The mount is stopping, so the supervisor must not start a successor. */
   | { readonly kind: "stopping" }
   | { readonly kind: "handedOver"; readonly requests: Backlog["requests"] }
-  /** Starting or handing over failed. After a failed handover the process keeps serving. */
+  /**
+   * The process failed to start, or failed to hand the mount over to a new process. In the second
+   * case it keeps serving the mount.
+   */
   | { readonly kind: "failed"; readonly message: string };

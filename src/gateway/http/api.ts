@@ -1,4 +1,4 @@
-/** What a route module works with: the typed router, and the caller of each request. */
+/** Types shared by the REST routes: the router, and the authentication fields of each request. */
 import type { IncomingMessage, Server, ServerResponse } from "node:http";
 import type { FastifyBaseLogger, FastifyInstance } from "fastify";
 import type { ZodTypeProvider } from "fastify-type-provider-zod";
@@ -20,16 +20,21 @@ export type Api = FastifyInstance<
 
 declare module "fastify" {
   interface FastifyRequest {
-    /** Acts with the caller's token. It is valid until the handler's promise settles. */
+    /** A Weir client authenticated as the HTTP caller. Usable only until the handler finishes. */
     client: WeirClient;
-    /** The caller. Leave authorization to the masters wherever they are involved. */
+    /**
+     * The authenticated user. Routes that call the masters should leave permission checks to them.
+     */
     user: Exclude<Principal, { kind: "certificate" }>;
     /** The verified token; empty with `security.insecure`. */
     token: string;
   }
 
   interface FastifyContextConfig {
-    /** Serve the route without a quorum too. Its handler must then use short timeouts. */
+    /**
+     * Marks a route that is served even when the masters have no quorum. It must use short
+     * timeouts.
+     */
     health?: boolean;
     /** Take the token from the form field `token` instead of the Authorization header. */
     tokenInForm?: boolean;

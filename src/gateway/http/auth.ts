@@ -1,4 +1,4 @@
-/** Authenticates API requests, and lends each handler the client of its caller. */
+/** Authenticates API requests and gives each handler a Weir client that acts as the caller. */
 import type { FastifyRequest } from "fastify";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { insecurePrincipal } from "../../security/principal.ts";
@@ -6,7 +6,7 @@ import type { Gateway } from "../context.ts";
 import type { Api } from "./api.ts";
 import { refuseForeignPages } from "./browser-policy.ts";
 
-/** Protects all routes that are added to `api` afterwards. */
+/** Requires authentication on all routes that are added to `api` after this call. */
 export function requireCaller(api: Api, gateway: Gateway): void {
   const { clients, quorum } = gateway;
   api.decorateRequest("client");
@@ -27,7 +27,8 @@ export function requireCaller(api: Api, gateway: Gateway): void {
     route.handler = async function (request, reply) {
       if (tokenInForm) await admit(gateway, request, (request.body as { token?: string }).token);
       refuseIgnoredCondition(request);
-      // The idle timeout is meant for a stalled peer, not for one that waits for a slow operation.
+      // On an idle timeout, disconnect only if the HTTP client has stopped sending or receiving.
+      // Keep the connection if it is merely waiting for a slow handler.
       reply.raw.on("timeout", () => {
         if (!request.raw.complete || reply.raw.writableLength > 0) reply.raw.destroy();
       });
@@ -35,7 +36,8 @@ export function requireCaller(api: Api, gateway: Gateway): void {
         request.client = client;
         return await handler.call(this, request, reply);
       });
-      // A change is awaited even without a quorum, because it may still take effect.
+      // If the masters lose their quorum, fail reads at once. Keep waiting for writes, because they
+      // may still be committed.
       const isRead = request.method === "GET" || request.method === "HEAD";
       if (health || !isRead) return result;
       return quorum.unlessLost(result).catch((error: unknown) => {
@@ -46,7 +48,10 @@ export function requireCaller(api: Api, gateway: Gateway): void {
   });
 }
 
-/** A caller who makes a change conditional must never get an unconditional one. */
+/**
+ * Rejects headers such as `If-Match` on write routes that do not support them. Ignoring the header
+ * would apply the change without checking the caller's precondition.
+ */
 function refuseIgnoredCondition({ method, headers, routeOptions }: FastifyRequest): void {
   if (method === "GET" || routeOptions.schema?.headers !== undefined) return;
   const name = ["if-match", "if-none-match", "if-unmodified-since"].find((each) => each in headers);

@@ -17,14 +17,17 @@ export function lastModifiedOf({ mtime }: FileStatus): string {
   return new Date(Math.min(Math.max(mtime.sec * 1000, 0), Date.now())).toUTCString();
 }
 
-/** Returns whether `If-Match` or `If-Unmodified-Since` accepts the file, which may be missing. */
+/**
+ * Returns whether the `If-Match` or `If-Unmodified-Since` precondition holds. `file` is undefined
+ * if it does not exist.
+ */
 export function isExpected(headers: IncomingHttpHeaders, file: FileStatus | undefined): boolean {
   const { "if-match": tags, "if-unmodified-since": date = "" } = headers;
   if (tags !== undefined) return isListed(tags, file);
   return !(file !== undefined && file.mtime.sec * 1000 > Date.parse(date));
 }
 
-/** Returns whether `If-None-Match` names the file. It uses the weak comparison. */
+/** Returns whether `If-None-Match` matches the file's ETag, ignoring any weak (`W/`) prefix. */
 export function isExcluded(headers: IncomingHttpHeaders, file: FileStatus | undefined): boolean {
   return isListed(headers["if-none-match"]?.replaceAll('W/"', '"') ?? "", file);
 }
@@ -50,7 +53,7 @@ export function rangeOf(
 ): ReadRange | "unsatisfiable" | undefined {
   if (!/^bytes=/i.test(range)) return undefined;
   if (validator !== undefined && validator !== etagOf(file)) return undefined;
-  // A suffix that is longer than the file selects all of it.
+  // `bytes=-N` requests the last N bytes. If the file is shorter than that, return all of it.
   const suffixBytes = Number(/=-(\d+)$/.exec(range)?.[1]);
   const ranges = parseRange(file.size, suffixBytes > file.size ? "bytes=0-" : range);
   if (ranges === -1) return "unsatisfiable";

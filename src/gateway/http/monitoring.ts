@@ -14,7 +14,8 @@ export function serveMonitoring(app: FastifyInstance, monitor: Monitor): void {
   if (monitor.metrics === undefined) return;
   const observe = httpObserver(monitor.metrics);
   app.addHook("onResponse", ({ method, routeOptions: { url: route } }, reply, done) => {
-    // Probes and scrapes would distort the error rate of a quiet gateway.
+    // Do not count health probes and metric scrapes. They would dilute the error rate of real
+    // requests.
     if (!monitorPaths.some((path) => path === route)) {
       observe({ method, route, status: reply.statusCode, durationMs: reply.elapsedTime });
     }

@@ -19,14 +19,14 @@ const character = [
 /** A real U+FFFD that would be mistaken for an escape is escaped itself, byte by byte. */
 const nonAscii = new RegExp(`(?!${escaped.source})(?:${character})|[\\x80-\\xff]`, "g");
 
-/** Converts a path or name from the client for a response. */
+/** Converts an internal path or name (latin1 bytes) to the Unicode form used in API responses. */
 export function toApiPath(bytes: string): string {
   return bytes.replace(nonAscii, (match) =>
     match.length > 1 ? toText(match) : `\ufffd${match.charCodeAt(0).toString(16).toUpperCase()}`,
   );
 }
 
-/** Converts a path or name from a request for the client. Reverses `toApiPath`. */
+/** Converts a Unicode path or name from an API request to latin1 bytes. Reverses `toApiPath`. */
 export function fromApiPath(text: string): string {
   return fromText(text).replace(escaped, byteOfHex);
 }

@@ -14,7 +14,7 @@ interface Entry<T> extends Node {
   readonly item: T;
 }
 
-/** A candidate for the next item of an iteration. */
+/** A node of the temporary heap that iteration uses to visit the items in sorted order. */
 interface Next<T> extends Node {
   readonly place: Entry<T>;
 }

@@ -15,9 +15,9 @@ const retryMs = 20;
 const newline = 0x0a;
 
 /**
- * `process.stdout` or `process.stderr`. We write to the descriptor directly, because errors on the
- * stream would be uncaught exceptions. Callers still pass the stream: when Node creates it, a pipe
- * becomes non-blocking, so a stalled reader cannot block this process.
+ * `process.stdout` or `process.stderr`. Only its descriptor is used, because write errors on the
+ * stream would be uncaught exceptions. We take the stream instead of a number because accessing it
+ * makes Node set a pipe to non-blocking mode, so a stalled reader cannot block this process.
  */
 interface Descriptor {
   readonly fd: number;

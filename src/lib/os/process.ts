@@ -54,7 +54,7 @@ export function stopOnSignals(options: {
   stop: () => Promise<void>;
   /** Time limit of `stop`; 4.5 s by default. */
   limitMs?: number;
-  /** Told when the stop begins, so that the readiness check fails. */
+  /** Its `isStopping` flag is set when shutdown begins, which makes the readiness probe fail. */
   monitor?: { isStopping: boolean };
   logger: Logger;
   operation: string;

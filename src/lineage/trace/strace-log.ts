@@ -8,7 +8,7 @@ export type FileEvent =
       readonly path: string;
     }
   /**
-   * `fail` is a failed system call. `inspect` is a successful one of no other kind, such as
+   * `fail` is any failed system call. `inspect` is any other successful call on a path, such as
    * stat(2). Both are logged only when strace runs with `rerunOptions`.
    */
   | { readonly kind: "inspect" | "fail"; readonly path: string }

@@ -59,7 +59,9 @@ export interface RestoreOptions {
   readonly logger: Logger;
   /** Restores even if the cluster secret cannot decrypt the UFS credentials. */
   readonly newSecret?: boolean | undefined;
-  /** The backup is read twice: to verify it, and to install it. */
+  /**
+   * Progress callback. It counts each byte twice, as the backup is first verified, then installed.
+   */
   readonly onRead?: OnRead;
 }
 
@@ -223,7 +225,8 @@ async function endSessions(
   machine: MachineHost,
   term: number,
 ): Promise<number> {
-  // No leader is running that could revoke a directory lease that blocks a command.
+  // End the directory leases first. They could block the commands below, and there is no leader to
+  // revoke them during a restore.
   for (const session of leaseSummaryOf(metastore).sessions) {
     await machine.apply([commandEntry(metastore, term, [{ kind: "endDirectoryLeases", session }])]);
   }

@@ -119,7 +119,10 @@ interface Head {
   readonly pages: AsyncIterator<readonly KeyValue[]>;
   page: readonly KeyValue[];
   place: number;
-  /** The first id in the current row's key. Rows of different ranges are merged in this order. */
+  /**
+   * The id that follows the table prefix in the current row's key, such as an inode id. It is the
+   * sort key for merging the rows of several tables.
+   */
   group: string;
 }
 

@@ -43,7 +43,7 @@ export interface StateCheckOptions {
   readonly holders?: Holders | undefined;
   /** Maximum entries of the garbage collection queue to load at once. Default: 4,000,000. */
   readonly maxGarbage?: number;
-  /** Number of hash buckets in the `Relation`. */
+  /** Number of hash buckets used to compare tables with their indexes (see `Relation`). */
   readonly buckets?: number;
 }
 
@@ -295,7 +295,9 @@ function passOver(prefixes: readonly string[], row: CheckPass["row"]): CheckPass
   return { ranges: prefixes.map(prefixRange), row };
 }
 
-/** Returns the first id in a key, by which rows of several ranges are merged. */
+/**
+ * Returns the id that follows a key's table prefix. Rows of several tables are merged by this id.
+ */
 export function groupOf(key: string): string {
   const at = key.indexOf("/") + 1;
   return key.slice(at, at + 8);

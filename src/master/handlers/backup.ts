@@ -39,7 +39,8 @@ async function* backupOf(
   signal: AbortSignal,
 ): AsyncGenerator<BackupItem, void, undefined> {
   const { metastore, clock, name, version } = parts;
-  // Best effort: a backup must also work on a follower, without a quorum and with a full disk.
+  // Ask clients to commit their deferred changes, so that the backup includes them. Ignore
+  // failures, because a backup must also work without a quorum or with a full disk.
   if (parts.leading() !== undefined)
     await treeBarrier(parts, rootInodeId, signal).catch(() => undefined);
   const snapshot = await metastore.snapshot();

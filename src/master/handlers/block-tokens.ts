@@ -31,8 +31,8 @@ import { inodesPerReservation } from "../../rpc/protocol/reserved-inodes.ts";
  */
 const grantsPerToken = 32;
 /**
- * Maximum number of block files that the token of a directory listing covers, so that the token
- * fits in the 64 KiB header of a block message.
+ * A directory listing comes with one read token for its files. It covers at most this many block
+ * files, so that it fits in the 64 KiB header of a block message.
  */
 const grantsPerListing = 768;
 const extentsPerListedFile = 16;
@@ -83,7 +83,10 @@ export function serveBlockTokens(server: RpcServer, parts: MasterParts): void {
   });
 }
 
-/** Returns one grant for each run of unused ids in the reservation that starts at `first`. */
+/**
+ * A client reserves a batch of inode ids, starting at `first`, for files that it will create.
+ * Returns the ranges of ids that are still unused, as permissions to put in a block token.
+ */
 function unusedRanges(
   { metastore }: MasterParts,
   { inode: first, writeId }: BlockFileName,
@@ -149,8 +152,8 @@ export async function listedLayouts(
 }
 
 /**
- * Returns a write token for each command result whose file the session still has a write lease on,
- * and undefined for the other results.
+ * Returns one element per command result: a write token if the session still holds the write lease
+ * on that result's file, and otherwise undefined.
  */
 export function writeTokensOf(
   parts: MasterParts,
@@ -210,8 +213,9 @@ function grantsOf({ status, segments, ufs, blockSizeBytes }: FileLayout): Grant[
 }
 
 /**
- * Names a client in a way that survives the rotation of its credentials. The name includes the
- * cluster id, because a new cluster with the same secret uses the same inode numbers again.
+ * Returns the owner to record in a block token: the client's uid or role, which does not change
+ * when credentials are rotated. The cluster id is included because a new cluster with the same
+ * secret would reuse inode numbers.
  */
 function ownerOf({ metastore }: MasterParts, principal: Principal): string {
   return `${clusterOf(metastore)!.clusterId}/${principal.kind === "token" ? principal.uid : principal.role}`;

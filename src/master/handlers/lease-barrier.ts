@@ -1,6 +1,7 @@
 /**
- * Makes reads wait until exclusive holders have committed what they deferred. Only the leader can
- * recall a lease, so a follower throws `NotLeader` if one is in the way.
+ * A client with an exclusive directory lease may have changes that it has not sent to the masters
+ * yet. This module makes other clients' reads recall the lease and wait for those changes. Only the
+ * leader can recall a lease, so a follower throws `NotLeader` when a recall is needed.
  */
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
@@ -16,10 +17,16 @@ interface Read {
   readonly holder?: SessionId | undefined;
 }
 
-/** An inode, or a function for inodes that can change when a holder commits, such as a path's. */
+/**
+ * The inode being read, or a function that returns the inodes. A function is called again after
+ * each lease recall, since a path may then resolve differently.
+ */
 type Target = InodeId | (() => readonly InodeId[]);
 
-/** Call this after the read barrier. Returns undefined if there is nothing to wait for. */
+/**
+ * Recalls other clients' exclusive directory leases that cover `target`, and waits for their
+ * deferred changes. Returns undefined if there are no such leases. Call it after `readBarrier`.
+ */
 export function leaseBarrier(
   parts: MasterParts,
   request: Read,
@@ -32,14 +39,18 @@ export function leaseBarrier(
   const claims = readClaims(metastore, typeof target === "function" ? target() : [target]);
   const recalls = recallsFor(metastore, claims, holder);
   if (recalls.length === 0) return undefined;
-  // Reads continue while the journal is full. The holder could not commit anything then.
+  // If the journal's disk is full, let the read proceed without the recall. The lease holder could
+  // not commit its changes anyway.
   return recall(parts, recalls, true, call.signal).then(
     () => leaseBarrier(parts, request, target, call),
     undefinedOn("DiskFull"),
   );
 }
 
-/** Calls `read` behind the read barrier and the lease barrier. */
+/**
+ * Calls `read` once this master is as up to date as the request demands, and other clients have
+ * committed their deferred changes to the target.
+ */
 export function withBarriers<T>(
   parts: MasterParts,
   request: Read & { readonly target: Target },
@@ -54,7 +65,10 @@ export function withBarriers<T>(
   );
 }
 
-/** Waits for the commit of everything that was deferred in a subtree before the read barrier. */
+/**
+ * Recalls the exclusive directory leases in a subtree, and waits until their holders have committed
+ * their deferred changes.
+ */
 export async function treeBarrier(
   parts: MasterParts,
   directory: InodeId,

@@ -1,4 +1,6 @@
-/** The RPC handler by which clients have a directory's small files cached before reading them. */
+/**
+ * RPC handler that loads a directory's small files into worker caches before a client reads them.
+ */
 import { WeirError } from "../../lib/errors.ts";
 import { permission } from "../../rpc/posix/access.ts";
 import { maxBulkLoadFiles } from "../../rpc/protocol/bulk-reads.ts";

@@ -95,7 +95,10 @@ export async function leaderProblems(
   return config.security.insecure ? [...problems, insecure] : problems;
 }
 
-/** Returns a problem as an ordinary user may see it, or undefined if its mount is private. */
+/**
+ * Removes the details of a problem that could reveal other users' files. Returns undefined if the
+ * problem concerns a mount that the user cannot access.
+ */
 function redacted(reader: StateReader, user: Caller, problem: Problem): Problem | undefined {
   if (problem.mountId === undefined) return { ...problem, examples: [] };
   const mount = mountOf(reader, problem.mountId);

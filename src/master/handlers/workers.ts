@@ -26,9 +26,9 @@ import { hasRole } from "../../security/principal.ts";
 /** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a dead one. */
 const maxWaitMs = 5000;
 /**
- * How long a heartbeat waits for tasks when its response will allow the worker to evict replicas.
- * With no wait, the worker could be starved of tasks: as long as an abandoned write stream keeps
- * such a replica open, every heartbeat reports it again.
+ * Shortened long poll for a heartbeat whose response allows the worker to evict replicas. It is not
+ * 0, because that would skip task delivery, and the case can recur on every heartbeat while an
+ * abandoned write stream keeps such a replica open.
  */
 const releaseWaitMs = 10;
 
@@ -54,7 +54,8 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     }
     const [result] = await proposer.propose([{ kind: "registerWorker", ...command }], signal);
     const worker = unwrap(result!, `Cannot register worker "${request.uuid}"`).id as WorkerId;
-    // The worker uses the term to ignore earlier leaders, which may not know its dirty replicas.
+    // Return the Raft term, so that the worker can ignore deposed leaders. They may not know which
+    // of its replicas hold unpersisted data.
     const term = leadership.leaderTerm?.term;
     if (term === undefined) {
       const reason = "this master is no longer the leader";
@@ -94,8 +95,8 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
         ...released.filter((each) => isReleased(parts, beat.worker, each)),
         ...newlyReleased(parts, beat.worker),
       ],
-      // Only a limited number of workers may send a full block report at once. Ask again, because
-      // another worker may have finished during the long poll.
+      // Whether the worker may send its full block report now; only a few may do so at once. Check
+      // again here, because another worker may have finished during the long poll.
       slot: hasSlot || registry.takeSlot(beat),
       writebackLeaseMs: Math.floor(config.master.workerTimeoutMs * writebackLeasePart),
       cancelled: parts.leading()?.dispatcher.cancelledOf(beat.worker) ?? [],
@@ -187,7 +188,10 @@ function newlyReleased(parts: MasterParts, worker: WorkerId): BlockFileName[] {
   return released.filter((each) => isReleased(parts, worker, each));
 }
 
-/** Whether a worker may evict a block file: it is persisted, held elsewhere or reclaimed. */
+/**
+ * Returns whether a worker may evict a block file: its data is in the UFS, another worker is
+ * responsible for retaining it, or no file uses it any more.
+ */
 function isReleased(
   parts: MasterParts,
   worker: WorkerId,

@@ -1,4 +1,7 @@
-/** The leader's service that waits for recalled directory leases and revokes overdue ones. */
+/**
+ * Runs on the leader. Asks clients to give back (recalls) directory leases, waits for them to do
+ * so, and revokes the leases that are not returned in time.
+ */
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
@@ -20,7 +23,7 @@ import type { RecallTimers } from "./recall-timers.ts";
 const checkIntervalMs = 100;
 
 export class LeaseRecalls {
-  /** Totals of this leader term. */
+  /** Number of leases recalled and revoked since this master became leader. */
   readonly counts = { recalled: 0, revoked: 0 };
   readonly #context: LeaderContext;
   readonly #timers: RecallTimers;
@@ -40,7 +43,10 @@ export class LeaseRecalls {
     return this.#waiting.size;
   }
 
-  /** Must be called after each log entry, with the recalls that it recorded. */
+  /**
+   * Call after applying each log entry. Wakes waiting requests and starts a timeout for each lease
+   * recall in the entry.
+   */
   applied(recalls: readonly LeaseRecall[] = []): void {
     if (this.#waiting.size > 0) this.#wake();
     if (recalls.length === 0) return;
@@ -49,21 +55,28 @@ export class LeaseRecalls {
     this.#run();
   }
 
-  /** Resolves when these recorded recalls are answered or enforced, or the leader term ends. */
+  /**
+   * Waits until the holders have complied with these recalls, the leases have been revoked, or this
+   * master stops leading. The recalls must already be in the Raft log.
+   */
   untilAnswered(recalls: readonly LeaseRecall[]): Promise<void> {
     const open = [...recalls];
     if (this.#isOver(open)) return Promise.resolve();
     return new Promise((resolve) => this.#waiting.add({ open, resolve }));
   }
 
-  /** Records recalls and then waits like `untilAnswered`. @throws WeirError as `propose` */
+  /**
+   * Commits lease recalls to the Raft log, and waits until the holders comply or lose their leases.
+   * @throws WeirError if the recalls cannot be committed
+   */
   async recall(recalls: readonly LeaseRecall[], isContended: boolean): Promise<void> {
     const { reader } = this.#context;
     await this.#record(
       recalls.filter((each) => leaseOf(reader, each)?.recall === undefined),
       isContended,
     );
-    // A lease that was acquired again in the meantime was recalled under its new id.
+    // Look up each lease again before waiting. If the client reacquired it in the meantime, the
+    // recall was recorded under the new lease's id.
     await this.untilAnswered(
       recalls.flatMap((each) => {
         const lease = leaseOf(reader, each);
@@ -83,7 +96,8 @@ export class LeaseRecalls {
   async #propose(command: Command): Promise<number | undefined> {
     const { propose, leaderTerm } = this.#context;
     const [result] = await propose([command], leaderTerm.signal).catch((error: unknown) => {
-      // The proposer reports an aborted wait as a timeout, which a waiting reader would not retry.
+      // If leadership was lost, throw that error. `propose` reports it as a timeout, which the
+      // client would not retry on the new leader.
       leaderTerm.signal.throwIfAborted();
       throw error;
     });
@@ -98,7 +112,10 @@ export class LeaseRecalls {
     }
   }
 
-  /** Removes answered recalls from the end of `open`, so that each is examined about once. */
+  /**
+   * Returns whether all recalls in `open` have completed, or leadership was lost. Pops completed
+   * recalls, so that later calls do not check them again.
+   */
   #isOver(open: LeaseRecall[]): boolean {
     const { reader, leaderTerm } = this.#context;
     if (leaderTerm.signal.aborted) return true;
@@ -106,7 +123,7 @@ export class LeaseRecalls {
     return open.length === 0;
   }
 
-  /** Runs the periodic check for as long as any recall is open. */
+  /** Starts the loop that revokes overdue leases. It runs while any recall is outstanding. */
   #run(): void {
     if (this.#isRunning) return;
     this.#isRunning = true;
@@ -124,7 +141,8 @@ export class LeaseRecalls {
   async #step(): Promise<void> {
     const { reader, logger } = this.#context;
     if (!this.#hasTakenOver) {
-      // Recalls that came in a snapshot, or before a restart, have no timer yet.
+      // On the first run, start timeouts for all outstanding recalls in the metastore. Those loaded
+      // from a snapshot or recorded before a restart have none yet.
       for await (const [key, value] of keysOf(reader, directoryLeasesRange)) {
         this.#timers.seen(openRecalls(decode(directoryLeases, value, key)));
       }

@@ -15,12 +15,12 @@ export interface Inspection {
   readonly reader: StateReader;
   readonly layouts: Layouts;
   readonly recovery: RecoveryService;
-  /** Pauses when the time budget is spent, and throws when the call is cancelled. */
+  /** Yields to the event loop if this request has run for too long. Throws if it was cancelled. */
   readonly rest: () => Promise<void>;
 }
 
 const idsPerPage = 500;
-/** Bounds the search for a user's jobs among those of other users. */
+/** Maximum number of jobs scanned per request, including those that the user may not see. */
 const maxExamined = 50_000;
 const maxCommandLength = 120;
 
@@ -51,7 +51,7 @@ export async function jobStatuses(
     jobs.push({
       node: nodeOf(reader, viewer, id, record),
       condition: await conditionOf(inspection, id, record),
-      // The round trip replaces half of a surrogate pair at the cut.
+      // Truncation may split a surrogate pair. Converting to UTF-8 and back makes the string valid.
       command: Buffer.from(record.job.argv.join(" ").slice(0, maxCommandLength)).toString(),
       worker: (record.running ?? record.attempts.at(-1))?.worker,
     });

@@ -27,11 +27,15 @@ const features =
   initFlag.initExtended;
 
 /*
- * Deliberately off: FUSE_WRITEBACK_CACHE hides other clients' appends, FUSE_AUTO_INVAL_DATA drops
- * pages after our own writes, and FUSE_EXPORT_SUPPORT needs lookups of "..".
+ * These features are deliberately left off:
+ * - FUSE_WRITEBACK_CACHE would hide other clients' appends.
+ * - FUSE_AUTO_INVAL_DATA would drop cached pages after this mount's own writes.
+ * - FUSE_EXPORT_SUPPORT would require us to support lookups of "..".
  */
 
-/** Without these flags, the kernel handles locks locally. */
+/**
+ * Flags that make the kernel send file locks to Weir instead of handling them on this host only.
+ */
 const locks = initFlag.posixLocks | initFlag.flockLocks;
 
 /** Limit and congestion threshold for background requests such as read-ahead. */

@@ -31,7 +31,7 @@ export interface KernelResponse {
 export interface Lifetimes {
   readonly nameMs: number;
   readonly attributesMs: number;
-  /** Returns the TTL of a regular file's attributes, which are about to be sent. Default: 0. */
+  /** Returns how long the kernel may cache these attributes of a regular file. Default: 0. */
   readonly fileMsOf?: ((status: FileStatus) => number) | undefined;
   /** Returns the generation number that goes into the inode's FUSE node id. Default: 0. */
   readonly generationOf?: ((inode: InodeId) => number) | undefined;
@@ -68,8 +68,9 @@ export function bytesReply(bytes: Uint8Array): Buffer {
 }
 
 /**
- * Returns how long the kernel may cache attributes. A regular file needs a lease, because OPEN
- * cannot refresh the size and a stale size would truncate reads.
+ * Returns how long the kernel may cache attributes. For a regular file this is 0 unless a lease
+ * keeps other clients from changing it: an OPEN reply cannot update the cached size, and a stale
+ * size would cut reads short.
  */
 function attributesMsOf(status: FileStatus, { attributesMs, fileMsOf }: Lifetimes): number {
   return status.kind === "file" ? (fileMsOf?.(status) ?? 0) : attributesMs;

@@ -73,7 +73,8 @@ export function dataJobOf(treeOp: TreeOpInfo): DataJob {
 
 export function progressOf(progress: TreeOpInfo | DataPolicyRun) {
   const { state, scanned, done, failed, movedBytes = 0 } = progress;
-  // Removals and attribute changes apply to every entry, so the master counts no matches.
+  // Recursive remove, chmod and chown have no filter, so the master does not count matches for
+  // them. Report every processed entry as matched.
   const matched = Math.max(progress.matched, done + failed);
   return {
     ...{ state, scanned, matched, done, failed, movedBytes },

@@ -1,4 +1,7 @@
-/** Routes for path policies and for data policies. */
+/**
+ * Routes for path policies (pins, TTLs, quotas and so on) and for data policies (rules that migrate
+ * files between the layers of a union mount).
+ */
 import { setPolicy } from "../../../client/admin/policy-parts.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import type { InodeId } from "../../../lib/ids.ts";

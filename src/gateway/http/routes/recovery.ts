@@ -98,8 +98,8 @@ export function recoveryRoutes(api: Api): void {
 }
 
 /**
- * Waits for jobs until `waitMs` has passed or the caller disconnects, and then returns undefined.
- * The jobs continue either way.
+ * Returns the result of `wait`, or undefined if `waitMs` passes or the HTTP client disconnects
+ * first. The jobs being waited for keep running in either case.
  */
 export async function waitFor<T>(
   reply: FastifyReply,

@@ -21,7 +21,10 @@ export function statsRoutes(api: Api, { config }: Gateway): void {
     ({ client, query }) => clusterStats(client.masters, query),
   );
 
-  /** A dead master cannot state its URL, but must stay a target so that Prometheus alerts. */
+  /**
+   * Remember each process's last metrics URL. A dead master no longer reports one, but must remain
+   * a scrape target so that Prometheus can alert on it.
+   */
   let urls = new Map<string, string | undefined>();
   api.get(
     "/prometheus/targets",
@@ -36,7 +39,8 @@ export function statsRoutes(api: Api, { config }: Gateway): void {
     },
     async ({ client }) => {
       const processes = await client.processes.list();
-      // After an error Prometheus keeps its targets, whereas an empty list would remove them.
+      // If no master responds, fail the request. Prometheus then keeps its previous targets,
+      // whereas an empty list would remove them all.
       if (!processes.some(({ isUp }) => isUp)) {
         throw new WeirError("Unavailable", "Cannot list the scrape targets: no master responds");
       }

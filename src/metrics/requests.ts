@@ -12,7 +12,7 @@ interface Call {
 /** Returns a function for the `onOutcome` hook of an RPC server. */
 export function rpcObserver(metrics: Metrics): (call: Call) => void {
   const durations = metrics.histogram("weir_rpc_duration_seconds");
-  // rate() misses the first event of a series that does not start at zero.
+  // Export these counters as 0 from the start, or Prometheus's rate() would miss the first error.
   const errors: Record<string, number> = { Internal: 0, Unauthenticated: 0 };
   metrics.collect("weir_rpc_errors_total", () => errors);
   return ({ method, receivedMs, result }) => {

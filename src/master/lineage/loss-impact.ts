@@ -15,12 +15,16 @@ import { RecoverySurvey } from "./recovery-survey.ts";
 const maxFiles = 20_000;
 const maxExamples = 100;
 
-/** Returns the files and jobs of all users, so only admins may see the result. */
+/**
+ * Returns the files that would be lost or recomputed if `worker` died, and the jobs to rerun. The
+ * result covers all users, so only admins may see it.
+ */
 export async function lossImpactOf(
   { reader, layouts, rest }: Inspection,
   worker: WorkerId,
 ): Promise<LossImpact> {
-  // Planning stops at these files and jobs. Otherwise a chain of jobs would take quadratic time.
+  // Remember the files found unrecoverable and the jobs already planned, so that later files do not
+  // traverse them again. A long chain of jobs would otherwise take quadratic time.
   const unrecoverable = new Set<InodeId>();
   const steps = new Map<LineageId, LineageNode>();
   const survey = new RecoverySurvey({

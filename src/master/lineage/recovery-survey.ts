@@ -74,7 +74,10 @@ export class RecoverySurvey {
     return { isWhole: steps.length === 0 && joined.length === 0, steps, joined };
   }
 
-  /** Returns whether the file needs recomputing. `first` is its first layout page, if known. */
+  /**
+   * Returns whether the file needs recomputing. `first` is the start of its layout (block
+   * locations), if the caller has already fetched it.
+   */
   async isMissing(inode: InodeId, first?: FileLayout): Promise<boolean> {
     const found = inodeOf(this.#reader, inode);
     if (found === undefined || isUncomputed(this.#reader, found)) return true;
@@ -129,7 +132,7 @@ export class RecoverySurvey {
         continue;
       }
       if (nodes.has(id)) continue;
-      // If an attempt is already running, it has its inputs, so they need not be recovered.
+      // A job that is already running has its inputs, so they need not be recovered.
       const inputs = record.running === undefined ? record.inputs : [];
       nodes.set(id, {
         id,

@@ -117,7 +117,7 @@ class LevelMetastore implements Metastore {
   #installing: Promise<void> | undefined;
   /** Once set, new operations are rejected. */
   #closing: Promise<void> | undefined;
-  /** Replaced databases that will be deleted when their readers finish. */
+  /** Pending deletions of databases that a snapshot has replaced. Each waits for its readers. */
   readonly #retiring = new Set<Promise<void>>();
 
   constructor(
@@ -247,8 +247,8 @@ class LevelMetastore implements Metastore {
   }
 
   add<T>(schema: Schema<T>, key: string, value: T): void {
-    // Skip the cache lookup. The key has never been used, so a cached entry for it can only say
-    // that the row is absent, and may be replaced.
+    // `add` is only for keys that have never been written, so skip reading the old row. At most,
+    // this replaces a cached "not found" entry.
     checkKey(key);
     const cell = new Cell(key);
     const { weight } = cell;
@@ -293,15 +293,17 @@ class LevelMetastore implements Metastore {
   }
 
   /**
-   * Returns a range's on-disk rows, preceded by the last live row in [since, from). Reads
-   * backwards, and returns undefined if the range has more than `max` rows.
+   * Returns the on-disk rows in [from, to), plus the nearest earlier row that is not deleted,
+   * looking back no further than the key `since`. Gives up and returns undefined after more than
+   * `max` rows.
    */
   async #withPrecedingRow(
     { from, to }: KeyRange,
     since: string,
     max = Number.MAX_SAFE_INTEGER,
   ): Promise<KeyValue[] | undefined> {
-    // Capture the overlay and open the cursor with no await in between, for a consistent view.
+    // Read the unflushed changes and open the LevelDB cursor with no await in between, so that a
+    // flush cannot make them inconsistent.
     const generations = this.#overlay.generations();
     const last = lastLiveKey(generations, this.#newest, { from: since, to: from });
     const between = { from: last ?? since, to: from };

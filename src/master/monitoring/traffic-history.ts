@@ -9,18 +9,21 @@ import { trafficOf, type TrafficReport, type TrafficSample } from "../../rpc/pro
 
 const secondMs = 1000;
 const historyMs = 300_000;
-/** A second is published this long after its end, when the reports about it have arrived. */
+/** How long after its end a one-second sample becomes readable. This lets all reports arrive. */
 const settleMs = 1200;
 /**
- * Processes report when their clocks reach a full second. An overlap below this share of the
- * largest one is only their latency, and is ignored to keep related counts in the same sample.
+ * A report should cover whole seconds, but network latency shifts it slightly into the next one. An
+ * overlap smaller than this fraction of the report's largest overlap is ignored, so that counts
+ * from the same second stay in one sample.
  */
 const minOverlap = 1 / 4;
 
 export class TrafficHistory {
   readonly #samples = new Map<number, TrafficSample>();
 
-  /** Adds the traffic of the `spanMs` before `nowMs`, which is wall-clock time. */
+  /**
+   * Adds a process's traffic report, spread over the `spanMs` that end at wall-clock time `nowMs`.
+   */
   add(report: TrafficReport, nowMs: number, unpersistedBytes: number): void {
     const spanMs = Math.max(1, report.spanMs);
     const keptMs = Math.min(spanMs, historyMs);
@@ -54,7 +57,7 @@ export class TrafficHistory {
   }
 }
 
-/** Returns the seconds, by their end times, that overlap [fromMs, toMs). */
+/** Splits [fromMs, toMs) into one-second buckets. Returns each bucket's end time and overlap. */
 function overlapsOf(fromMs: number, toMs: number): { timeMs: number; overlapMs: number }[] {
   const overlaps = [];
   for (let startMs = fromMs - (fromMs % secondMs); startMs < toMs; startMs += secondMs) {

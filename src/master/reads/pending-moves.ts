@@ -35,7 +35,7 @@ export class PendingMoves {
     this.#ready.catch(() => undefined);
   }
 
-  /** Renames of files and directories, in the order of their ids. */
+  /** Returns a mount's renames that have not reached the UFS yet, in the order they were queued. */
   renamesOf(mount: MountId): readonly WritebackOp[] {
     return [...(this.#moves.get(mount)?.values() ?? [])]
       .filter(({ action }) => action.kind === "rename")

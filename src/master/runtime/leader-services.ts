@@ -135,7 +135,8 @@ export class LeaderServices {
       ...shared,
       moveOf: (mount, path) => {
         const move = moves.moveOf(mount, path);
-        // A listing has to wait for this operation.
+        // The UFS directory cannot be listed until this rename or delete is written back, so stop
+        // delaying write-back.
         if (move !== undefined) pacer.hurry();
         return move;
       },
@@ -325,8 +326,8 @@ export class LeaderServices {
   }
 
   /**
-   * Ends the delays of write-back, because somebody waits for one file or for all of them. Returns
-   * the operations that were delayed.
+   * Starts the delayed write-back of `inode`, or of all files, because a client is waiting for it.
+   * Returns the ids of the operations that had been delayed.
    */
   hurryWriteback(inode?: InodeId): WritebackOpId[] {
     return [...this.#writebackDelay.flush(inode).map(({ id }) => id), ...this.#pacer.hurry()];

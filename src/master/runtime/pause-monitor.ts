@@ -29,7 +29,7 @@ export class PauseMonitor {
   readonly #clock: Clock;
   readonly #waits: CpuWaits;
   /**
-   * The recent measurement windows, oldest first. A pause is recorded in the one in which it began.
+   * The recent measurement intervals, oldest first. A pause counts towards the one where it began.
    */
   readonly #windows: Window[] = [];
   #askedMs = Number.NEGATIVE_INFINITY;

@@ -122,7 +122,10 @@ export interface AppliedEntry {
   readonly positions: readonly Position[];
   /** Per request, whether it was a duplicate served from the response cache. */
   readonly replayed: readonly boolean[];
-  /** Per request that directory leases have blocked, the recalls to await before it is repeated. */
+  /**
+   * For each request that conflicted with directory leases, the lease recalls that must complete
+   * before it is retried. Undefined for the other requests.
+   */
   readonly blockedBy?: readonly (readonly LeaseRecall[] | undefined)[];
   /** The inodes and directory entries that changed, to be published on the change feed. */
   readonly changes: Changes;
@@ -233,7 +236,10 @@ const leased: CommandResult = {
   detail: "a directory lease is being recalled",
 };
 
-/** Executes a request, or rolls all of it back and recalls the leases that it conflicts with. */
+/**
+ * Executes a request. If it turns out to conflict with other sessions' directory leases, rolls it
+ * back and recalls those leases instead.
+ */
 function executeUnlessLeased(
   scope: RequestScope,
   request: Request,
@@ -259,7 +265,10 @@ function executeAll(scope: RequestScope, request: Request): CommandResult[] {
   return request.atomic ? executeAtomic(scope, request) : executeEach(scope, request);
 }
 
-/** Returns a function that restores the entry's bookkeeping after the state was rolled back. */
+/**
+ * Takes a savepoint of the in-memory change list, usage totals and depth cache. Returns a function
+ * that rolls them back, for use together with a metastore rollback.
+ */
 function markOf({ notes, usage, depths }: RequestScope): () => void {
   const [noted, charged, moved] = [notes.mark(), usage.mark(), depths.mark()];
   return () => {
@@ -371,7 +380,7 @@ const releasingCommands = new Set<Command["kind"]>([
   "releaseLease",
   "unlock",
   "endLockWait",
-  // It skips hidden directories instead of failing.
+  // Also exempt, because this command itself skips the directories that the caller cannot access.
   "acquireDirectories",
 ]);
 

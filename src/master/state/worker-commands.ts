@@ -119,8 +119,9 @@ export function holderGone(context: Context, command: CommandOf<"holderGone">): 
 }
 
 /**
- * Records that a worker has received unpersisted block files and must retain them. For each, it
- * takes the place of at most one lost or draining worker, which may then evict its replica.
+ * Records that a worker has received replicas of unpersisted block files and must retain them. If a
+ * lost or draining worker was retaining one of them, the new worker replaces it, so that the old
+ * replica may be evicted.
  */
 export function addHolder(context: Context, command: CommandOf<"addHolder">): CommandResult {
   const { worker: id, blockFiles } = command;

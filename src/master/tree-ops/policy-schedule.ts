@@ -1,4 +1,7 @@
-/** Starts data policies when they are due. Runs for one leader term; the schedule is replicated. */
+/**
+ * Runs data policies (rules that migrate files between union mount layers) when they are due. Runs
+ * on the leader. The schedule is in the replicated state, so it survives a leader change.
+ */
 import type { DataPolicyId } from "../../lib/ids.ts";
 import type { DataPolicyInfo } from "../../rpc/protocol/namespace.ts";
 import { dataPoliciesOf } from "../state/core/queries.ts";

@@ -1,9 +1,10 @@
 /**
- * Checks a name against the UFS right before it is created or its file is modified, so that an
- * append continues an outside writer's content and O_EXCL sees an outside writer's file.
+ * Checks a name against the UFS just before it is created or its file is modified, to notice
+ * changes made outside Weir. An append then continues from the latest content, and O_EXCL fails if
+ * the file already exists in the UFS.
  *
- * This is best effort. If the UFS or all workers are unavailable the change goes ahead, and
- * conditional write-back keeps it from destroying anything.
+ * This is best effort. If the UFS or all workers are unavailable, the change goes ahead. Write-back
+ * still does not overwrite an outside change, because it uses conditional writes.
  */
 import { type Clock, timeoutSignal } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
@@ -22,9 +23,7 @@ import type { DirectoryLoader } from "./directory-loader.ts";
 
 /** An append skips its UFS check if the file was checked at open less than this long ago. */
 const openIsRecentMs = 1000;
-/**
- * After a UFS check fails, checks on that mount are skipped for this many times as long as it took.
- */
+/** After a UFS check fails, checks on that mount pause for this multiple of its duration. */
 const backoffFactor = 4;
 /** Maximum hard links to check at open. Write-back detects outside changes to the others. */
 const maxCheckedLinks = 16;
@@ -92,14 +91,20 @@ export class Revalidation {
     return names;
   }
 
-  /** Syncs a name that a client is about to create with a reserved id, if a create would. */
+  /**
+   * Checks the UFS for a name that a client wants to create locally and commit later. This is the
+   * check that an ordinary create gets before it is proposed.
+   */
   async checkNew(link: Link, signal: AbortSignal): Promise<void> {
     const names: NameToCheck[] = [];
     this.#add(names, link, { opensExisting: false });
     for (const name of names) await this.check(name, signal);
   }
 
-  /** Syncs a file that is being opened for writing. Returns false if the sync removed a link. */
+  /**
+   * Refreshes a file's metadata from the UFS when it is opened for writing. Returns false if one of
+   * its names turned out to be gone.
+   */
   async checkOpened(inode: InodeId, signal: AbortSignal): Promise<boolean> {
     const { reader, clock } = this.#options;
     const links = linksOf(reader, inode);
@@ -108,7 +113,9 @@ export class Revalidation {
     return linksOf(reader, inode).length >= Math.max(1, links.length);
   }
 
-  /** Syncs one name, for at most `syncWaitMs`. Rejects only if `signal` is aborted. */
+  /**
+   * Refreshes one name from the UFS, waiting at most `syncWaitMs`. Rejects only if `signal` aborts.
+   */
   async check(name: NameToCheck, signal: AbortSignal): Promise<void> {
     const { reader, loader, config, clock, logger } = this.#options;
     const mountId = inodeOf(reader, name.parent)?.mountId;

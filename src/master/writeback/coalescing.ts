@@ -72,7 +72,7 @@ export class WritebackDelay {
     return !this.#options.isCrowded();
   }
 
-  /** Ends the delay of one file, or of all files. Returns the operations that were delayed. */
+  /** Lets the delayed upload of one file, or of all files, start now. Returns those uploads. */
   flush(inode?: InodeId): WritebackOp[] {
     const inodes = inode === undefined ? [...this.#delays.keys()] : [inode];
     return inodes.flatMap((each) => this.#end(each)?.op ?? []);
@@ -81,7 +81,7 @@ export class WritebackDelay {
   #queued(op: WritebackOp): void {
     const { action } = op;
     if (action.kind === "persist") {
-      // Delay only the upload of the primary link. Uploads of other hard links wait for it anyway.
+      // A file has one upload per hard link. Delay only the first, since the others wait for it.
       if (action.primary) this.#changed(op, action);
       return;
     }
@@ -98,7 +98,8 @@ export class WritebackDelay {
     this.#end(inode);
     const last = this.#bursts.get(inode);
     const persistedVersion = inodeOf(reader, inode)?.persistedVersion ?? 0;
-    // Reset `dirtyMs` only when an upload has finished, since a running one may be cancelled.
+    // Measure how long the file has been dirty from its first change after the last completed
+    // upload. An upload that is still running does not count, because it may be cancelled.
     const dirtyMs = last?.persistedVersion === persistedVersion ? last.dirtyMs : nowMs;
     this.#bursts.set(inode, { changedMs: nowMs, persistedVersion, dirtyMs });
     const isInBurst = last !== undefined && nowMs - last.changedMs < delayMs;

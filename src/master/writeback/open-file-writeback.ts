@@ -23,7 +23,10 @@ const linksPerEntry = 64;
 
 /** A file that is being written. */
 interface Written {
-  /** When the file was first seen or last had a write-back pending. */
+  /**
+   * Start of the current write-back interval: when a scan first found the file open, or last found
+   * an upload of it queued.
+   */
   sinceMs: number;
   /** Earliest time of the next write-back. */
   dueMs: number;

@@ -46,7 +46,9 @@ export interface SpillerOptions extends Omit<LeaderContext, "propose"> {
 export class Spiller {
   readonly #options: SpillerOptions;
   readonly #walks = new Map<WorkerId, RangeWalk>();
-  /** For each block file, when spilling was first postponed in the hope that it would be freed. */
+  /**
+   * When each block file's move to the UFS was first postponed because it might be freed anyway.
+   */
   readonly #deferredAtMs = lru<string, number>(maxDeferred);
   /** The block files that the latest scan chose to spill to the UFS, by mount. */
   readonly #queues = new Map<MountId, BlockFileName[]>();
@@ -63,8 +65,7 @@ export class Spiller {
   }
 
   /**
-   * Returns whether a client that cannot write this file because its workers are full can expect
-   * space to become free.
+   * Tells a writer that is blocked by full workers whether space will be freed, and if not, why.
    */
   async outlook(inode: InodeId): Promise<SpaceOutlook> {
     const { reader, staging, clock } = this.#options;
@@ -140,7 +141,8 @@ export class Spiller {
     if (isGarbage ? this.#defers(id, "reclaim") : this.#awaitsWriteback(id, file, blockFile)) {
       return "wait";
     }
-    // MUST_CACHE files never spill, and job outputs are persisted by checkpoints instead.
+    // Do not move these to the UFS. MUST_CACHE files must stay on workers, and lineage
+    // checkpointing decides when job outputs are persisted.
     if (file.writeType === "MUST_CACHE" || file.lineageId !== undefined) return "keep";
     if (mountOf(reader, file.mountId)?.readOnly !== false) return "keep";
     return stagingOf(reader, id) === undefined ? "spill" : "keep";

@@ -136,9 +136,9 @@ function replicasOf(reader: StateReader, file: Inode) {
 }
 
 /**
- * Handles the first upload of a file that was renamed because of a conflict with a change in the
- * UFS. Points the layout at the original path for the unmodified bytes, since a lower layer of a
- * union mount may still have the old object there.
+ * A file that conflicts with an outside change is uploaded under a new name, where no object exists
+ * yet. For that first upload, returns a layout that reads the unmodified bytes from the original
+ * path, since a lower layer of a union mount may still have the old object there.
  */
 function withOriginalPath(reader: StateReader, op: WritebackOp, layout: FileLayout): FileLayout {
   const link = targetNameOf(op);
@@ -175,8 +175,9 @@ export function laterVersion(
 }
 
 /**
- * Returns the command, if any, that must be committed before the work starts. It records an
- * upload's size and mtime, so that a retry can tell the object from a change made outside Weir.
+ * Returns the command, if any, to commit before an upload starts. It records the upload's size and
+ * mtime, so that a retry recognizes an object left by this attempt as Weir's own and not a
+ * conflict.
  */
 export function attemptOf({ id: op }: WritebackOp, { action }: WritebackWork): Command[] {
   if (action.kind !== "persist") return [];

@@ -163,8 +163,8 @@ export function takesMessages(socket: FramedSocket | undefined): boolean {
 }
 
 /**
- * Closes the socket unless the returned function is called regularly. Counts timer firings rather
- * than elapsed time, so a pause of this process does not cause a timeout.
+ * Closes the socket if the peer goes silent. Call the returned function whenever data arrives.
+ * Counts timer firings rather than elapsed time, so a pause of this process causes no timeout.
  */
 export function watchSilence(socket: FramedSocket, clock: Clock, onBeat: () => void): () => void {
   let silentBeats = 0;

@@ -23,7 +23,7 @@ type Append = Extract<Message, { kind: "append" }>;
 const appendBytes = 512 * 1024;
 /** Fraction of `maxBytes` that must remain free on disk for the journal and metastore. */
 const minFreePart = 1 / 4;
-/** Fraction of `maxBytes` at which snapshot transfers become urgent. */
+/** Once the saved entries reach this fraction of `maxBytes`, snapshot transfers become urgent. */
 const fillingPart = 1 / 2;
 /** Maximum number of entry ranges waiting in memory to be written to disk. */
 const maxUnwritten = 16;
@@ -76,12 +76,15 @@ export class LogOverflow {
     return this.#bytes >= this.#options.maxBytes * fillingPart;
   }
 
-  /** Returns whether the overflow contains the entry after `index`. */
+  /** Returns whether the entry after `index` is among the compacted entries saved here. */
   follows(index: number): boolean {
     return this.#partAfter(index) !== undefined;
   }
 
-  /** Stores entries being compacted. The slowest follower needs the entries after `needed`. */
+  /**
+   * Saves entries to disk before compaction drops them from the log. `needed` is the last index
+   * that the slowest follower has.
+   */
   keep(range: EntryRange, needed: number): void {
     const { prevIndex, lastIndex } = range;
     if (this.#parts.at(-1)?.lastIndex !== prevIndex) this.forget();
@@ -126,7 +129,7 @@ export class LogOverflow {
     }
   }
 
-  /** Discards all parts and closes their files. */
+  /** Discards all saved entries and closes their files. */
   async close(): Promise<void> {
     this.#isClosed = true;
     this.forget();

@@ -15,7 +15,7 @@ interface Mark {
 
 export class LogSize {
   readonly #retainedBytes: number;
-  /** In ascending order. */
+  /** Samples of the log's cumulative size, in ascending index order. */
   #marks: Mark[] = [];
   #bytes = 0;
   #markedBytes = 0;

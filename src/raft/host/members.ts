@@ -51,7 +51,9 @@ export function startingConfiguration(
 export interface MembersOptions {
   readonly self: NodeId;
   readonly start: IndexedConfiguration;
-  /** The members journaled at bootstrap or when this node was admitted. */
+  /**
+   * The members' names and node ids, as written to the journal when this node joined the cluster.
+   */
   readonly bindings: readonly Binding[];
   /** Called when the active configuration changes. */
   readonly onActive: () => void;

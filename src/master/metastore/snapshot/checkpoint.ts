@@ -102,8 +102,9 @@ export class Checkpoint {
     await this.#openAll();
     let growing: HeldFile[] = [];
     await betweenWrites(async () => {
-      // LevelDB may still be compacting, but it updates the manifest before it deletes a file.
-      // Repeat until the manifest and logs stop changing, so that every listed table is open.
+      // A background compaction may still add and delete tables, but it updates the manifest before
+      // deleting any. Repeat until the manifest and logs stop changing, so that we have opened
+      // every table that the manifest lists.
       let before: HeldFile[];
       growing = await this.#statFiles(growingName);
       do {

@@ -1,6 +1,7 @@
 /**
- * A claim names the leases that an operation cannot coexist with. The claims of a blocked operation
- * stay in force for `contendedMs`, so that new leases cannot starve it.
+ * Finds the directory leases that conflict with an operation. The operation is described by claims,
+ * each naming a directory and the kind of lease that must not exist on it. If the operation has to
+ * wait, such leases are not granted again for `contendedMs`, so that it cannot be starved.
  */
 import type { InodeId, SessionId } from "../../../lib/ids.ts";
 import { boolean, type Infer, list, struct, unsigned, word } from "../../../lib/codec/schema.ts";
@@ -24,13 +25,16 @@ import {
 
 const claim = struct({
   directory: inodeId,
-  /** Includes all directories below. */
+  /** Whether leases on the directory's descendants conflict too. */
   isTree: boolean,
   against: word("all", "exclusive", "untrusted"),
 });
 export type Claim = Infer<typeof claim>;
 
-/** `meta/contention`: recent claims, oldest first, with their expiry in cluster time. */
+/**
+ * Schema of the row `meta/contention`. It lists, oldest first, the leases that must not be granted
+ * because they recently blocked an operation, and the cluster time at which each ban ends.
+ */
 export const contention = list(struct({ claim, untilMs: unsigned() }));
 const maxContended = 2048;
 
@@ -39,14 +43,20 @@ export function coveringDirectory(inode: Inode | undefined): InodeId | undefined
   return inode?.kind === "directory" ? inode.id : inode?.link?.parent;
 }
 
-/** Returns the claims of reading these inodes, whose latest state only a holder may know. */
+/**
+ * Describes the leases that conflict with reading these inodes: exclusive leases on their
+ * directories, whose holders may have uncommitted changes.
+ */
 export function readClaims(reader: PointReader, inodes: readonly InodeId[]): Claim[] {
   return inodes
     .flatMap((id) => coveringDirectory(inodeOf(reader, id)) ?? [])
     .map((directory) => ({ directory, isTree: false, against: "exclusive" }));
 }
 
-/** Returns the recalls that the claims of session `own` require. Full recalls come first. */
+/**
+ * Returns the leases of sessions other than `own` that conflict with `claims` and must be recalled.
+ * Those to be released come before those that are only downgraded to shared.
+ */
 export function recallsFor(
   reader: PointReader,
   claims: readonly Claim[],
@@ -104,7 +114,10 @@ export function markContended({ state, clusterTimeMs }: Context, claims: readonl
   state.write(contention, contentionKey, [...kept, ...added.values()].slice(-maxContended));
 }
 
-/** Returns the classes of leases that recent claims rule out on a directory. */
+/**
+ * Returns the kinds of lease that must not be granted on a directory for now, because they recently
+ * blocked an operation.
+ */
 export function contendedClasses(
   reader: PointReader,
   directory: InodeId,

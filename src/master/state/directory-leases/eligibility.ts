@@ -16,7 +16,10 @@ import { keyBytesOf } from "../writeback/ufs-limits.ts";
 import { contendedClasses } from "./claims.ts";
 import { holdingsOf, isInClass, leasesOn, leaseSummaryOf } from "./table.ts";
 
-/** Cluster-wide limits, which bound the search for the leases in a subtree. */
+/**
+ * Cluster-wide limits on directory leases and on the sessions that hold them. They bound the cost
+ * of finding all leases in a subtree.
+ */
 const maxLeases = 65_536;
 const maxHolders = 1024;
 
@@ -24,7 +27,10 @@ export type Applicant = Pick<Context, "session" | "caller" | "isUntrusted" | "cl
 
 const longestName = "x".repeat(maxNameBytes);
 
-/** Returns how many more leases a session may take. Ordinary users cannot exhaust the limits. */
+/**
+ * Returns how many more leases a session may take. Half of the cluster-wide limits is reserved for
+ * trusted clients, so that ordinary users cannot use them up.
+ */
 export function leasesLeft(reader: PointReader, { session, isUntrusted }: Applicant): number {
   const share = isUntrusted === true ? 0.5 : 1;
   const { sessions, count } = leaseSummaryOf(reader);
@@ -33,7 +39,10 @@ export function leasesLeft(reader: PointReader, { session, isUntrusted }: Applic
   return Math.min(maxLeasesPerSession - held, maxLeases * share - count);
 }
 
-/** Returns the mode to grant, if any, apart from `leasesLeft`. An exclusive lease stays so. */
+/**
+ * Returns the lease mode that the session can get on a directory, or undefined for none. Never
+ * downgrades its existing exclusive lease. The caller must also check `leasesLeft`.
+ */
 export function grantableMode(
   reader: PointReader,
   applicant: Applicant,
@@ -61,10 +70,14 @@ export function grantableMode(
   return mayCreate && allowsLocalCreates(reader, id) ? "exclusive" : "shared";
 }
 
-/** Returns whether a client can predict the outcome of a create from the directory's listing. */
+/**
+ * Returns whether a client may create files in this directory without asking the masters first. It
+ * may not if a quota, default ACL, policy or the like could affect the result.
+ */
 export function allowsLocalCreates(reader: PointReader, id: InodeId): boolean {
   const directory = inodeOf(reader, id);
-  // Every client reads the root to confirm its change feed, and that read must never wait.
+  // Never lease the root exclusively. Every client reads it to check that its change feed is up to
+  // date, and that read must not wait for a lease recall.
   if (directory === undefined || id === rootInodeId) return false;
   const mount = mountOf(reader, directory.mountId);
   if (mount?.readOnly !== false || mount.layers !== undefined) return false;

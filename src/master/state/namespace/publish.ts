@@ -1,9 +1,9 @@
 /**
  * Atomic replacement of files, like O_TMPFILE followed by a linkat(2) that may replace its target.
- * A session creates a file without a name, writes it, and publishes it. If the session releases the
- * file or ends first, the file is collected like any unlinked one.
+ * A session creates a file without a name, writes it, and then links (publishes) it. If the session
+ * closes the file or ends before that, the file is garbage-collected like any unlinked one.
  *
- * Invariant: an `unpublished` inode has no link, and its session holds it.
+ * Invariant: an `unpublished` inode has no link, and the session that created it has it open.
  */
 import { encodeAcl, accessAclName } from "../../../rpc/posix/acl.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -19,7 +19,10 @@ import { requireStorableName } from "../writeback/ufs-limits.ts";
 import { fileToReplace, requireWritableDirectory } from "./commands.ts";
 import { addLink, dropFileLink, forgetFileLink, requireFree } from "./links.ts";
 
-/** Names an unnamed file. Returns its status; `id` is the inode that it replaced, if any. */
+/**
+ * Links an unnamed temporary file into its directory, replacing any file of that name. Returns the
+ * new status, and in `id` the replaced inode, if any.
+ */
 export function publish(context: Context, command: CommandOf<"publish">): CommandResult {
   const parent = requireWritableDirectory(context, command.parent);
   const file = requireInode(context, command.inode);
@@ -50,11 +53,12 @@ export function publish(context: Context, command: CommandOf<"publish">): Comman
   return { ok: true, status: statusOf(inodeOf(context.state, file.id)!), id: old?.id };
 }
 
-/** Unlinks `old`, and gives its permissions and its place in the UFS to `file`. */
+/** Unlinks `old`. Its replacement, `file`, inherits its owner, mode, ACL and UFS path. */
 function takeOver(context: Context, { file, old }: { file: Inode; old: Inode }, link: Link): void {
   const acl = aclOf(context.state, old);
-  // The old object stays until the upload overwrites it, so the UFS always has a whole version. It
-  // must move away instead if another hard link or a recorded job still needs it.
+  // Normally the old UFS object is left for the new file's upload to overwrite, so the path never
+  // goes missing. If another hard link or a recorded job still needs the old content, unlink it in
+  // the ordinary way, which preserves that content.
   const isOverwritten = old.nlink === 1 && old.readers === undefined;
   const mustPersist = file.writeType === "MUST_CACHE" && ufsMayHold(old);
   patchInode(context, file.id, {

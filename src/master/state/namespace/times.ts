@@ -22,7 +22,10 @@ export function earliestSeen(wallTime: Timestamp): Timestamp {
   return minus(wallTime, maxCommitDelayMs);
 }
 
-/** Returns a time that a client has shown to programs, unless it is in the future or too old. */
+/**
+ * Validates a timestamp that a client chose for a change before committing it. Returns undefined if
+ * it is in the future or more than `maxCommitDelayMs` old.
+ */
 export function plausibleTime(
   { wallTime }: Context,
   time: Timestamp | undefined,

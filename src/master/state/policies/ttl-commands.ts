@@ -1,12 +1,13 @@
 /**
  * Deletes files whose TTL has expired. TTLs use wall time, so a wrong clock could delete live data.
- * If wall time and cluster time drift too far apart, deletion stops until an operator accepts the
- * clock.
+ * If wall time jumps relative to the cluster's monotonic clock, deletion stops until an operator
+ * accepts the new time.
  *
  * Invariants
- * 1. An entry is removed only if its nearest TTL deletes and has expired at the log entry's wall
- *    time. This is checked again here, because the leader's scan may be stale.
- * 2. Nothing is removed while the clock is not trusted.
+ * 1. An entry is removed only if its own or inherited TTL has the action "delete" and has expired
+ *    at the log entry's wall time. This is checked again here, because the leader's scan may be
+ *    stale.
+ * 2. Nothing is removed after a clock jump that has not been accepted.
  */
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";

@@ -245,8 +245,8 @@ export function queueCreate(context: Context, node: Inode): void {
 export const maxWritebackOps = 10_000;
 
 /**
- * Fails with `Busy` if queuing one operation for each of a file's `names` hard links would take
- * this log entry over `maxWritebackOps`.
+ * Fails with `Busy` if `names` more operations, one per hard link of a file, would take this log
+ * entry over `maxWritebackOps`.
  */
 function requireEntryBudget(context: Context, names: number): void {
   if (names < 2 || context.session === 0) return;
@@ -255,9 +255,9 @@ function requireEntryBudget(context: Context, names: number): void {
 }
 
 /**
- * Returns whether cleanup work should continue in a later log entry. Releasing one lease can queue
- * up to 1,000 uploads, so cleanup stops at half of `maxWritebackOps` and leaves the rest for client
- * commands.
+ * Returns whether this log entry has queued so many write-back operations that cleanup should
+ * continue in a later one. The threshold is half of `maxWritebackOps`, because releasing one more
+ * lease can queue up to 1,000 uploads, and client commands need a share too.
  */
 export function isEntryFull(context: Context): boolean {
   return context.notes.events.length >= maxWritebackOps / 2;
@@ -312,10 +312,7 @@ export function forgetFailed(context: Context, inode: Inode): void {
   if (op?.failed !== undefined) dequeueOp(context, op);
 }
 
-/**
- * Removes an operation from the queue, along with the markers that made metadata syncs skip the
- * names that it deletes or creates.
- */
+/** Removes an operation from the queue, and lets metadata syncs see the names it affected again. */
 export function dequeueOp(context: Context, op: WritebackOp): void {
   context.state.delete(writebackOpKey(op.mountId, op.id));
   if (isMove(op)) context.state.delete(ufsMoveKey(op.mountId, op.id));

@@ -20,12 +20,15 @@ export interface FlushOptions {
   readonly timeoutMs: number;
   /** Give up after this many milliseconds in which there is no leader or write-back is stalled. */
   readonly stallMs: number;
-  /** Ends the wait, like the timeout. */
+  /** Aborting it stops the wait for write-back, as if the timeout had expired. */
   readonly signal: AbortSignal;
   readonly onProgress: (progress: FlushProgress) => void;
 }
 
-/** The work that is left after a flush, or the reason why that is unknown. */
+/**
+ * The write-back operations and dirty files that remain after a flush, or the error that prevented
+ * the masters from reporting them.
+ */
 export type FlushResult =
   | { readonly kind: "known"; readonly queue: FlushProgress; readonly dirty: DirtyFiles }
   | { readonly kind: "unknown"; readonly error: string };
@@ -81,8 +84,8 @@ async function drain(
     const progress = await poll();
     if (progress.operations === 0) return true;
     const nowMs = performance.now();
-    // Only progress resets the stall timer. A running operation merely pauses it, so that
-    // operations which keep failing still count as a stall.
+    // Reset the stall timer only when the queue shrinks. While an operation runs, merely pause it,
+    // so that endless retries of a failing operation still count as a stall.
     if (progress.operations < operations) idleMs = 0;
     else if (!progress.isActive) idleMs += nowMs - lastMs;
     operations = progress.operations;

@@ -51,7 +51,9 @@ export class AuditLog {
   readonly hasFileOperations: boolean;
   readonly #logger: Logger;
   readonly #files: Record<AuditCategory, RotatingFile> | undefined;
-  /** Number of denied requests per principal or host in the current rate limit interval. */
+  /**
+   * Number of denied requests per user or host in the current minute, used to limit their logging.
+   */
   readonly #denials = new Map<string, number>();
   #window: NodeJS.Timeout | undefined;
 
@@ -155,7 +157,7 @@ class RotatingFile {
     this.writing ??= this.#drain();
   }
 
-  /** Reads the last `maxTailBytes`, of which a part may be in the latest rotated file. */
+  /** Returns the lines in the last `maxTailBytes` of the log, including the latest rotated file. */
   async tail(): Promise<string[]> {
     let [lines, leftBytes] = ["", maxTailBytes];
     for (const path of [this.#path, `${this.#path}.1`]) {

@@ -1,4 +1,7 @@
-/** The cluster's certificate authority. Keys are ECDSA P-256, and all texts are PEM. */
+/**
+ * The cluster's certificate authority. Keys are ECDSA P-256. Keys and certificates are passed as
+ * PEM.
+ */
 import { createPrivateKey, KeyObject, randomBytes, webcrypto } from "node:crypto";
 import { existsSync, mkdirSync, readFileSync } from "node:fs";
 import { createRequire } from "node:module";
@@ -133,7 +136,7 @@ export async function rotateAuthority(directory: string, clusterName: string): P
 }
 
 /**
- * Stops trusting all CAs but the one that signs. Returns the paths written.
+ * Completes a CA rotation by removing the old CAs from the trusted list. Returns the paths written.
  * @throws WeirError `NotFound`; `Busy` if a certificate in the directory still needs an old CA
  */
 export function retireAuthorities(directory: string): string[] {

@@ -24,8 +24,9 @@ const graceTicks = 2;
 const handshakeRecord = 0x16;
 
 /**
- * Gets the peer's identity or an `Unauthenticated` error. A missing or bad certificate does not end
- * the connection, so that the peer can present a token or be told the reason.
+ * Called for each new connection with the peer's identity or an `Unauthenticated` error. A missing
+ * or bad certificate does not end the connection, so that the peer can present a token or be told
+ * the reason.
  */
 type OnConnection = (socket: Socket, peer: Principal | WeirError) => void;
 

@@ -58,7 +58,7 @@ export function authorizeControl<Q>(method: string, request: Q, { principal }: C
   );
 }
 
-/** Records denials, and the only administrative action on a worker. */
+/** Writes denied calls and log level changes to the audit log. */
 export function auditControl(audit: AuditLog, call: CallOutcome): void {
   const { principal, peer, method: operation, request, result } = call;
   audit.recordIfDenied({ principal, peer, operation }, result);

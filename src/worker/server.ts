@@ -65,9 +65,9 @@ export interface RunningWorker {
   /** Resolves on a fatal error. The caller must then stop the worker. */
   readonly failure: Promise<WeirError>;
   /**
-   * Tests that the root UFS is writable, and logs an error if it is not. A missing local UFS
-   * directory is fatal, unless the worker has dirty data to serve: this then resolves `failure` and
-   * returns false.
+   * Tests that the root UFS is writable, and logs an error if it is not. If it is a local directory
+   * that is missing, and the worker has no dirty data to serve, the error is fatal: `failure`
+   * resolves and this returns false.
    */
   checkRoot(): Promise<boolean>;
   /** Whether a disk is hung and blocking I/O threads. */

@@ -17,7 +17,7 @@ const clause = struct({
   operation: word("add", "remove", "set"),
   /** A mask of `permissionBits`, 0 to 63. */
   permissions: unsigned(),
-  /** Copy this class's bits instead of using `permissions`, as in `g=u`. */
+  /** Whose current permissions to copy, such as "u" in `g=u`. If set, `permissions` is ignored. */
   copied: optional(word("u", "g", "o")),
 });
 type Clause = Infer<typeof clause>;

@@ -38,8 +38,9 @@ import { user } from "./users.ts";
 import { reservedId, reservedInodeCommands } from "./reserved-inodes.ts";
 
 /**
- * Fails a command with `VersionConflict` if the name refers to another file or version. A deferred
- * command needs this, because it can arrive after its client has lost the directory's lease.
+ * The inode and version that a name must still refer to, or the command fails with
+ * `VersionConflict`. Clients set it on commands that they queued under a directory lease, since the
+ * lease may be lost, and the file replaced, before the command arrives.
  */
 const expectedFile = appended(struct({ inode, version: unsigned() }));
 
@@ -75,11 +76,15 @@ export const clientCommands = {
     /** With `lease`, marks the new file as unfinished, which delays write-back (see `endDraft`). */
     draft: appended(boolean),
     /**
-     * With `lease`, creates a file without a directory entry, which the session holds until
-     * `release`. It fails now if `publish` could not give the file this name.
+     * With `lease`, creates a file with no directory entry, like O_TMPFILE. It exists until the
+     * session sends `release`, unless `publish` links it. The name and permissions are checked now
+     * too, so that the client fails before writing any data.
      */
     unnamed: appended(boolean),
-    /** The id to use. The name is then not revalidated against the UFS, as in `createFile`. */
+    /**
+     * An inode id that the client reserved earlier. If set, the leader does not check whether the
+     * name exists in the UFS; the client is responsible for that check.
+     */
     reserved: appended(reservedId),
     /** The time of creation, if the client has already reported it to a program. */
     seenAt: appended(timestamp),
@@ -87,14 +92,18 @@ export const clientCommands = {
     leaseDirectory: appended(boolean),
   },
   /**
-   * Names a file that was created `unnamed` in `parent`. It replaces a file of that name, and takes
-   * over its owner and permissions. Result: the status; `id` is the replaced inode, if any.
+   * Links a temporary file (created with `unnamed`) into `parent`. If a file has that name, the new
+   * one replaces it and inherits its owner and permissions. Result: the status; `id` is the
+   * replaced inode, if any.
    */
   publish: {
     inode,
     parent: inode,
     name,
-    /** Fails with `VersionConflict` unless the name has this file, or none if both are absent. */
+    /**
+     * The inode and version that the name must currently have. If both are absent, the name must
+     * not exist. A mismatch fails with `VersionConflict`.
+     */
     expected: optional(struct({ inode: optional(inode), version: optional(unsigned()) })),
   },
   link: { inode, parent: inode, name },
@@ -126,11 +135,15 @@ export const clientCommands = {
 
   // Directory leases
   /**
-   * Asks for leases on up to `maxLeaseBatch` directories, and skips those that cannot be leased. It
-   * never waits or recalls. The grants are in `leases` of the `mutate` response.
+   * Requests leases on up to `maxLeaseBatch` directories. Those that cannot be leased at once are
+   * skipped, and other clients' leases are never recalled. The `mutate` response lists the granted
+   * leases.
    */
   acquireDirectories: { inodes: list(inode), mode: leaseMode },
-  /** Ends or downgrades up to `maxLeaseBatch` leases. Skips those acquired again since `id`. */
+  /**
+   * Releases up to `maxLeaseBatch` directory leases, or downgrades them to shared. A lease is left
+   * alone if the session has since reacquired it under a newer `id`.
+   */
   releaseDirectories: { leases: list(leaseRelease) },
 
   // Attributes
@@ -145,13 +158,13 @@ export const clientCommands = {
     touch: appended(boolean),
   },
   /**
-   * Reports up to `maxAtimes` earlier reads and updates access times by the relatime rule of
-   * mount(8). Skips inodes that are missing or must not change.
+   * Updates the access times of up to `maxAtimes` files that were read `agoMs` ago, by the relatime
+   * rule of mount(8). Skips inodes that are missing, inaccessible or on a read-only mount.
    */
   touchAtimes: { reads: list(struct({ inode, agoMs: unsigned() })) },
   /**
-   * Changes an inode now and its descendants in the background, checking permissions on each.
-   * Result: the inode's status; `id` is the tree operation.
+   * Starts a recursive chmod or chown: changes the inode now and its descendants in the background,
+   * checking permissions on each. Result: the inode's status; `id` identifies the operation.
    */
   startTreeOp: { inode, change: treeChange },
   /**
@@ -172,9 +185,9 @@ export const clientCommands = {
   clearPathPolicy: { inode, keys: list(policyKey) },
 
   /**
-   * Records the current wall time and cluster time as the reference from which clock drift is
-   * measured before files expire by TTL. Fails if the two clocks have drifted far apart since the
-   * last reference, unless the superuser sets `accept`. The leader also proposes this itself.
+   * Sets the baseline for detecting wall clock jumps, which suspend deletion by TTL. The leader
+   * does this periodically. After a jump it fails, unless the superuser sets `accept` to confirm
+   * that the new time is right.
    */
   setTtlClock: { accept: boolean },
 
@@ -339,8 +352,8 @@ export const clientCommands = {
   /** Deletes a data policy and cancels its current run. */
   deleteDataPolicy: { name: text },
   /**
-   * Starts a run or dry run. `bytesPerSecond` overrides the policy's rate limit. Result: `id` is
-   * the tree operation.
+   * Runs a data policy now, optionally as a dry run. `bytesPerSecond` overrides the policy's rate
+   * limit. Result: `id` identifies the background operation.
    */
   runDataPolicy: { name: text, isDryRun: boolean, bytesPerSecond: appended(unsigned()) },
 
@@ -364,14 +377,17 @@ export const clientCommands = {
     uid: unsigned(),
     gid: unsigned(),
   },
-  /** Deletes a lineage. Fails with `NotEmpty` if it is still needed to recompute a file. */
+  /** Deletes a recorded job. Fails with `NotEmpty` if it is still needed to recompute a file. */
   deleteLineage: { lineage: lineageId },
   /** Marks a job for recomputation from new `inputs`. `outputs` must list all its outputs. */
   invalidateLineage: {
     lineage: lineageId,
     inputs: list(lineageInput),
     outputs: list(inode),
-    /** For a job recorded by tracing: the new value of its `trace.placeholders`. */
+    /**
+     * For a job recorded with --trace: the paths that it only saw in directory listings. They are
+     * recreated as empty files or directories when it runs again.
+     */
     placeholders: appended(list(text)),
   },
 

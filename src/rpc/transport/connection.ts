@@ -42,7 +42,10 @@ export class FrameConnection {
   #receivedMs = performance.now();
   #sentMs = this.#receivedMs;
 
-  /** Takes over `socket`, connected or about to be; frames sent before it is connected wait. */
+  /**
+   * Takes ownership of `socket`. If it is still connecting, frames are queued until it is
+   * connected.
+   */
   constructor(
     socket: Socket,
     options: {

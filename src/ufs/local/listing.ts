@@ -44,7 +44,7 @@ interface Window extends Names {
   readonly path: string;
   /** Version of the directory, derived from its inode number and timestamps. */
   readonly state: string;
-  /** Exclusive lower bound of the names. */
+  /** The listing cursor at which this scan started. All its names sort after this one. */
   readonly after: string;
 }
 
@@ -177,7 +177,7 @@ class FirstNames {
 async function removeAbandoned(path: Buffer): Promise<void> {
   try {
     const { mtimeMs, ctimeMs } = await lstat(path);
-    // A hidden copy of a replaced file keeps the original's mtime, so use ctime for its age.
+    // The backup kept of an overwritten file has the original's mtime, so use ctime for its age.
     const sinceMs = isReplaced(path) ? ctimeMs : mtimeMs;
     if (Date.now() - sinceMs > abandonedAfterMs) await unlink(path);
   } catch {

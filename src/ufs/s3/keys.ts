@@ -64,15 +64,15 @@ export interface ListedParts {
   /** The last key or prefix returned, relative to the directory. */
   readonly lastKey: string;
   readonly parts: readonly string[];
-  /** The components that are known to be directories. */
+  /** The names in `parts` that are known to be directories. */
   readonly directories: ReadonlySet<string>;
 }
 
 /**
- * Returns the names of possible directories that belong in this page by name order, but that S3
- * would list on a later page. S3 sorts the directory `a` as `a/`, after `a-b`, whereas the name `a`
- * sorts before `a-b`. Only the page's last name and its prefixes can be affected. Names are latin1;
- * `after` is exclusive.
+ * Returns names that may be directories missing from this page because of S3's sort order. By name,
+ * `a` comes before `a-b`, but S3 sorts the directory as `a/`, after `a-b`, and may put it on a
+ * later page. Only the page's last name and its prefixes can be affected. Names are latin1; `after`
+ * is exclusive.
  */
 export function possiblyHidden(page: ListedParts, after: string): string[] {
   const greatest = page.parts.reduce((a, b) => (a > b ? a : b), "");

@@ -87,7 +87,10 @@ export function parseName(name: string, operation: string): ParsedName {
   );
 }
 
-/** Returns the sort key of an escaped name, or a lower bound if the name is abbreviated. */
+/**
+ * Returns the unescaped key component, by which S3 sorts this name. For a name that was shortened
+ * because of its length, returns only the component's start.
+ */
 export function escapedSortKey(name: string): string {
   const rest = name.slice(escapePrefix.length).replace(/(?:%#[0-9a-f]{32})?%?$/, "");
   return percentDecoded(rest);

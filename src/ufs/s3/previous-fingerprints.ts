@@ -51,8 +51,8 @@ export async function previousFingerprints(
 }
 
 /**
- * Records an object's fingerprints before it is copied onto itself, which may change its ETag.
- * Returns metadata that the copy must carry: a token that links it to this record.
+ * Saves an object's fingerprints in a hidden object before it is copied onto itself, which may
+ * change its ETag. Returns metadata to set on the copy: a random token that ties the two together.
  */
 export async function announceCopy(
   bucket: Bucket,
@@ -120,7 +120,7 @@ export async function retainHiddenCopy(
   await bucket.copy(key, target, head, operation, { ...encryptionOf(head), Metadata: metadata });
 }
 
-/** Records `former` as aliases of the object whose current fingerprint is `now`. */
+/** Records that the object with fingerprint `now` previously had the fingerprints in `former`. */
 export async function noteFormer(
   bucket: Bucket,
   key: string,

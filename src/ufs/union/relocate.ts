@@ -88,7 +88,7 @@ export async function relocate(
   return unionFingerprint(after.layer, after.stat.fingerprint);
 }
 
-/** Deletes exactly the version that was copied. */
+/** Deletes the file from the source layer, provided that it has not changed since it was copied. */
 async function remove(
   layer: UnionLayer,
   path: string,

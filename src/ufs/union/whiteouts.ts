@@ -31,7 +31,7 @@ function markPath(prefix: string, path: string): string {
   return joinPath(parent, prefix + hashOf(name));
 }
 
-/** Ignores `NameTooLong`: a marker whose key is too long for its layer cannot exist. */
+/** Treats `NameTooLong` as "not found": a marker file whose path is too long cannot exist. */
 const ifTooLong = ignoreCodes("NameTooLong");
 
 export async function hasWhiteout(ufs: UnderFileSystem, path: string): Promise<boolean> {
@@ -55,7 +55,7 @@ export async function dropWhiteout(
   await ufs.delete(markPath(whiteoutPrefix, path), { of: "file", ...control }).catch(ifTooLong);
 }
 
-/** Deletes all markers from an otherwise empty directory. */
+/** Deletes the union mount's hidden marker files from a directory that is otherwise empty. */
 export async function dropMarksIn(
   ufs: UnderFileSystem,
   directory: string,
@@ -228,6 +228,6 @@ async function putMark(
   control: OperationControl,
 ): Promise<void> {
   const source = Readable.from([content]);
-  // The caller's precondition applies to the file, not to its markers.
+  // Drop `expected`: it is the expected version of the user's file, not of this marker file.
   await ufs.write(path, source, { size: content.length, ...control, expected: undefined });
 }

@@ -72,7 +72,7 @@ export class WorkerHeartbeat {
   readonly #stopping = new AbortController();
   readonly #tasks: WorkerTasks;
   readonly #loops: Promise<void>[] = [];
-  /** Report loops, keyed by the connection's address. */
+  /** One heartbeat loop per master, keyed by the address used to connect to it. */
   readonly #reporting = new Map<string, Reporting>();
   #registration: Registration | undefined;
   #registering: Promise<void> | undefined;
@@ -219,7 +219,9 @@ export class WorkerHeartbeat {
     let repeatedMs = 0;
     while (!signal.aborted) {
       const startedMs = performance.now();
-      // Every task ends a heartbeat, and repeating the dirty replicas costs more than a small task.
+      // While tasks keep arriving, heartbeats are very frequent, because each task ends the long
+      // poll. Resend the list of dirty replicas only once per `heartbeatMs` then, since it is
+      // expensive.
       const repeatsDirty: boolean = !hadTasks || startedMs - repeatedMs >= heartbeatMs;
       if (repeatsDirty) repeatedMs = startedMs;
       const report = reporter.next({ repeatsDirty });

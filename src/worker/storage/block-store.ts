@@ -313,14 +313,14 @@ export class BlockStore {
     return await this.#afterRemovals(id, () => this.#create(id, options));
   }
 
-  /** Whether a whole block file of this size goes into a pack. */
+  /** Returns whether a block file is small enough for a pack, a file shared by many block files. */
   isPackable(bytes: number): boolean {
     return bytes > 0 && bytes <= maxPackedBytes && bytes < this.blockSizeBytes;
   }
 
   /**
-   * Stores a new block file of a packable size, unsynced. It is clean if it was `loaded` from a
-   * UFS, and dirty otherwise. Returns false and stores nothing if the disk refuses the write.
+   * Stores a complete small block file in a shared pack file, without fsync. It is clean if it was
+   * `loaded` from a UFS, and dirty otherwise. Returns false and stores nothing if the write fails.
    * @throws WeirError `NoSpace`; `AlreadyExists`
    */
   put(id: BlockFileId, bytes: Uint8Array, { loaded }: { loaded: boolean }): Promise<boolean> {
@@ -360,8 +360,8 @@ export class BlockStore {
     const directory = tier.directoryFor()!;
     const { blockSizeBytes } = this;
     const blockFile = new BlockFile({ id, blockSizeBytes, loaded, kept, directory, tier });
-    // Derive the first revision from the clock, so that this file supersedes any older file of the
-    // same name that reappears when a hung disk recovers.
+    // Start the metadata revision number at the current time in microseconds. This file then wins
+    // over any older one of the same name that reappears when a hung disk recovers.
     blockFile.revision = 1000 * Math.floor(this.#options.clock.wallMs());
     this.#charge(blockFile, bytes);
     this.#add(blockFile, 0);
@@ -415,7 +415,8 @@ export class BlockStore {
       return;
     }
     const { directory, record } = blockFile;
-    // A recovered slot proves that its data was synced, but not that the slot itself was.
+    // Always sync a block file that is stored in a shared pack file. After a restart, its index
+    // entry may say that the data was synced while the entry itself is only in the page cache.
     const isSynced = record === undefined && blockFile.syncedRevision === blockFile.revision;
     if (!directory.persistent || isSynced) return;
     await this.placement.exclusively(blockFile, async () => {

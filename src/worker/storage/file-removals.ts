@@ -7,7 +7,7 @@ import { isMissing } from "./data-files.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 
 interface Removal {
-  /** The first attempt. Rejects if the disk hangs. */
+  /** Settles when the first attempt to delete the files ends. Rejects if the disk hangs. */
   readonly tried: Promise<void>;
   /** Resolves when the deletion finally ends. Never rejects. */
   readonly done: Promise<void>;

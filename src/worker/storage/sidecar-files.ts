@@ -26,7 +26,7 @@ export interface FilesRequest {
  * order. Decode with `filesOf`.
  */
 export interface FilesReply {
-  /** The concatenated sidecars. */
+  /** The contents of the block files' metadata files, concatenated. */
   readonly sidecars: Uint8Array;
   /**
    * Four values per block file: main sidecar size, unsynced sidecar size (0 if none), data size and

@@ -1,9 +1,10 @@
 /**
  * Scans the tiers at startup, recovering valid block files and deleting leftovers.
  *
- * Only file names and pack indexes are read before the worker serves. Sidecars are read in the
- * background or on first access, and by dedicated threads in large directories. Block files on a
- * hung disk stay unknown until it responds.
+ * Before the worker starts serving, it reads only file names and the indexes of packs (files that
+ * hold many small block files). Each other block file's metadata file is read in the background or
+ * on first access, by dedicated threads in large directories. Block files on a hung disk stay
+ * unknown until it responds.
  */
 import type { Dir } from "node:fs";
 import { opendir } from "node:fs/promises";
@@ -42,7 +43,9 @@ const filesAtOnce = 500;
 const threadsEach = 2;
 /** Minimum number of block files that justifies starting threads. */
 const bulkScanThreshold = 1000;
-/** Matches data files and sidecars. Any other file, except a pack, is a leftover. */
+/**
+ * Matches a block file's data and metadata files. Anything else, except a pack file, is deleted.
+ */
 const fileName = /^(\d+\.\d+)(?:\.meta|(\.unsynced))?$/;
 
 export interface BlockFileScanOptions {
@@ -56,7 +59,8 @@ export interface BlockFileScanOptions {
 interface Searched extends Home {
   /**
    * The block files in this directory that have not been scanned yet. The value is true if there is
-   * a `.unsynced` metadata file. An interrupted move can leave one in several directories.
+   * a `.unsynced` metadata file. After an interrupted move, a block file can be in several
+   * directories.
    */
   readonly left: Map<string, boolean>;
 }
@@ -70,7 +74,10 @@ interface Place {
 export class BlockFileScan {
   readonly #options: BlockFileScanOptions;
   readonly #homes: readonly Searched[];
-  /** Packed copies that are not registered yet. After `begin`, their keys are also in `left`. */
+  /**
+   * Block files found inside pack files and not yet added to the block store. Once `begin` has
+   * returned, each is also listed as unscanned in some directory's `left`.
+   */
   readonly #packed = new Map<string, BlockFile[]>();
   readonly #inFlight = new Map<string, Promise<void>>();
   /** Hung directories whose scan resumes when they recover. */
@@ -193,7 +200,10 @@ export class BlockFileScan {
     }
   }
 
-  /** Registers the packed block files that need no I/O, and leaves the others to `look`. */
+  /**
+   * Adds the block files found inside pack files to the block store. Those that are duplicated or
+   * need verification are left for `look` to recover individually.
+   */
   #takePacked(): void {
     const { blockSizeBytes, found } = this.#options;
     const nowMs = Date.now();
@@ -290,7 +300,8 @@ export class BlockFileScan {
     }
     for (const blockFile of this.#packed.get(key) ?? []) {
       const verify = () => verifyRecord(blockFile, logger);
-      // An earlier attempt may have begun to remove this copy before a disk hung.
+      // An earlier recovery attempt may have been interrupted by a hung disk while deleting this
+      // block file from its pack file. If so, finish the deletion.
       const isRemoved = !blockFile.record!.pack.has(blockFile.record!);
       try {
         if (isRemoved || isOfOtherSize(blockFile, blockSizeBytes)) await discard(blockFile);
@@ -307,7 +318,10 @@ export class BlockFileScan {
   }
 }
 
-/** A record has no modification time, but revisions start at the creation time in microseconds. */
+/**
+ * Estimates when a block file inside a pack file was written. It has no mtime of its own, but its
+ * revision number started at its creation time in microseconds.
+ */
 function createdMs({ revision }: BlockFile): number {
   return revision / 1000;
 }

@@ -67,7 +67,9 @@ export class WorkerTasks {
   readonly #writeback = new Map<WritebackOpId, WritebackEntry>();
   /** Running copy tasks. A cancelled one still finishes its current block. */
   readonly #copyTasks = new Map<CopyTask, Running>();
-  /** Results delivered in the current term. */
+  /**
+   * Write-back results already delivered to the current leader, kept in case it resends the task.
+   */
   readonly #answered = lru<number, TaskResult>(maxCachedResults);
   readonly #lease: WritebackLease;
   #term = 0;
@@ -129,7 +131,7 @@ export class WorkerTasks {
     return true;
   }
 
-  /** Block ranges that copy tasks from earlier terms may still be loading. */
+  /** The block ranges that may still be copied to this worker by tasks from an earlier leader. */
   get arriving(): BlockSpan[] {
     return [...this.#copyTasks]
       .filter(([, { term }]) => term < this.#term)
@@ -212,7 +214,7 @@ export class WorkerTasks {
   #startJob(task: RunJobTask): void {
     const free = { permit: () => undefined, onStillRunning: () => undefined };
     const run = this.#jobs.take(task, (signal) => this.#execute(task, { signal, ...free }));
-    // Forget earlier task ids for the same attempt.
+    // The leader may reissue a running job under a new task id. Forget the job's old task ids.
     for (const [taskId, each] of this.#running) if (each === run) this.#running.delete(taskId);
     this.#running.set(task.taskId, run);
     if (run.result !== undefined) this.#onResult();

@@ -23,8 +23,8 @@ export interface ReadOptions {
 }
 
 /**
- * To save messages, new flow-control credit is sent only once it amounts to this fraction of the
- * stream's total credit, unless the sender would otherwise stall.
+ * To save messages, the reader waits until it can grant at least this fraction of its flow-control
+ * window at once. It grants less only if the worker would otherwise stall.
  */
 const smallGrant = 1 / 4;
 

@@ -34,7 +34,7 @@ export interface ServeBlocksOptions {
   readonly worker: WorkerId;
   readonly service: BlockService;
   readonly logger: Logger;
-  /** Returns the user whose limits apply to a stream, or undefined if it is exempt. */
+  /** Returns the user whose per-user stream limits apply, or undefined if no limits apply. */
   readonly userOf?: (token: BlockToken | undefined) => string | undefined;
   /** How long a replicated write waits for the next worker to respond. Default: 10 s. */
   readonly deadlineMs?: number | undefined;
@@ -103,8 +103,8 @@ export function serveBlocks(
   const onMessage = (received: Msg): void => {
     const [, action, key] = streamSubject.exec(received.subject.slice(root.length)) ?? [];
     if (key === undefined) return;
-    // Use the reply subject only to learn whether a response is expected (it is empty for a
-    // cancel). The sender could forge it, so derive the inbox from the request's subject instead.
+    // Never respond to the message's own reply subject, which the sender could forge. Derive the
+    // sender's inbox from the request's subject. An empty reply subject means "do not respond".
     const reply = received.reply === "" ? undefined : `${inboxRoot(options.clusterName)}.${key}`;
     const message = decodeMessage(received.data);
     const { header } = message;

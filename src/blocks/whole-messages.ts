@@ -9,7 +9,10 @@
  * Source: https://docs.nats.io/reference/reference-protocols/nats-protocol (MSG, HMSG).
  */
 
-/** Size of the shared read buffer. At most this many bytes of a large message are copied. */
+/**
+ * Size of the shared read buffer. A larger message gets its own buffer, so only the first part of
+ * it is ever copied.
+ */
 const readBytes = 64 * 1024;
 /** The highest `max_payload` setting that a NATS server accepts. */
 const maxPayloadBytes = 64 * 1024 * 1024;
@@ -70,8 +73,8 @@ export class WholeMessages {
       start = end;
       end = endOf(received, start);
     }
-    // A line that fills the whole buffer is too long to start a message. Pass it on to the
-    // library's parser as it is, to free the buffer.
+    // A line that fills the whole buffer is too long to be a message's header line. Pass it on to
+    // the NATS library's parser unchanged, to free the buffer.
     if (start === 0 && end === undefined && received.length === readBytes) start = readBytes;
     const whole = start > 0 ? Buffer.from(received.subarray(0, start)) : undefined;
     if (end !== undefined) this.#memory = Buffer.allocUnsafeSlow(end - start);

@@ -13,13 +13,16 @@ export interface Addresses {
   readonly metrics: Readonly<Record<string, string | undefined>>;
 }
 
-/** Prefers `gateway.publicUrl`, then a gateway on this host. Needs no quorum. */
+/**
+ * Returns the URLs of the cluster's gateways and metrics servers, even without a quorum. The main
+ * URL is `gateway.publicUrl` if set, and otherwise preferably that of a gateway on this host.
+ */
 export async function addressesOf(masters: MasterConnection, config: Config): Promise<Addresses> {
   const running = (await listProcesses(masters, config, 1000)).filter(({ isUp }) => isUp);
   const gateways = running
     .filter(({ kind }) => kind === "gateway")
     .map(({ id, host, address }) => ({ id, host, url: address }));
-  // The loopback address of another host would lead to a different program here.
+  // Skip gateways that listen on another host's loopback address, which is unreachable from here.
   const reachable =
     gateways.find(({ host }) => host === hostname()) ??
     gateways.find(({ url }) => !/\/\/(127\.|localhost:|\[::1\])/.test(url));

@@ -50,7 +50,8 @@ const context: CliContext = {
     process.argv = [process.execPath, programFile(`${part}/main`), ...args];
     if (part === "master") await import("../master/main.ts");
     else if (part === "worker") await import("../worker/main.ts");
-    // Load the gateway's own bundle. Its HTTP framework would slow down every other command.
+    // The gateway is bundled separately, because loading its HTTP framework would slow down the
+    // start of every other command.
     else if (part === "gateway") await import(process.argv[1]!.replace(/\.js$/, ".cjs"));
     else await import("../fuse/main.ts");
   },

@@ -25,7 +25,7 @@ export class Paths {
   readonly config: Config;
   readonly masters: MasterConnection;
   readonly inodes: InodeClient;
-  /** Executes a command. `operation` is the prefix of error messages. */
+  /** Sends a metadata command to the masters. `operation` is the prefix of error messages. */
   readonly execute: Session["execute"];
   /**
    * The owner given to new inodes: the user that this client acts as, if set; otherwise the token's

@@ -1,6 +1,6 @@
 /**
- * Implements `processApi` for every kind of process. Authorization and auditing are the task of the
- * RPC server that receives or relays the call.
+ * Serves the diagnostic RPCs (process info, configuration, logs, metrics) in every Weir process.
+ * The RPC server that receives or relays a call must authorize and audit it.
  */
 import { X509Certificate } from "node:crypto";
 import type { Config } from "../lib/config/config.ts";
@@ -22,7 +22,10 @@ export interface DiagnosticsOptions {
   readonly audit?: AuditLog;
 }
 
-/** An `RpcServer`, or one end of the relay between masters and other processes. */
+/**
+ * Where the handlers are registered: an `RpcServer`, or the relay through which masters forward
+ * diagnostic calls to gateways and FUSE mounts.
+ */
 export interface DiagnosticsServer {
   handle<Q extends { readonly process?: string | undefined }, S extends object>(
     method: Method<Q, S>,
@@ -32,7 +35,8 @@ export interface DiagnosticsServer {
 
 export function serveDiagnostics(server: DiagnosticsServer, options: DiagnosticsOptions): void {
   const { kind, config, credentials, monitor, audit } = options;
-  // Read the version now, because an upgrade replaces the files of a running process.
+  // Read the version at start-up. An upgrade may later replace package.json while this process
+  // still runs the old code.
   const version = packageVersion();
 
   server.handle(processApi.processInfo, async () => {

@@ -44,7 +44,7 @@ const emptiesRange = 2 | 16;
 /** Maximum bytes copied by one copy_file_range(2) call, and the chunk size used for copying. */
 const copyBytes = 16 * 1024 * 1024;
 const copyStepBytes = 1024 * 1024;
-/** Attempts to open a name that other clients keep creating and removing. */
+/** Maximum attempts to open a file that other clients keep creating and removing. */
 const maxAttempts = 10;
 /** The id -1, which tells chown(2) to keep the current value. */
 const unchangedId = 0xffff_ffff;
@@ -58,7 +58,7 @@ interface OpenHandles {
 }
 
 export class PosixOperations {
-  /** Undefined when acting as this process. */
+  /** The user on whose behalf operations run. Undefined means this process's own identity. */
   readonly caller: Caller | undefined;
   readonly #fileSystem: FileSystem;
   readonly #readOnly: boolean;
@@ -256,7 +256,10 @@ export class PosixOperations {
     return this.#fileSystem.keepUnchanged(status, wantedMs);
   }
 
-  /** Returns whether this mount wrote all versions of the file in (from, to]. */
+  /**
+   * Returns whether every change to the file after version `from`, up to and including version
+   * `to`, was made through this mount.
+   */
   isOwn(inode: InodeId, from: number, to: number): boolean {
     return this.#fileSystem.isOwn(inode, from, to);
   }
@@ -305,8 +308,8 @@ export class PosixOperations {
   }
 
   /**
-   * Acquires a cluster-wide fcntl(2) or flock(2) lock and returns the file's status under it.
-   * Having the file open is the only permission needed.
+   * Acquires a cluster-wide fcntl(2) or flock(2) lock, and returns the file's status at the time
+   * the lock was granted. Having the file open is the only permission needed.
    */
   lock(inode: InodeId, lock: RequestedLock, options: LockOptions): Promise<FileStatus> {
     return this.#fileSystem.lock(inode, lock, options);
@@ -383,7 +386,7 @@ export class PosixOperations {
     return this.#fileSystem.makeNode(parent, name, { ...ownership, kind, rdev });
   }
 
-  /** setxattr(2), `flags` with XATTR_CREATE and XATTR_REPLACE. */
+  /** Implements setxattr(2). `flags` may contain XATTR_CREATE or XATTR_REPLACE. */
   async setXattr(inode: InodeId, name: string, value: Uint8Array, flags: number): Promise<void> {
     this.#refuseReadOnly(`set attribute "${name}"`);
     const mode =
@@ -439,7 +442,7 @@ export class PosixOperations {
     await this.#fileSystem.rmdir(parent, name);
   }
 
-  /** renameat2(2), `flags` with RENAME_NOREPLACE or RENAME_EXCHANGE. */
+  /** Implements renameat2(2). `flags` may contain RENAME_NOREPLACE or RENAME_EXCHANGE. */
   async rename(source: PathPlace, target: PathPlace, flags = 0): Promise<void> {
     this.#refuseReadOnly(`rename "${source.name}"`);
     if ((flags & ~(renameFlags.noReplace | renameFlags.exchange)) !== 0) {

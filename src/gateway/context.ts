@@ -10,7 +10,10 @@ import type { TokenVerifier } from "./token-verifier.ts";
 export interface Gateway {
   readonly config: Config;
   readonly logger: Logger;
-  /** Authenticated with the gateway's own certificate. Never use it to act for a caller. */
+  /**
+   * A connection with the gateway's own identity. Never use it for an HTTP user's operations, which
+   * must run with that user's permissions.
+   */
   readonly masters: MasterConnection;
   readonly monitor: Monitor;
   readonly quorum: QuorumWatch;

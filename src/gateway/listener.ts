@@ -39,7 +39,9 @@ export class Listener {
     this.server.timeout = settings.idleTimeoutMs;
   }
 
-  /** @throws WeirError `ConfigInvalid` if the address is taken or is not one of this host */
+  /**
+   * Starts listening. @throws WeirError `ConfigInvalid` if the address is in use or is not local
+   */
   async listen(wantedPort: number): Promise<{ url: string; port: number }> {
     const { host } = this.#settings;
     try {
@@ -58,7 +60,7 @@ export class Listener {
   /** Waits for running requests, and aborts those that outlast `shutdownTimeoutMs`. */
   async close(): Promise<void> {
     const signal = timeoutSignal(this.#settings.shutdownTimeoutMs);
-    // Node closes only the connections that are idle now, not those that become idle later.
+    // Keep closing idle connections. `server.close()` closes only those that are idle right now.
     const sweep = setInterval(() => this.server.closeIdleConnections(), 50);
     await once(this.server.close(), "close", { signal }).catch(() => undefined);
     clearInterval(sweep);

@@ -15,7 +15,7 @@ import type { TokenPrincipal } from "../security/principal.ts";
 import { verifyClaims } from "../security/token-claims.ts";
 import type { QuorumWatch } from "./quorum-watch.ts";
 
-/** How long the check of a token's signature is reused. */
+/** How long a successful signature check is cached. */
 const recheckMs = 1000;
 const masterTimeoutMs = 1000;
 const maxRemembered = 4096;
@@ -25,7 +25,7 @@ export class TokenVerifier {
   readonly #quorum: QuorumWatch;
   readonly #clusterName: string;
   readonly #accepted = new LRUCache<string, TokenPrincipal>({ max: maxRemembered, ttl: recheckMs });
-  /** The masters' refusals, by token. */
+  /** Tokens that the masters have rejected, each with the error that they returned. */
   readonly #revoked = new LRUCache<string, WeirError>({ max: maxRemembered });
   #key: KeyObject | undefined;
   #isKeyCurrent = false;
@@ -36,7 +36,8 @@ export class TokenVerifier {
     this.#quorum = quorum;
     this.#clusterName = config.clusterName;
     if (config.security.insecure) return;
-    // The masters may return from an outage with a new cluster secret.
+    // Fetch the public key again after an outage, since the masters may have restarted with a new
+    // cluster secret and therefore a new signing key.
     quorum.on("change", () => (this.#isKeyCurrent = false));
     quorum.on("contact", (master) => {
       if (!this.#isKeyCurrent) this.#keyLoad ??= this.#loadKey(master);
@@ -53,7 +54,8 @@ export class TokenVerifier {
       user = await verifyClaims(token, await this.#publicKey(), this.#clusterName);
       this.#accepted.set(token, user);
     }
-    // Ask on every request, because the token's client may answer from its cache.
+    // Check for revocation on every request. The request itself may be served from the gateway's
+    // cache, in which case the masters would never see the token.
     if (this.#quorum.state === "present" && !this.#revoked.has(token)) {
       const options = { deadlineMs: masterTimeoutMs, idempotent: true };
       await this.#masters

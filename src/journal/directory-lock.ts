@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { WeirError } from "../lib/errors.ts";
 
 const lockName = "lock";
-/** Tokens of locks that this process holds. */
+/** The contents of the lock files that this process holds. Each is unique. */
 const held = new Set<string>();
 let lockCount = 0;
 

@@ -13,7 +13,7 @@ export interface Logger {
 /** The logger that `createLogger` returned last. A process creates only one. */
 let current: (Logger & { level: string }) | undefined;
 
-/** The log of this process, as the diagnostics service sees it. */
+/** Lets the diagnostics service read this process's recent log lines and change its log level. */
 export const processLog = {
   recent: new LogBuffer(),
   get level(): LogLevel {
@@ -22,7 +22,7 @@ export const processLog = {
   setLevel(level: LogLevel): void {
     if (current === undefined) return;
     const from = current.level;
-    // Log the change even if both levels would hide it.
+    // Switch to "info" briefly, so that the change is logged whatever the old and new levels are.
     current.level = "info";
     current.info({ from, to: level }, "log level changed");
     current.level = level;

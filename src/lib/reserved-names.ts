@@ -55,5 +55,5 @@ export const longestExchangeName = exchangePath("", Number.MAX_SAFE_INTEGER as W
  * see ufs/union/whiteouts.ts.
  */
 export const markPrefix = ".weir-layer-";
-/** Length of a marker's name: the prefix, a kind and a digest. */
+/** Length of the name of a union UFS marker object, such as a whiteout: prefix, type and hash. */
 export const markNameBytes = markPrefix.length + "mask-".length + 32;

@@ -27,9 +27,9 @@ export async function locateHidden(view: JobView): Promise<JobView> {
 }
 
 /**
- * Returns the path to hide so that a job cannot see `directory/below`. This is the topmost
- * directory on the way that only its owner may enter, or else the full path. The sandbox replaces
- * that directory with an empty, accessible one, so job files mounted below it stay reachable.
+ * Returns the path that the sandbox must cover to hide `directory/below` from a job. If an ancestor
+ * is accessible only to its owner, returns the topmost such ancestor instead. Covering it with an
+ * empty directory lets the job reach any of its own files that are mounted below it.
  */
 async function firstClosed(directory: string, below: string): Promise<string> {
   let path = directory;

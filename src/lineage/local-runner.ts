@@ -57,7 +57,8 @@ export class LocalRunner implements JobRunner {
     let capture: FileHandle | undefined;
     let outcome: JobOutcome;
     try {
-      // Create the file before the job's user owns the directory and could put a symlink there.
+      // Create the stdout file now. Once the directory belongs to the job's user, that user could
+      // plant a symlink at this path.
       if (stdout !== undefined) capture = await createFor(confinement.user, stdout);
       const start = await this.#startOf(attempt, confinement);
       const startedMs = performance.now();

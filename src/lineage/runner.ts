@@ -1,6 +1,6 @@
 /**
- * Interface for running one attempt of a job. The caller stages the inputs as host files, owns the
- * attempt's directory and publishes the outputs.
+ * Interface for running one attempt of a job. The caller provides the inputs as local files,
+ * creates and removes the attempt's directory, and stores the outputs in Weir.
  */
 import type { Job } from "../rpc/protocol/namespace.ts";
 
@@ -32,8 +32,8 @@ export interface JobAttempt {
 
 export interface JobOutcome {
   /**
-   * 0 means that all outputs exist as regular files. Otherwise they are removed, and this is the
-   * program's status, 128 + the fatal signal's number, or 124 after a timeout.
+   * 0 if the job succeeded and created all its outputs. Otherwise the program's exit status, 128
+   * plus the signal number, or 124 after a timeout; the outputs are then deleted.
    */
   readonly exitCode: number;
   readonly durationMs: number;
@@ -44,7 +44,7 @@ export interface JobOutcome {
 }
 
 export interface JobRunner {
-  /** Whether the runner supports jobs that use a mount point (mount-tree.ts). */
+  /** Whether the runner can present a job's files under a mount point path (see mount-tree.ts). */
   readonly showsMount?: boolean;
   /**
    * Resolves when the job and all of its child processes have exited.

@@ -5,10 +5,16 @@ const POSIX_FADV_DONTNEED = 4;
 /** The statfs(2) types of tmpfs and ramfs. */
 const memoryTypes = [0x01021994, 0x858458f6];
 
-/** `memory`: the file system has no storage besides the page cache. `kept`: eviction failed. */
+/**
+ * The outcome of evicting files from the page cache. `dropped`: they were evicted. `memory`: they
+ * are on tmpfs or ramfs and cannot be evicted. `kept`: eviction failed.
+ */
 export type PageCache = "dropped" | "memory" | "kept";
 
-/** Evicts files of one file system. They must be synced, because dirty pages stay cached. */
+/**
+ * Evicts files, all on the same file system, from the page cache. The caller must fsync them first,
+ * because the kernel does not evict dirty pages.
+ */
 export async function dropPageCache(
   paths: readonly string[],
   signal: AbortSignal,
@@ -16,7 +22,7 @@ export async function dropPageCache(
   if (memoryTypes.includes((await statfs(paths[0]!)).type)) return "memory";
   const advise = await import("koffi")
     .then(({ default: koffi }) => koffi.load(null).func("int posix_fadvise(int, long, long, int)"))
-    // koffi is an optional dependency.
+    // The import can fail, because koffi (the FFI library) is an optional dependency.
     .catch(() => undefined);
   if (advise === undefined) return "kept";
   for (const path of paths) {

@@ -11,12 +11,18 @@ export interface Inspected extends Pick<ListedProcess, "id" | "kind"> {
   readonly settings: readonly Setting[];
 }
 
-/** Workers accept a write token without asking a master only while it is this young. */
+/**
+ * Clock skew at which to warn. Workers accept a write token without asking a master only if it
+ * seems less than 2 s old, so a larger skew interferes with that check.
+ */
 const maxSkewMs = 2000;
-/** A disk is nearly full if less than this, and less than a tenth of it, is free. */
+/** A disk counts as nearly full if its free space is below both this value and 10% of its size. */
 const lowSpaceBytes = 5e9;
 const certificateWarningMs = 7 * dayMs;
-/** Settings that would change the cluster's behaviour at a failover if masters disagreed. */
+/**
+ * Matches the settings that must be equal on all masters. If they differed, a failover would change
+ * the cluster's behaviour.
+ */
 const sharedKey =
   /^master\.(?!dataDir|root|reserved|segment)|^security\.(super|squash|anonymous|group|static|block)/;
 
@@ -57,7 +63,8 @@ function checkClocks(results: Results, processes: readonly Inspected[]): void {
   const hint = "Synchronize the clocks of both hosts with NTP: timedatectl set-ntp true";
   const skewOf = ({ info }: Inspected) => info.clockSkewMs;
   const servers = processes.filter(isServer).sort((a, b) => skewOf(a) - skewOf(b));
-  // Compare with the median server, so that one wrong clock yields one finding, even if it is ours.
+  // Use the server with the median clock as the reference. One wrong clock then causes only one
+  // warning, even if it is the clock of the machine that runs this command.
   const reference = servers[Math.floor(servers.length / 2)];
   if (reference === undefined) return;
   const fatalMs = Number(valueOf(reference, "security.blockTokenLifetimeMs")) / 2;
@@ -82,7 +89,8 @@ function checkDisks(results: Results, process: Inspected): void {
   const tiers = (valueOf(process, "worker.tiers") ?? []) as readonly TierConfig[];
   for (const { path, purpose, freeBytes, totalBytes, error } of process.info.disks) {
     const disk = `The disk of ${process.id}'s ${purpose} ("${path}")`;
-    // A cache may fill its disk. The worker itself reports a disk that is really full.
+    // Do not warn about low space in a tier directory, since a cache is expected to fill its disk.
+    // The worker reports a problem itself if it runs out of space.
     const isCache = tiers.some(({ directories }) => directories.includes(path));
     if (error !== undefined) {
       results.error("disks", `${disk} cannot be measured: ${error}`, "Check the disk with dmesg");
@@ -93,7 +101,10 @@ function checkDisks(results: Results, process: Inspected): void {
   }
 }
 
-/** Checks gateways and mounts. The list of problems covers the certificates of servers. */
+/**
+ * Warns if the certificate of a gateway or FUSE mount expires soon. The certificates of masters and
+ * workers are checked by `listProblems` instead.
+ */
 function checkCertificate(results: Results, process: Inspected): void {
   const { certificateExpiresAtMs: endMs = Infinity } = process.info;
   if (isServer(process) || endMs - Date.now() > certificateWarningMs) return;

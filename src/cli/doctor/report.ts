@@ -55,9 +55,12 @@ const checkOfProblem: Record<Problem["kind"], CheckName> = {
   deadMount: "mounts",
 };
 
-/** A check passes only if it was marked as done, so one that could not run never looks healthy. */
+/**
+ * Collects the results of all checks. A check passes only if `done` was called for it, so a check
+ * that never ran is reported as skipped rather than healthy.
+ */
 export class Results {
-  /** The reason shown for the checks that are not done. */
+  /** The reason shown for checks that never ran. */
   skipReason = "not reached";
   readonly #findings: Finding[] = [];
   readonly #summaries = new Map<CheckName, { status: "ok" | "skipped"; summary: string }>();
@@ -127,6 +130,7 @@ function findingLines({ message, hint, examples = [] }: Finding): string[] {
     ...examples.map(({ path, detail }) => `    ${shortened(path, 100)}: ${shortened(detail, 300)}`),
     `  Fix: ${hint}`,
   ];
-  // Users choose file names, which must not send escape sequences to an admin's terminal.
+  // Replace control characters, so that a malicious file name cannot send escape sequences to the
+  // administrator's terminal.
   return lines.map((line) => `         ${line.replace(/\p{Cc}/gu, "?")}`);
 }

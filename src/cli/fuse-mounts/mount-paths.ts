@@ -13,10 +13,13 @@ import { isWeirMount, type Mounted } from "../../lib/os/mount-table.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { isWithin, showPath } from "../paths.ts";
 
-/** Which symbolic links to follow in a path's last component. `local`: those outside mounts. */
+/**
+ * Whether to follow a symbolic link in a path's last component: always (`all`), never (`none`), or
+ * only if the link is outside every Weir mount (`local`).
+ */
 export type Follow = "all" | "local" | "none";
 
-/** The limit of Linux; see path_resolution(7). */
+/** Maximum number of symbolic links followed in one path, as in Linux (path_resolution(7)). */
 const maxLinks = 40;
 const presenceTimeoutMs = 3000;
 
@@ -25,7 +28,7 @@ export class MountPaths {
   readonly #client: () => Promise<WeirClient>;
   readonly #roots = new Map<Mounted, string>();
 
-  /** `client` is called only for paths that enter a mount. */
+  /** `client` connects to the cluster. It is called only if a path leads into a Weir mount. */
   constructor(mounts: readonly Mounted[], client: () => Promise<WeirClient>) {
     this.#mounts = mounts;
     this.#client = client;
@@ -74,7 +77,8 @@ export class MountPaths {
     if (entrance === undefined) return undefined;
     const path = await this.#namespacePath(local);
     if (path === undefined) throw invalid(`it leads out of the mount, to "${local}"`);
-    // Mounting Weir must never redirect a command that names an existing Weir directory.
+    // A path such as /mnt/weir/a is ambiguous if /mnt/weir is both a local mount point and a
+    // directory in Weir's namespace. Reject it rather than act on the wrong file.
     const differs = isAbsolute && path !== join(text, ".");
     if (differs && (await this.#stat(join("/", entrance))) !== undefined) {
       throw invalid(
@@ -96,7 +100,7 @@ export class MountPaths {
     const local = join(directory, name);
     const target = await this.#linkTarget(local, follow);
     if (target === undefined) return local;
-    // The caller reports a loop: the masters do so inside a mount.
+    // Too many links: stop resolving. The loop is reported later, when the path is used.
     if (budget.links-- <= 0) return local;
     const names = target.split("/");
     let at = target.startsWith("/") ? "/" : directory;
@@ -121,7 +125,8 @@ export class MountPaths {
   }
 
   #mountOf(local: string): Mounted | undefined {
-    // The table may list the root file system after the mounts on it.
+    // Find the last mount that contains the path. Ignore "/", which contains every path and may
+    // appear in the mount table after the mounts that cover it.
     const top = this.#mounts.findLast(
       ({ mountPoint }) => mountPoint !== "/" && isWithin(local, mountPoint),
     );
@@ -146,7 +151,8 @@ export class MountPaths {
       const reason = `the mount at "${mountPoint}" does not respond. Hint: see weir fuse list, ${hint}`;
       throw new WeirError("Unavailable", fromText(reason));
     }
-    // A read selects a master that has the cluster's state, and so knows its id.
+    // Do a read first, so that the client connects to a master that has the cluster's state. Only
+    // such a master can report the cluster id below.
     await this.#stat("/");
     const { masters } = await this.#client();
     const limits = { deadlineMs: 30_000, idempotent: true };

@@ -1,6 +1,7 @@
 /**
- * `weir start --detach` runs the supervisor in a session of its own, and relays its output until it
- * is ready or has failed. The supervisor never holds the caller's terminal or pipes.
+ * Implements `weir start --detach`. It starts the cluster's supervisor process as a daemon, and
+ * relays its output until the cluster is ready or has failed. The supervisor does not inherit the
+ * caller's terminal or pipes.
  */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -12,16 +13,19 @@ import type { CliContext } from "../context.ts";
 export interface Started {
   /** The exit status for the command. */
   readonly status: number;
-  /** The supervisor, if it still runs. */
+  /** The supervisor's process id, if it is still running. */
   readonly pid?: number;
-  /** The gateway's URL, and the token that signs the owner in. */
+  /** The gateway's URL, and an access token for the user who started the cluster. */
   readonly url?: string | undefined;
   readonly token?: string | undefined;
 }
 
 const marker = "READY ";
 
-/** Runs `weir start ARGS` in the background. An interruption stops it. */
+/**
+ * Runs `weir start ARGS` in the background and waits until it is ready. Ctrl-C during the wait
+ * stops the background process too.
+ */
 export async function startDetached(
   context: CliContext,
   args: readonly string[],
@@ -52,13 +56,16 @@ export async function startDetached(
   return { status: 128 + constants.signals[signalCode] };
 }
 
-/** In the supervisor: keeps it running after the process that reads its output has exited. */
+/**
+ * Called in the detached supervisor, so that it survives the broken output pipe when its parent
+ * exits. Uncaught exceptions are passed to `onCrash`.
+ */
 export function outliveParent(onCrash: (line: string) => void): void {
   process.stdout.removeAllListeners("error").on("error", () => undefined);
   process.on("uncaughtExceptionMonitor", (error) => onCrash(error.stack ?? String(error)));
 }
 
-/** In the supervisor: lets `startDetached` return. */
+/** Called in the detached supervisor. Prints the READY line that its parent is waiting for. */
 export function reportStarted(context: CliContext, started: Started): void {
   context.stdout.write(`${marker}${JSON.stringify({ ...started, pid: process.pid })}\n`);
 }

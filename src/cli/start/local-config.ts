@@ -105,7 +105,8 @@ export function localConfigText(
 
 function gatewaySettings(port: number | undefined, own: Settings["gateway"]): Settings["gateway"] {
   if (port === undefined) return own;
-  // With a configured URL, commands find the gateway even while all masters are down.
+  // Set `publicUrl` for a plain HTTP gateway on loopback. CLI commands can then find the gateway
+  // without asking the masters, which may be down.
   const isPlain = (own?.host ?? "127.0.0.1") === "127.0.0.1" && own?.certFile === undefined;
   return { publicUrl: isPlain ? `http://127.0.0.1:${port}` : undefined, ...own, port };
 }

@@ -1,4 +1,4 @@
-/** The interface and context of tour steps. */
+/** Types shared by the steps of the tour, a guided demonstration that runs on a local cluster. */
 import type { WeirClient } from "../../client/client.ts";
 import type { LocalCluster } from "../start/local-cluster.ts";
 import { type Runner, StepFailure } from "./run.ts";
@@ -12,11 +12,11 @@ export interface Step {
 export interface TourContext {
   readonly cluster: LocalCluster;
   readonly client: WeirClient;
-  /** The directory tree of this machine that the tour reads. */
+  /** A local directory whose files the tour uses as sample data. */
   readonly data: string;
   /** The mount point; undefined without FUSE. */
   readonly mount: string | undefined;
-  /** A directory for the tour's own files, removed with the state. */
+  /** A directory for the tour's temporary files. It is deleted with the cluster's state. */
   readonly scratch: string;
   readonly runner: Runner;
   readonly signal: AbortSignal;

@@ -111,8 +111,8 @@ export class PathPolicies {
   }
 
   /**
-   * Returns the state of the clock by which TTLs expire: its drift from cluster time, and whether
-   * the masters trust it enough to expire files.
+   * Returns whether the masters trust the wall clock, and how far it has drifted from the cluster's
+   * own clock. TTL expiry pauses after a clock jump, so that files do not expire early.
    */
   async clock(): Promise<TtlClock> {
     return await this.#paths.read(masterApi.ttlClock, {});

@@ -15,9 +15,9 @@ const mountTimeoutMs = 3000;
 const certificateTimeoutMs = 2000;
 
 /**
- * Returns all problems, with paths as text; none for a healthy cluster. A leader that does not
- * answer within `deadlineMs` is reported as `noQuorum`, not thrown. `thorough` tests every UFS
- * first, and needs a deadline above `ufsTestTimeoutMs`.
+ * Returns the cluster's problems, or an empty list if it is healthy. Paths are decoded as UTF-8. If
+ * no leader responds within `deadlineMs`, the result contains a `noQuorum` problem. With
+ * `thorough`, every UFS is tested first, so the deadline must exceed `ufsTestTimeoutMs`.
  */
 export async function listProblems(
   masters: MasterConnection,
@@ -56,7 +56,10 @@ async function askLeader(
   }
 }
 
-/** Explains a lost quorum. Returns nothing if all masters are down, which `noQuorum` says already. */
+/**
+ * Queries each master directly to find out why there is no quorum. Returns an empty list if none
+ * responds, because the `noQuorum` problem already covers that case.
+ */
 async function askEachMaster(masters: MasterConnection, config: Config): Promise<Problem[]> {
   const responses = await Promise.all(
     masters.each.map((master) =>

@@ -43,7 +43,10 @@ export interface TreeSyncProgress {
 
 export interface TreeSyncOptions {
   readonly recursive?: boolean | undefined;
-  /** How to treat directories already loaded: `enough` skips them, `stale` lists them again. */
+  /**
+   * Whether directories whose metadata is already loaded are skipped (`"enough"`) or listed again
+   * from the UFS (`"stale"`).
+   */
   readonly known?: "enough" | "stale" | undefined;
   readonly onProgress?: ((progress: TreeSyncProgress) => void) | undefined;
   readonly signal?: AbortSignal | undefined;

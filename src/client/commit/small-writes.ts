@@ -1,6 +1,6 @@
 /**
- * Stores small new files on their holders, in batches. It never retries and never waits for space:
- * after any failure the file is written through an ordinary handle, which does both.
+ * A fast path that sends small new files to workers, several per message. It never retries or waits
+ * for free space. After any failure, the caller falls back to an ordinary file handle.
  */
 import { maxPutBytes, maxPutFiles } from "../../blocks/put.ts";
 import type { BlockClient, WholeBlockFile } from "../../blocks/types.ts";
@@ -16,7 +16,7 @@ import { type Candidate, chooseChain } from "../write/placement.ts";
 import type { NewFile } from "./operations.ts";
 import type { Reservations } from "./reservations.ts";
 
-/** How long to leave out a worker or a directory for which a small write has failed. */
+/** After a failure, how long this fast path stays disabled for the worker or directory involved. */
 const pauseMs = 3000;
 
 export type Content = CommandOf<"createFile">["content"];
@@ -36,9 +36,9 @@ interface SmallWriteOptions {
 
 export class SmallWrites {
   readonly #options: SmallWriteOptions;
-  /** A worker has a queue for as long as `#drain` runs for it. */
+  /** Files waiting to be sent to each worker. An entry exists only while `#drain` is sending. */
   readonly #queues = new Map<WorkerId, Queued[]>();
-  /** Monotonic times at which pauses end. */
+  /** For each worker that failed recently, the monotonic time at which it may be tried again. */
   readonly #pausedWorkers = new Map<WorkerId, number>();
   readonly #pausedDirectories = lru<InodeId, number>(1000);
   #turn = 0;
@@ -47,7 +47,10 @@ export class SmallWrites {
     this.#options = options;
   }
 
-  /** Returns where a nonempty file was stored, or undefined if it needs a handle. Never rejects. */
+  /**
+   * Sends a non-empty file to workers and returns which of them stored it. Returns undefined if the
+   * caller must write it through an ordinary file handle instead. Never rejects.
+   */
   async store(
     { reserved, parent, data }: NewFile,
     candidates: readonly Candidate[],
@@ -75,7 +78,10 @@ export class SmallWrites {
       : { size: data.length, holders, wanted: writeReplicas };
   }
 
-  /** Avoids storing data in vain for a directory in which the masters have refused a whole file. */
+  /**
+   * Disables this fast path for a directory for a while. Called when the masters reject a file that
+   * was stored this way, since they would probably reject the next one too.
+   */
   pause(directory: InodeId): void {
     this.#pausedDirectories.set(directory, this.#options.clock.monotonicMs() + pauseMs);
   }
@@ -108,7 +114,9 @@ export class SmallWrites {
   }
 }
 
-/** Returns the leading files that fit in one message and share a token. */
+/**
+ * Returns the files at the head of the queue that fit in one message and use the same write token.
+ */
 function leadingMessage(queue: readonly Queued[]): Queued[] {
   const { writeId } = queue[0]!.blockFile;
   let total = 0;

@@ -1,6 +1,7 @@
 /**
- * The reads of `DeferredFiles`. They see uncommitted changes, either in the overlay or by
- * committing them first.
+ * The read operations of `DeferredFiles`, which queues changes locally before committing them to
+ * the masters. Reads must see those changes, so they either consult the in-memory view of them (the
+ * overlay) or commit them first.
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
@@ -40,7 +41,7 @@ export abstract class OverlaidFiles extends DerivedFiles {
       try {
         return await super.lookup(parent, name);
       } catch (error) {
-        // A queued chmod may be what allows the search.
+        // A chmod that is still queued may grant the permission, so commit it and retry below.
         if (!hasCode(error, "PermissionDenied")) throw error;
       }
     }
@@ -62,7 +63,7 @@ export abstract class OverlaidFiles extends DerivedFiles {
   override async *list(directory: InodeId, after?: string): AsyncGenerator<DirectoryEntry> {
     await this.pending.settle(directory);
     for await (const entry of super.list(directory, after)) {
-      // The name may have changed since the listing began.
+      // This client may have removed or replaced the entry since the listing began.
       const child = this.pending.overlay.child({ parent: directory, name: entry.name });
       if (child === undefined) yield entry;
       else if (child !== "absent") yield { name: entry.name, status: await this.getStatus(child) };
@@ -107,7 +108,10 @@ export abstract class OverlaidFiles extends DerivedFiles {
     return this.pending.overlay.status(status.inode) ?? status;
   }
 
-  /** Returns all extended attributes of a changed inode, if they are known here. */
+  /**
+   * Returns the extended attributes of an inode that has uncommitted changes, or undefined if they
+   * must be fetched from the masters.
+   */
   #xattrsOf(inode: InodeId): ReadonlyMap<string, Uint8Array> | undefined {
     const status = this.pending.overlay.status(inode);
     if (status === undefined) return undefined;

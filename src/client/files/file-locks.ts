@@ -59,7 +59,8 @@ export class FileLocks {
     const { lockOwners } = this.#shared;
     const { session } = this.#options;
     await this.#awaitRollback(inode, requested);
-    // Commit pending writes first: a shared lock may replace our exclusive one and admit readers.
+    // Commit pending writes first. This request may downgrade our exclusive lock to a shared one,
+    // which lets other clients read the file.
     if (!requested.isExclusive) await this.#publish(inode);
     for (;;) {
       const id = await session.ensure();
@@ -277,7 +278,8 @@ export class FileLocks {
         const held = lockOwners.heldIn(inode, range);
         const commands = [
           ...(wait === undefined ? [] : [{ kind: "endLockWait", inode, wait } as const]),
-          // Lock before unlocking, so that no other owner can get in between.
+          // Send the locks before the unlocks, so that no other owner can take a range that this
+          // owner should keep.
           ...held.map((lock) => ({ kind: "lock", inode, ...lock, waits: false }) as const),
           ...gapsIn(range, held).map((gap) => ({ kind: "unlock", inode, ...gap }) as const),
         ];

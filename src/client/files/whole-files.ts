@@ -9,18 +9,18 @@ import type { Paths } from "../paths.ts";
 
 /** How often to try again when other clients keep replacing the file. */
 const maxAttempts = 20;
-/** An upload is compared with the quotas once it exceeds this size. */
+/** Quotas are checked during an upload only after it has grown beyond this size. */
 const uncheckedBytes = 8 * 1024 * 1024;
 
 export interface ReplaceOptions {
-  /** Default: the path's policy. A file that is in the UFS never becomes `MUST_CACHE`. */
+  /** Defaults to the path's policy. `MUST_CACHE` does not apply when replacing a persisted file. */
   readonly writeType?: WriteType | undefined;
   readonly writeReplicas?: number | undefined;
   /** Permission bits if the file is new. Default: 0o644. */
   readonly mode?: number | undefined;
   /**
-   * Decides whether to replace the current file, which is undefined if there is none. The content
-   * that it accepts is exactly the content that is replaced. It may be called several times.
+   * Receives the existing file, or undefined if there is none, and returns whether to replace it.
+   * If the file changes before it is replaced, this is called again, as in a compare-and-swap.
    */
   readonly precondition?: ((current: FileStatus | undefined) => boolean) | undefined;
 }
@@ -53,7 +53,8 @@ export async function replaceFile(
   };
   const handle = await paths.inodes.create(place.parent, place.name, options);
   try {
-    // A file without a name counts against no quota, so an endless source could fill the cluster.
+    // The data goes to an unnamed temporary file, which counts against no quota. Check the quota
+    // here, or an endless upload could fill the cluster.
     let allowedBytes = uncheckedBytes;
     for await (const chunk of source) {
       const size = handle.size + chunk.length;
@@ -75,7 +76,8 @@ export async function replaceFile(
       }
     }
   } finally {
-    // Closing discards the file unless it was published, in which case nothing is left to flush.
+    // Errors from close do not matter. After a success the data is already flushed, and after a
+    // failure closing only discards the temporary file.
     await handle.close().catch(() => undefined);
   }
 }
@@ -87,14 +89,14 @@ async function currentAt(paths: Paths, place: PathPlace): Promise<FileStatus | u
 
 /** Returns the largest size in bytes that the quotas allow for the file at `place`. */
 async function maxSizeAt(paths: Paths, place: PathPlace): Promise<number> {
-  // With MUST_CACHE, the masters do not ask the UFS for its free space.
+  // Only the quota is needed. Passing MUST_CACHE stops the masters from also querying the UFS.
   const request = { inode: place.parent, writeType: "MUST_CACHE" } as const;
   const { freeQuotaBytes } = await paths.read(masterApi.statFs, request);
   if (freeQuotaBytes === undefined) return Infinity;
   return freeQuotaBytes + ((await currentAt(paths, place))?.size ?? 0);
 }
 
-/** Waits for the UFS if the file's write type requires it. */
+/** Waits until the file is persisted if its write type is CACHE_THROUGH or THROUGH. */
 async function writeThrough({ inodes }: Paths, status: FileStatus): Promise<FileStatus> {
   const { inode, version, writeType } = status;
   if (writeType !== "CACHE_THROUGH" && writeType !== "THROUGH") return status;

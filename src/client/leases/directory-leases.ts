@@ -1,9 +1,10 @@
 /**
- * Answers one caller's reads from leased directories. Every method returns undefined or false when
- * the masters must be asked instead.
+ * Serves lookups, listings and opens for one user from the client's cache. A directory's cached
+ * listing is valid while the client holds a lease on that directory. Every method returns undefined
+ * or false when the masters must be asked instead.
  *
- * Invariant: all callers share the listings, so each answer checks this caller's permissions. Only
- * the masters deny access, and only they evaluate ACLs and remapped identities.
+ * Invariant: all users share the cached listings, so each method checks this user's permissions. If
+ * access would be denied, or depends on an ACL or a remapped identity, the masters decide.
  */
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -21,9 +22,12 @@ import { PageLoader, pageSize } from "./page-loader.ts";
 import type { LeaseTable } from "./table.ts";
 
 const listAccess = permission.read | permission.execute;
-/** `acquire` fetches at most this many pages in one call. */
+/** Maximum number of directory listing pages that one `acquire` call fetches. */
 const maxPagesAtOnce = 4;
-/** A listing that has changed must be sorted again. Each miss pays for this many of its names. */
+/**
+ * Reloading a page of a changed directory requires sorting all its names again. To amortize that
+ * cost, the reload waits for one cache miss per this many names.
+ */
 const sortedPerMiss = 100;
 
 export class DirectoryLeases {
@@ -33,7 +37,10 @@ export class DirectoryLeases {
   readonly #loader: PageLoader;
   readonly #caller: Caller | undefined | "unknown";
 
-  /** `caller` is the result of `callerToMasters`. */
+  /**
+   * `caller` is the user as the masters would see it: undefined for the superuser, or "unknown" if
+   * the client cannot tell (see `callerToMasters`).
+   */
   constructor(
     options: InodeClientOptions,
     holder: LeaseHolder,
@@ -46,19 +53,23 @@ export class DirectoryLeases {
     this.#caller = caller;
   }
 
-  /** Whether a new directory should be leased by the command that creates it. */
+  /** Whether mkdir should also request a lease on the new directory. */
   get wantsNewDirectories(): boolean {
     return this.#caller !== "unknown" && this.#holder.mayLoad(undefined, 0);
   }
 
-  /** Returns whether the lease is trusted, and all names are cached and need no UFS sync. */
+  /**
+   * Returns whether this client has a valid lease on the directory, and a complete cached listing
+   * that is not yet due for a sync with the UFS.
+   */
   holds(directory: InodeId, mode: LeaseMode): boolean {
     const isComplete = this.#holder.listings.of(directory)?.isComplete === true;
     return isComplete && this.#loader.isHeld(directory, mode);
   }
 
   /**
-   * Tries to make `holds` true. It sends nothing if that is so already, or after a recent refusal.
+   * Tries to lease the directory and cache its whole listing, and returns whether it succeeded.
+   * Sends no request if that is already done, or if the masters recently refused the lease.
    * @throws WeirError if the masters do not respond
    */
   async acquire(directory: InodeId, mode: LeaseMode): Promise<boolean> {
@@ -74,7 +85,10 @@ export class DirectoryLeases {
     return this.#listing(directory, 0)?.self.status;
   }
 
-  /** Returns the inode of a name, or "absent". */
+  /**
+   * Looks up a name in the cached listing. Returns "absent" if it is known not to exist, and
+   * undefined if the cache cannot tell.
+   */
   child(directory: InodeId, name: string): InodeId | "absent" | undefined {
     if (name === "." || name === ".." || name.length > maxNameBytes) return undefined;
     const listing = this.#listing(directory, permission.execute);
@@ -82,12 +96,18 @@ export class DirectoryLeases {
     return listing.entries.get(name)?.inode ?? "absent";
   }
 
-  /** Returns an inode's committed status. Fields that leases do not cover may be outdated. */
+  /**
+   * Returns an inode's cached status, without this client's uncommitted changes. Some fields can
+   * change without the directory lease being recalled, so they may be outdated.
+   */
   status(inode: InodeId): FileStatus | undefined {
     return this.#entry(inode)?.status;
   }
 
-  /** Returns whether the status should be fetched for the sake of those other fields. */
+  /**
+   * Returns whether to fetch an inode's status again, because fields that the directory lease does
+   * not protect have changed since it was cached.
+   */
   shouldRefresh(inode: InodeId): boolean {
     const { listings, demand } = this.#holder;
     return listings.covered(inode)?.state === "lagging" && demand.mayRefresh();
@@ -128,7 +148,10 @@ export class DirectoryLeases {
     }
   }
 
-  /** Returns the status of a file that may be opened for reading, and puts its layout in place. */
+  /**
+   * Opens a file for reading from cached metadata: returns its status and adds its block layout to
+   * `layouts`. Returns undefined if the open must go to the masters.
+   */
   async open(inode: InodeId, layouts: Layouts): Promise<FileStatus | undefined> {
     const opened = this.#open(inode, layouts);
     if (opened !== "missing") return opened;
@@ -143,13 +166,19 @@ export class DirectoryLeases {
     return again === "missing" ? undefined : again;
   }
 
-  /** Records where a lookup without a lease found a file. */
+  /**
+   * Remembers the parent of a small file that was looked up on the masters, so that a later open of
+   * the file knows which directory to lease.
+   */
   onFound(directory: InodeId, { inode, kind, size }: FileStatus): void {
     if (kind !== "file" || size > maxLeasedOpenBytes) return;
     this.#holder.demand.parents.set(inode, directory);
   }
 
-  /** Records that a name was not cached. Returns whether more of the directory is cached now. */
+  /**
+   * Counts a cache miss in a directory and, after enough misses, fetches more of its listing.
+   * Returns whether it fetched any.
+   */
   async onMiss(directory: InodeId): Promise<boolean> {
     const { listings, demand, loading } = this.#holder;
     if (this.holds(directory, "shared") || !this.#mayList(directory)) return false;
@@ -157,7 +186,8 @@ export class DirectoryLeases {
     const status = listing?.self.status ?? this.#options.cache.status(directory);
     // Looking up a few names must not load a whole directory from the UFS.
     if (status?.loaded !== true) return false;
-    // A renewal syncs the whole directory, whereas a lookup in a large one syncs only its name.
+    // Renewing an outdated listing syncs the whole directory with the UFS, which costs far more
+    // than a single lookup. So wait for one cache miss per page of the directory first.
     const needed = this.table.freshMs(directory) === 0 ? status.size / pageSize : undefined;
     const isDue =
       loading.has(directory) ||
@@ -165,12 +195,15 @@ export class DirectoryLeases {
     return isDue && this.#loader.advance(directory);
   }
 
-  /** Returns "missing" if fetching a page may allow the open. */
+  /**
+   * Tries to open a file from the cache alone. Returns "missing" if the metadata is not cached but
+   * could be fetched, and undefined if only the masters can handle this open.
+   */
   #open(inode: InodeId, layouts: Layouts): FileStatus | "missing" | undefined {
     const entry = this.#holder.listings.covered(inode);
     if (entry === undefined) return "missing";
     const { status } = entry;
-    // Opening a job's output may have to run the job.
+    // Leave job outputs to the masters, which may have to run the job to produce the data.
     if (status.kind !== "file" || status.lineageId !== undefined) return undefined;
     if (status.size > maxLeasedOpenBytes || !this.#may(status, permission.read)) return undefined;
     if (this.#entry(inode) === undefined) return "missing";
@@ -178,14 +211,18 @@ export class DirectoryLeases {
     const cached = layouts.cached(status, 0);
     const layout = cached ?? entry.layout;
     if (layout?.status.version !== status.version || isMoved(layout, status)) return "missing";
-    // Passthrough relies on the file being immutable now, which a lease does not cover.
+    // A large immutable file may be opened with FUSE passthrough. Ask the masters in that case,
+    // because the directory lease does not guarantee that the file is still immutable.
     const wasImmutable = (status.isImmutable ?? layout.status.isImmutable) === true;
     if (wasImmutable && status.size >= minLocalFileBytes) return undefined;
     if (cached === undefined) layouts.adopt(layout);
     return status;
   }
 
-  /** Fetches the missing attributes and layouts around an entry, if they are in demand. */
+  /**
+   * Fetches attributes and block layouts for the listing page that contains an entry, once the
+   * directory has had enough cache misses to justify it.
+   */
   async #reloadPageOf({ listing, name, status }: Entry): Promise<void> {
     const { demand, loading } = this.#holder;
     const { directory } = listing;
@@ -196,14 +233,16 @@ export class DirectoryLeases {
     const place = bisect(names.length, (at) => names[at]! < name);
     const start = place - (place % pageSize);
     const page = names.slice(start, start + pageSize).map((each) => entries.get(each)!);
-    // A program that reads each file right after writing it gains nothing from whole pages.
+    // Skip the fetch if most of this page was fetched before. Otherwise a program that reads each
+    // file right after writing it would reload a whole page for every few new files.
     const untried = page.filter(({ isLocated }) => !isLocated);
     if (!loading.has(directory) && untried.length * 2 < page.length) return;
     for (const entry of untried) entry.isLocated = true;
-    // Prefetching gets the attributes of small objects with their content, at no extra cost.
+    // Do not load the attributes of small files from the UFS now. Prefetching will get them in the
+    // same UFS request as the content.
     const namesOnly = isSmallSize(status.size) && this.#options.config.client.prefetchBytes > 0;
     const request = { after: names[start - 1], limit: pageSize, namesOnly };
-    // The open must not fail because of another file in the page.
+    // Ignore errors. They may concern another file in the page, and must not fail this open.
     await this.#loader.load(directory, request).catch(() => undefined);
   }
 
@@ -211,7 +250,8 @@ export class DirectoryLeases {
     const entry = this.#holder.listings.covered(inode);
     if (entry === undefined || entry.state === "unknown") return undefined;
     const { directory } = entry.listing;
-    // The sync interval concerns a directory's entries and not its own attributes.
+    // A directory's own attributes are valid for as long as its lease. Its entries also expire when
+    // the directory is due for a sync with the UFS.
     const ms = directory === inode ? this.table.remainingMs(inode) : this.table.freshMs(directory);
     return ms > 0 ? entry : undefined;
   }
@@ -224,7 +264,10 @@ export class DirectoryLeases {
       : undefined;
   }
 
-  /** Returns false if the directory's listing is known to be of no use to this caller. */
+  /**
+   * Returns whether this user may be able to list the directory from the cache. If not, there is no
+   * point in fetching its listing.
+   */
   #mayList(directory: InodeId): boolean {
     const status =
       this.#holder.listings.of(directory)?.self.status ?? this.#options.cache.status(directory);

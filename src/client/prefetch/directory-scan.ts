@@ -1,24 +1,28 @@
 /**
- * Decides which parts of a directory to prefetch. A part is a run of consecutive names. Reading a
- * file selects its part and the next, which serves both ordered and shuffled readers. Pure.
+ * Decides which files of a directory to prefetch. The sorted listing is divided into fixed-size
+ * groups called parts. Reading a file triggers a prefetch of its part and the next one, which helps
+ * whether files are read in order or shuffled. Does no I/O.
  */
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import { maxBulkLoadFiles } from "../../rpc/protocol/bulk-reads.ts";
 
 /** Prefetching starts when this many different files have been read. */
 const leadingReads = 3;
-/** Reads that are further apart than this are unrelated. */
+/** After this long without a read, the directory's read history is reset. */
 const idleMs = 60_000;
-/** A miss selects a finished part again after this time, since files move and budgets recover. */
+/**
+ * How long after prefetching a group of files a cache miss may trigger the same prefetch again. By
+ * then the files may have moved, or more prefetch memory may be free.
+ */
 const repeatMs = 5000;
 /** Sorting the names of a changing directory is expensive, so it is done at most this often. */
 const resortMs = 1000;
 
 export interface Part {
-  /** The name before the first. */
+  /** The directory entry that precedes `names`; undefined at the start of the directory. */
   readonly after: string | undefined;
   readonly names: readonly string[];
-  /** To be set when the work on this part has ended. */
+  /** When the prefetch of these files finished. Infinity until the caller sets it. */
   endedMs: number;
 }
 
@@ -26,7 +30,7 @@ export class DirectoryScan {
   readonly #listing: { readonly names: readonly string[] };
   /** The names read in this pass over the directory. */
   readonly #read = new Set<string>();
-  /** The selected parts, by their first name. */
+  /** The groups of files already chosen for prefetching, keyed by each group's first name. */
   readonly #parts = new Map<string, Part>();
   #names: readonly string[] = [];
   #sortedMs = Number.NEGATIVE_INFINITY;
@@ -41,7 +45,7 @@ export class DirectoryScan {
     return this.#read.has(name);
   }
 
-  /** Records a file's first read after an open. Returns the parts to prefetch now. */
+  /** Records a file's first read after an open. Returns the groups of files to prefetch now. */
   onRead(name: string, isHit: boolean, nowMs: number): Part[] {
     const isMostlyRead = this.#read.size >= Math.max(leadingReads, this.#names.length / 2);
     const isNextPass = isMostlyRead && this.#read.has(name);

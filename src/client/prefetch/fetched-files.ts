@@ -30,7 +30,9 @@ export class FetchedFiles {
     return file?.writeId === writeId && file.size === size && file.content !== undefined;
   }
 
-  /** Fills `target` from `position` of the file, if its content is here. */
+  /**
+   * Copies prefetched bytes at `position` into `target`. Returns false if the file is not cached.
+   */
   read(small: SmallFile, target: Uint8Array, position: number): boolean {
     const file = this.has(small) ? this.#files.get(small.inode) : undefined;
     if (file !== undefined) {
@@ -42,7 +44,8 @@ export class FetchedFiles {
   }
 
   /**
-   * Fetches the files that fit in the budget with one message. Returns those that the worker lacks.
+   * Fetches, in one request, as many of the files as fit in the prefetch memory budget. Returns the
+   * requested files that the worker does not have.
    * @param batch One of the results of `batchesOf`.
    */
   async fetch(worker: WorkerId, batch: readonly SmallFile[]): Promise<SmallFile[]> {
@@ -65,7 +68,7 @@ export class FetchedFiles {
   }
 }
 
-/** Divides files into batches that share a token and fit in one message. */
+/** Divides files into batches that each use one access token and fit in one message. */
 export function batchesOf(files: readonly SmallFile[]): SmallFile[][] {
   const batches: SmallFile[][] = [];
   let bytes = 0;

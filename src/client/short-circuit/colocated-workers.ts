@@ -162,7 +162,8 @@ export class ColocatedWorkers {
       link: undefined,
     });
     this.#options.onLost(connection);
-    // Disconnecting ends all leases, including those granted after a request timed out.
+    // Disconnect, so that the worker releases all of this client's leases. That includes any that
+    // the client does not know of because its request timed out.
     connection.abandon("its block leases were dropped");
   }
 

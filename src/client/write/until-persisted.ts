@@ -57,8 +57,8 @@ export async function untilPersisted(
       await sleepOn(clock, pauseMs, never);
       continue;
     }
-    // Persistence "none" on the awaited version means that the UFS rejected the file. On a later
-    // version it may only mean that write-back has not been queued yet.
+    // The state "none" means that no write-back is queued. If the file is still at the awaited
+    // version, the UFS has rejected it. A newer version may simply not be queued yet.
     if (status.persistence === "none" && status.version === target) {
       const reason = `the UFS rejected it, see \`weir writeback ls\`${detail}`;
       throw new WeirError("Unavailable", `${operation}: ${reason}`, { outcome: "unknown" });

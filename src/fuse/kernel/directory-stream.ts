@@ -9,11 +9,14 @@
  */
 import type { DirectoryEntry } from "../../client/file-system.ts";
 
-/** Entries retained in case the kernel rereads them. Exceeds the size of one reply. */
+/**
+ * Number of recent entries kept in memory in case the kernel asks for them again. It is more than
+ * one readdir reply can hold.
+ */
 const keptEntries = 10_000;
 const markEvery = 1000;
 
-/** The names at consecutive positions, beginning with `from`. */
+/** A saved slice of a directory listing: `names[i]` is the entry at position `from + i`. */
 export interface Cursor {
   readonly from: number;
   readonly names: readonly string[];
@@ -21,13 +24,13 @@ export interface Cursor {
 
 export class DirectoryStream {
   readonly #list: (after?: string) => AsyncIterable<DirectoryEntry>;
-  /** Entries [#start, #start + #entries.length). */
+  /** The buffered part of the listing. Its first entry is at position `#start`. */
   #entries: DirectoryEntry[] = [];
   #start = 0;
   /** Every 1000th name. After a backward seek, the listing restarts from one of these. */
   readonly #marks: string[] = [];
   #source: AsyncIterator<DirectoryEntry> | undefined;
-  /** The name before `#start`. */
+  /** The name of the entry just before the first buffered one. */
   #before: string | undefined;
   #inherited: Cursor | undefined;
 
@@ -94,8 +97,8 @@ export class DirectoryStream {
   #goTo(position: number): void {
     const nearest = Math.min(Math.floor(position / markEvery), this.#marks.length);
     this.#before = this.#marks[nearest - 1];
-    // A listing taken over from the previous serving process has no saved names (`#marks`) for
-    // earlier positions. Seeking back to one of those restarts from the beginning.
+    // If this listing was resumed after a restart of the FUSE process, `#marks` has no names for
+    // the positions read before the restart. Seeking back there starts from the beginning.
     const mark = this.#before === undefined ? 0 : nearest;
     this.#marks.length = mark;
     this.#start = mark * markEvery;

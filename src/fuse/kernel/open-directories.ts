@@ -49,8 +49,8 @@ export class OpenDirectories {
   }
 
   /**
-   * Records that entries [from, to) were sent to the kernel, so that a successor process can resume
-   * the listing at any of them.
+   * Records that entries [from, to) were sent to the kernel, so that the listing can resume at any
+   * of them if the FUSE process restarts.
    */
   listed(handle: number, from: number, to: number): void {
     const open = this.#byHandle.get(handle);

@@ -28,7 +28,7 @@ import { uploadRoutes } from "./routes/uploads.ts";
 import { whoamiRoutes } from "./routes/whoami.ts";
 
 const areas: readonly ((api: Api, gateway: Gateway) => void)[] = [
-  // In the order of the OpenAPI document.
+  // The routes appear in the OpenAPI document in this order.
   whoamiRoutes,
   fileRoutes,
   downloadRoutes,
@@ -69,7 +69,8 @@ export async function buildApp(gateway: Gateway, server: Server): Promise<Fastif
   await serveOpenApi(app);
   serveDashboard(app);
   for (const addRoutes of areas) {
-    // Each area is a plugin of its own, so that its body parsers and hooks affect no other.
+    // Register each group of routes as a separate Fastify plugin, so that its body parsers and
+    // hooks do not affect the other groups.
     const plugin = (api: Api, _options: unknown, done: () => void) => {
       requireCaller(api, gateway);
       addRoutes(api, gateway);

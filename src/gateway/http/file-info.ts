@@ -1,4 +1,4 @@
-/** Converts the client's descriptions of files to those of the API. */
+/** Converts file attributes and block layouts to the JSON objects that the REST API returns. */
 import { posix } from "node:path";
 import type { FileLocations as Layout } from "../../client/admin/replicas.ts";
 import type { ReadRange } from "../../client/file-system.ts";
@@ -7,7 +7,7 @@ import { etagOf } from "./conditions.ts";
 import { toApiPath } from "./paths.ts";
 import type { FileInfo, FileLocations } from "./schemas/files.ts";
 
-/** `path` is in the API's encoding. */
+/** Builds the REST API's description of a file. `path` must already be encoded by `toApiPath`. */
 export function fileInfoOf(path: string, status: FileStatus, cache?: CacheState): FileInfo {
   const { kind, target, attributesPending } = status;
   return {

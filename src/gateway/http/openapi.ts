@@ -12,7 +12,9 @@ const failures = {
   "5xx": { description: "The cluster could not serve the request", content },
 };
 
-/** Documents the routes that are added afterwards and have a schema. */
+/**
+ * Serves the OpenAPI document. It covers only routes with a schema that are added after this call.
+ */
 export async function serveOpenApi(app: FastifyInstance): Promise<void> {
   await app.register(swagger, {
     openapi: {

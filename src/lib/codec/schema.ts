@@ -447,7 +447,7 @@ export function union<V extends Readonly<Record<string, Fields>>>(variants: V): 
   };
 }
 
-/** The envelope version that precedes every encoded value. */
+/** The encoding's version number. Every value is encoded as `[version, value]`. */
 const version = 1;
 const packr = new Packr({ useRecords: false, int64AsType: "number", variableMapSize: true });
 

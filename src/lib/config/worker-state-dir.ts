@@ -3,8 +3,8 @@ import { join } from "node:path";
 import type { Config } from "./config.ts";
 
 /**
- * Returns where a worker saves the parts of its memory tiers that must outlive a reboot: in the
- * first disk tier, outside its quota, or else in `scratchDir`.
+ * Returns the directory in which a worker saves memory-tier data that must survive a reboot. It is
+ * in the first disk tier, where it does not count toward the quota, or else in `scratchDir`.
  */
 export function stateDirOf(
   { tiers, scratchDir }: Pick<Config["worker"], "tiers" | "scratchDir">,

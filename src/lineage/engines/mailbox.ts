@@ -20,7 +20,10 @@ import type { JobUser } from "../runner.ts";
 export interface NodeReport {
   /** Number of times that the job was started. */
   readonly runCount: number;
-  /** The exit status, `late` after a timeout, or `abandoned` after the lease expired. */
+  /**
+   * The job's exit status; `late` if it timed out; `abandoned` if it was killed because the
+   * worker's heartbeat stopped.
+   */
   readonly end: number | "late" | "abandoned" | undefined;
   /**
    * Whether all of the job's processes have exited and the `stdout` and `stderr` files are final.
@@ -40,7 +43,10 @@ export class Mailbox {
     this.scriptPath = join(directory, "job.sh");
   }
 
-  /** Creates the mailbox in a new `directory`. Pass `user` if it differs from the worker's. */
+  /**
+   * Creates `directory` and the files through which the worker communicates with a remote job. Pass
+   * `user` if the job runs as a different user than the worker.
+   */
   static async make(
     directory: string,
     { script, user }: { readonly script: string; readonly user: JobUser | undefined },

@@ -1,7 +1,8 @@
 /**
- * Verifies the re-run of a traced job on new inputs, for which no earlier checksum exists. The job
- * sees only its recorded inputs, and many programs treat a missing file as empty. So the re-run is
- * traced too, and fails if it looked for a file that exists in Weir but was not staged.
+ * Verifies a re-run of a job whose inputs were discovered with strace. If the input data has
+ * changed, the job may need files that it did not use before. It is given only the recorded inputs,
+ * and many programs silently ignore a missing file. So the re-run is traced too, and fails if it
+ * looked for a file that exists in Weir but was not provided.
  */
 import { createReadStream } from "node:fs";
 import { realpath } from "node:fs/promises";

@@ -43,7 +43,8 @@ function withCaller<Q>(identities: Identities, principal: Principal, request: Q)
   const user = ordinaryUserOf(principal);
   if (user === undefined) return identities.identified(request);
   const { uid, gid, groups } = user;
-  // The request was just decoded, so it can be changed. A copy slows down every later field access.
+  // Modify the request in place, which is safe because nothing else refers to it yet. Copying the
+  // object would make later field accesses slower in V8.
   const fields = request as { caller?: Caller; isUntrusted?: boolean };
   fields.caller = { uid, gid, groups };
   fields.isUntrusted = true;

@@ -27,8 +27,8 @@ export function requireAccess(
 ): void {
   if (may(reader, caller, inode, wanted)) return;
   const lacking = names.filter(([bit]) => (wanted & bit) !== 0 && !may(reader, caller, inode, bit));
-  // Name the missing permissions. If none is missing on its own, an ACL grants them only through
-  // separate entries, which is not enough, so name all that were requested.
+  // List the missing permissions in the error. An ACL may grant each permission separately but not
+  // all of them together; in that case, list all that were requested.
   const what = (lacking.length > 0 ? lacking : names.filter(([bit]) => (wanted & bit) !== 0))
     .map(([, name]) => name)
     .join(" and ");
@@ -54,8 +54,8 @@ export function requireOpenable(
 }
 
 /**
- * Throws unless the caller may read the file. An owner who claims to have `opened` the file is
- * trusted, because permissions are checked at open and may have changed since.
+ * Throws unless the caller may read the file. The check is skipped if the file's owner says that it
+ * already has the file open (`opened`), since a later chmod must not affect open files.
  */
 export function requireReadable(
   reader: PointReader,

@@ -195,7 +195,10 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
   );
 }
 
-/** Selects the option changes that apply to the union itself rather than to a layer. */
+/**
+ * Returns the option changes for a union mount as a whole, leaving out per-layer options, which are
+ * named `LAYER.KEY`.
+ */
 function ownOf(
   set: Readonly<Record<string, string>>,
   unset: readonly string[],

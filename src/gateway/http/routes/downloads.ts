@@ -18,7 +18,9 @@ import { sendProblem } from "../problem.ts";
 import { noContent, pathQuery } from "../schemas/common.ts";
 import { downloadForm, fileBytes, readHeaders } from "../schemas/files.ts";
 
-/** No browser renders or executes this type, whatever the file contains. */
+/**
+ * Downloads always use this content type, so that browsers never render or execute a user's file.
+ */
 const binaryType = "application/octet-stream";
 const formType = "application/x-www-form-urlencoded";
 /** How often to start again if the file is replaced before its first byte is read. */
@@ -114,7 +116,7 @@ async function respond(reply: FastifyReply, file: FileHandle, name: string): Pro
     "content-length": length,
   };
   await sendRange(reply.raw, file, { offset, length: method === "HEAD" ? 0 : length }, () => {
-    // The request has already been refused if the quorum was lost meanwhile.
+    // An error response may already have been sent, if the masters lost their quorum meanwhile.
     if (reply.sent) return false;
     reply.hijack().raw.writeHead(range === undefined ? 200 : 206, head);
     return true;

@@ -1,4 +1,4 @@
-/** Tells callers who their token says they are. */
+/** `GET /whoami`: returns the user that the request's token authenticates. */
 import type { Gateway } from "../../context.ts";
 import type { Api } from "../api.ts";
 import { whoami } from "../schemas/whoami.ts";

@@ -39,7 +39,7 @@ const worker = z.object({
 });
 export type Worker = z.infer<typeof worker>;
 
-/** `GET /cluster`. Answers without a quorum too. */
+/** Response of `GET /cluster`, which works even if the masters have no quorum. */
 export const cluster = z.object({
   name: z.string(),
   id: z.string().optional(),
@@ -56,11 +56,11 @@ export const cluster = z.object({
 });
 export type Cluster = z.infer<typeof cluster>;
 
-/** `GET /workers` */
+/** Response of `GET /workers`. */
 export const workerList = z.object({ workers: z.array(worker) });
 export type WorkerList = z.infer<typeof workerList>;
 
-/** `GET /workers/{id}`, and the result of `PUT` and `DELETE /workers/{id}/drain` */
+/** Response of `GET /workers/{id}`, and of `PUT` and `DELETE` on `/workers/{id}/drain`. */
 export const workerDetail = worker.extend({
   unpersisted: z.object({
     blockFiles: count.describe("A draining worker is safe to stop when this is 0"),
@@ -74,7 +74,7 @@ export type WorkerDetail = z.infer<typeof workerDetail>;
 /** Body of `PUT /workers/{id}/drain` */
 export const drainRequest = z.strictObject({ bytesPerSecond }).nullish();
 
-/** Query of `DELETE /workers/{id}`, which forgets a lost worker */
+/** Query parameters of `DELETE /workers/{id}`, which removes a lost worker from the cluster. */
 export const forgetQuery = z.strictObject({
   force: queryFlag.describe("Accept the loss of data that only this worker holds"),
 });
@@ -93,6 +93,6 @@ const clusterProblem = z.object({
 });
 export type ClusterProblem = z.infer<typeof clusterProblem>;
 
-/** `GET /problems`. Answers without a quorum too. */
+/** Response of `GET /problems`, which works even if the masters have no quorum. */
 export const problemList = z.object({ problems: z.array(clusterProblem) });
 export type ProblemList = z.infer<typeof problemList>;

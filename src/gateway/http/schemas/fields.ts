@@ -3,7 +3,7 @@ import * as z from "zod";
 
 export const count = z.int().min(0);
 export const positive = z.int().min(1);
-/** Not limited to safe integers, because sparse files can add up to more. */
+/** A sum of sizes in bytes. It may exceed 2^53, because sparse files can be huge. */
 export const totalBytes = z.number().min(0);
 export const epochMs = z.number().describe("Milliseconds since 1970");
 export const medium = z.enum(["MEM", "SSD", "HDD"]);

@@ -45,7 +45,7 @@ function removable<T extends Record<string, z.ZodType>>(keys: T) {
 const policy = z.object({ ...simpleKeys, ...compoundKeys(count.optional()) }).partial();
 export type Policy = z.infer<typeof policy>;
 
-/** `GET /policy?path=`, and the result of `PATCH` and `DELETE` there */
+/** Response of `GET`, `PATCH` and `DELETE` on `/policy?path=`. */
 export const pathPolicy = z.object({
   own: policy.describe("Set on this path"),
   effective: policy.describe("Including inherited settings"),
@@ -67,7 +67,7 @@ export const policyChanges = z
   .describe("An absent key stays unchanged, and null removes it");
 export type PolicyChanges = z.input<typeof policyChanges>;
 
-/** `GET /policies` */
+/** Query parameters of `GET /policies`. */
 export const policyQuery = z.strictObject({
   after: z
     .string()
@@ -95,7 +95,7 @@ const rule = {
 export const newDataPolicy = z.strictObject({ path: apiPath, ...rule });
 export const nameParams = z.object({ name: z.string().min(1) });
 
-/** `GET /data-policies/{name}` */
+/** Response of `GET /data-policies/{name}`. */
 export const dataPolicy = z.object({
   name: z.string(),
   path: shownPath.optional().describe("Absent if the directory was deleted"),
@@ -108,7 +108,7 @@ export const dataPolicy = z.object({
 });
 export type DataPolicy = z.infer<typeof dataPolicy>;
 
-/** `GET /data-policies` */
+/** Response of `GET /data-policies`. */
 export const dataPolicyList = z.object({ policies: z.array(dataPolicy) });
 
 /** Body of `POST /data-policies/{name}/run`, which returns a `DataJob` */

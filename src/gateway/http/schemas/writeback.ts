@@ -16,7 +16,7 @@ const operation = z.object({
 });
 export type WritebackOperation = z.infer<typeof operation>;
 
-/** `GET /writeback` */
+/** Query parameters of `GET /writeback`. */
 export const writebackQuery = z.strictObject({
   failed: queryFlag.describe("List only failed operations"),
   after: z
@@ -56,7 +56,7 @@ const conflict = z.object({
 });
 export type Conflict = z.infer<typeof conflict>;
 
-/** `GET /conflicts` */
+/** Query parameters of `GET /conflicts`. */
 export const conflictQuery = z.strictObject({ after: conflictId.optional() });
 export const conflictPage = z.object({ conflicts: z.array(conflict), next: nextCursor });
 export type ConflictPage = z.infer<typeof conflictPage>;
@@ -67,7 +67,7 @@ export const conflictChoice = z.union([
   all,
 ]);
 
-/** `POST /writeback/revert` with the body `{"path": ...}` */
+/** Response of `POST /writeback/revert`, whose request body is `{"path": ...}`. */
 export const reverted = z.object({
   finished: z
     .boolean()

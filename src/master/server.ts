@@ -170,7 +170,7 @@ async function start(
   const registry = new WorkerRegistry({ clock, locations });
   const moves = new PendingMoves(metastore);
   const recallTimers = new RecallTimers(metastore, clock);
-  /** Components that are created after the callbacks that refer to them. */
+  /** Filled in later. The callbacks below need these components, which cannot be created yet. */
   const late: { services?: LeaderServices | undefined; raft?: RaftNode } = {};
 
   const machine = new MachineHost({

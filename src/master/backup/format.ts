@@ -9,11 +9,11 @@
  */
 import { formatVersion } from "../../lib/codec/format-version.ts";
 
-/** The last byte is the format version. */
+/** The first 8 bytes of a backup file. The last of them is the format version. */
 export const backupMagic = Buffer.from([...Buffer.from("WEIRBAK"), formatVersion]);
 /** File name extension of backups. */
 export const backupSuffix = ".weirbackup";
-/** Maximum frame size. Chunks are far smaller unless they hold a single large value. */
+/** Maximum size of one frame in a backup file. Only a single very large row comes near it. */
 export const maxBackupFrameBytes = 64 * 1024 * 1024;
 /** Temporary subdirectory of a master's data directory during a restore. */
 export const restoringName = "restoring";

@@ -50,7 +50,10 @@ export const inodeTables = [
   "policy/",
 ] as const;
 
-/** Returns whether any worker can serve a block file. `live` lists its live holders. */
+/**
+ * Returns whether any worker can serve a block file. `live` lists the live workers that should have
+ * it according to the metadata.
+ */
 export type Holders = (
   options: { readonly inode: InodeId; readonly writeId: WriteId },
   live: readonly WorkerId[],
@@ -581,8 +584,9 @@ export class InodeRows {
   }
 
   /**
-   * Returns whether an unused block file or inode is missing from the garbage queue. Returns false
-   * for inodes that the current pass does not cover.
+   * Returns whether an unused block file or inode is missing from the garbage queue, and so would
+   * never be freed. This check may be split over several passes, each covering some inode ids; it
+   * returns false for the others.
    */
   #leaks(writeId: WriteId): boolean {
     const { part, parts, known } = this.#context;

@@ -21,10 +21,12 @@ export class XattrRows {
   readonly #context: CheckContext;
   #count = 0;
   #bytes = 0;
-  /** Flags of the ACLs found so far. */
+  /**
+   * Which ACLs (access, default) this inode was found to have, as bits like those of `Inode.acl`.
+   */
   #aclFlags = 0;
   #problems: Problem[] = [];
-  /** Applies the access ACL's permission bits to a mode. */
+  /** Computes the mode that the inode should have according to its access ACL, if it has one. */
   #modeOf: ((mode: number) => number) | undefined;
 
   constructor(context: CheckContext) {

@@ -57,7 +57,9 @@ export interface TtlExpiryOptions extends LeaderContext, Omit<BacklogOptions, "r
   readonly locations: Locations;
   /** Asks workers to drop replicas. */
   readonly drop: (replicas: readonly CachedReplica[], signal: AbortSignal) => Promise<number>;
-  /** Returns the timestamps that an entry proposed now would carry. */
+  /**
+   * Returns the current cluster time and wall time, as the leader would put them in a log entry.
+   */
   readonly now: () => StateClock;
 }
 
@@ -83,8 +85,8 @@ export class TtlExpiry {
   #after: InodeId | undefined;
   #isRoundRead = false;
   /**
-   * When each subtree is next scanned. Each pass over the policies reads `#due` and fills
-   * `#nextDue`.
+   * When each subtree with a TTL is next due for a scan. Each pass over the policies rebuilds this
+   * map in `#nextDue`, which drops the subtrees that no longer have a TTL.
    */
   #due = new Map<InodeId, number>();
   #nextDue = new Map<InodeId, number>();
@@ -172,7 +174,10 @@ export class TtlExpiry {
     return ttl.action === "delete" && isUfsBehind(this.#options, inode);
   }
 
-  /** Reads the next page of policies. Returns false at the end of a round, then starts over. */
+  /**
+   * Reads the next page of path policies and queues those with a TTL. Returns false once all pages
+   * have been read; the following call starts again from the first.
+   */
   async #readPolicies(): Promise<boolean> {
     if (this.#isRoundRead) {
       // Forget inodes whose TTL was removed.

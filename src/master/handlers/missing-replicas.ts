@@ -11,7 +11,7 @@ import { blockFileOf, inodeOf, liveHoldersOf, pathOf } from "../state/core/queri
 import type { MasterParts } from "./context.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 
-/** Timeout for the holders' next block reports, which arrive every few seconds. */
+/** How long to wait for fresh block reports, which workers send every few seconds. */
 const maxWaitMs = 15_000;
 const pollIntervalMs = 100;
 

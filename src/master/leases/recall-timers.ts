@@ -1,8 +1,10 @@
 /**
- * Decides when a leader may revoke a recalled directory lease. Every master keeps one instance
- * across terms, as a follower too, so that repeated failovers cannot postpone a revocation.
+ * Times directory lease recalls. A recall asks a client to give up its lease, and the leader may
+ * revoke the lease if the client does not respond in time. Followers run the timers too, so that
+ * repeated failovers cannot restart them and postpone a revocation.
  *
- * Invariant: a recall is due no sooner than `revokeAfterMs` after this master saw it applied.
+ * Invariant: a lease is revoked no sooner than `revokeAfterMs` after this master applied its
+ * recall.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { SessionId } from "../../lib/ids.ts";
@@ -11,8 +13,9 @@ import type { PointReader } from "../metastore/types.ts";
 import { isAnswered } from "../state/directory-leases/table.ts";
 
 /**
- * A holder that has not answered for this long is probably dead. Recalling its other leases then
- * lets their waits overlap. They cannot just be revoked: a slow holder still renews them.
+ * A client that ignores a lease recall for this long is probably dead. All its other leases are
+ * then recalled too, so that their timeouts run concurrently. They cannot be revoked at once,
+ * because the client may only be slow and still rely on them.
  */
 export const unresponsiveAfterMs = 2000;
 
@@ -31,30 +34,30 @@ export class RecallTimers {
     return this.#open.size;
   }
 
-  /** Starts the timers of recalls that are in the applied state, unless they are running. */
+  /** Starts a timer for each of these committed lease recalls that does not have one yet. */
   seen(recalls: readonly LeaseRecall[] = []): void {
     for (const recall of recalls) {
       const key = `${recall.session} ${recall.directory} ${recall.id} ${recall.keepsShared}`;
       if (!this.#open.has(key))
         this.#open.set(key, { recall, seenAtMs: this.#clock.monotonicMs() });
     }
-    // Followers have no periodic check. This bounds their memory at a constant cost per recall.
+    // Followers do not call `prune` periodically, so prune whenever the map has doubled in size.
     if (this.size > 2 * this.#sizeAfterPrune) this.prune();
   }
 
-  /** Stops the timers of answered recalls. */
+  /** Removes the timers of lease recalls to which the client has responded. */
   prune(): void {
     for (const [key, { recall }] of this.#open)
       if (isAnswered(this.#reader, recall)) this.#open.delete(key);
     this.#sizeAfterPrune = this.size;
   }
 
-  /** Returns the recalls that may now be enforced. */
+  /** Returns the recalls that have timed out, so that their leases may be revoked. */
   due(): LeaseRecall[] {
     return this.#olderThan(revokeAfterMs);
   }
 
-  /** Returns the sessions whose leases should all be recalled. */
+  /** Returns the sessions that have ignored a lease recall for at least `unresponsiveAfterMs`. */
   unresponsive(): SessionId[] {
     return [...new Set(this.#olderThan(unresponsiveAfterMs).map(({ session }) => session))];
   }

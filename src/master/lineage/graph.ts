@@ -8,7 +8,7 @@ import type { StateReader } from "../metastore/types.ts";
 import { lineagesPage } from "../reads/listings.ts";
 import { maySee, type Viewer } from "./visibility.ts";
 
-/** Limits a response to a few megabytes. */
+/** Maximum number of jobs in a graph, which limits a response to a few megabytes. */
 export const maxNodes = 10_000;
 const pageLimit = 500;
 

@@ -1,4 +1,7 @@
-/** Tracks the active and recent reruns of one leader term, for display only. */
+/**
+ * Tracks the jobs that are being rerun, or were recently rerun, to recover lost files. The history
+ * is only for display, and is lost when the leader changes.
+ */
 import type { Clock } from "../../lib/clock.ts";
 import type { LineageId } from "../../lib/ids.ts";
 import type { RecoveryInfo } from "../../rpc/protocol/lineage-status.ts";
@@ -23,7 +26,9 @@ export class RecoveryHistory {
     this.#clock = clock;
   }
 
-  /** Notes that a job was queued. Its first run is not a recovery and is ignored. */
+  /**
+   * Records that a job was queued to recover a lost file. Ignores jobs that have never succeeded.
+   */
   started(lineage: LineageId): void {
     if (lineageOf(this.#reader, lineage)?.committed !== true) return;
     const times = { startedAtMs: this.#clock.wallMs(), endedAtMs: undefined };

@@ -24,7 +24,10 @@ import { hasRole } from "../../security/principal.ts";
 import { abortable } from "../runtime/signals.ts";
 
 const downAfterMs = 3 * relayPollMs;
-/** A host that has lost power never closes its connection. */
+/**
+ * A process that has not polled for this long is no longer listed. Waiting for its connection to
+ * close is not enough, because a host that loses power never closes it.
+ */
 const unlistAfterMs = 600_000;
 const maxAddressLength = 4096;
 
@@ -33,7 +36,7 @@ interface Registered {
   readonly unsent: Set<RelayedCall>;
   readonly waiting: Map<number, (result: Omit<RelayedResult, "id">) => void>;
   polledAtMs: number;
-  /** Aborting it ends the open poll. */
+  /** Aborted to wake the process's pending long poll, for example when a call is queued for it. */
   poll?: AbortController;
 }
 
@@ -53,7 +56,11 @@ export class Relay {
     });
   }
 
-  /** Serves `pollRelay`. @throws WeirError `NotPermitted`, `InvalidArgument` */
+  /**
+   * Handles a long poll from a gateway or FUSE mount: accepts its results for earlier diagnostic
+   * calls, and returns the next call, if any.
+   * @throws WeirError `NotPermitted`, `InvalidArgument`
+   */
   async poll(
     request: { registration: Registration; results: readonly RelayedResult[] },
     call: CallContext,
@@ -98,7 +105,10 @@ export class Relay {
     }
   }
 
-  /** A later connection wins, since it belongs to the successor of a restarted process. */
+  /**
+   * Returns the registered processes by id. If a restarted process has two connections, the newer
+   * one is used.
+   */
   #byId(): Map<string, Registered> {
     return new Map([...this.#byConnection.values()].map((each) => [each.entry.id, each]));
   }

@@ -33,9 +33,15 @@ const clientCounts = new Set<keyof Traffic>([
   "missBytes",
 ]);
 const maxCount = 2 ** 40;
-/** A follower copies this much history again, because late reports still change it. */
+/**
+ * Each time a follower fetches the leader's traffic history, it overlaps the previous fetch by this
+ * much, because late reports can still change recent samples.
+ */
 const recopyMs = 3000;
-/** A longer gap between the reports of this master means that its process was stalled. */
+/**
+ * This master samples its own traffic every second. If the gap between two samples is longer than
+ * this, the process is assumed to have stalled.
+ */
 const stallMs = 2500;
 const backlogMs = 200;
 
@@ -44,7 +50,8 @@ export function metadataOpsOf({ method, request, result, principal }: CallOutcom
   if (request === undefined || principal?.role === "worker") return 0;
   if (hasCode(result, "NotLeader")) return 0;
   if (method === "mutate") return (request as { commands: unknown[] }).commands.length;
-  // Idle clients poll the root's status to check their change feed.
+  // Do not count a stat of the root. Idle clients send one periodically, only to check that they
+  // are not missing change notifications.
   if (method === "getStatus" && (request as { inode: number }).inode === rootInodeId) return 0;
   return namespaceReads.has(method) ? 1 : 0;
 }
@@ -101,7 +108,7 @@ export class Statistics {
     if (own.spanMs > stallMs) this.#resumedAtMs = this.#awakeAtMs;
     this.#history.prune(this.#parts.clock.wallMs());
     const isLeader = this.#parts.leading() !== undefined;
-    // The leader's empty reports create the samples of an idle cluster.
+    // The leader records its report even with no traffic, so that an idle cluster has samples too.
     if (isLeader || own.traffic.metadataOps > 0) await this.#add(own);
     if (isLeader) return;
     const request = { afterMs: Math.max(0, this.#copiedUntilMs - recopyMs) };
@@ -120,14 +127,18 @@ export class Statistics {
     const { clock } = this.#parts;
     const nowMs = clock.monotonicMs();
     if (nowMs - this.#awakeAtMs > stallMs) this.#resumedAtMs = nowMs;
-    // Reports that queued up while this process was stalled arrive together, and would be a spike.
+    // Leave reports out of the history just after a stall of this process. They have queued up and
+    // arrive together, which would show as a false traffic spike.
     if (nowMs - this.#resumedAtMs > backlogMs) {
       this.#history.add(report, clock.wallMs(), this.unpersistedBytes);
     }
     this.totals = trafficOf((key) => this.totals[key] + report.traffic[key]);
   }
 
-  /** @throws WeirError `NotLeader` unless another master is known to lead */
+  /**
+   * Returns a connection to the leader.
+   * @throws WeirError `NotLeader` if the leader is unknown or is this master
+   */
   #connectLeader(): RpcClient {
     const { leadership } = this.#parts;
     const address = leadership.leaderAddress;
@@ -142,7 +153,10 @@ export class Statistics {
   }
 }
 
-/** Drops the counts that only servers may report. @throws WeirError `InvalidArgument` */
+/**
+ * Validates a traffic report. If it comes from a client, zeroes the counters that only masters and
+ * workers may report. @throws WeirError `InvalidArgument`
+ */
 function permitted(traffic: Traffic, principal: Principal): Traffic {
   const isServer = hasRole(principal, "master", "worker");
   return trafficOf((key) => {

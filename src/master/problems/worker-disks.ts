@@ -1,4 +1,7 @@
-/** Turns a worker's disk report into problems. Only the examples, which admins see, name paths. */
+/**
+ * Reports a worker's failing and full disks as cluster problems. Host paths appear only in the
+ * `examples` field, because only administrators can see it.
+ */
 import type { WorkerId } from "../../lib/ids.ts";
 import type { DiskTrouble } from "../../rpc/protocol/namespace.ts";
 import { newProblem, type Problem } from "../../rpc/protocol/problems.ts";

@@ -112,8 +112,9 @@ export class Layouts {
   }
 
   /**
-   * Returns the layout of an overwritten job input, which stays in the UFS until the new version is
-   * written back. Returns undefined if that version is gone or has more than `max` blocks.
+   * Returns the layout of the previous version of a job's input file. After the file is modified,
+   * that version stays readable in the UFS until write-back replaces it. Returns undefined if it is
+   * gone or has more than `max` blocks.
    */
   formerLayoutOf(
     inode: InodeId,
@@ -141,8 +142,8 @@ export class Layouts {
   }
 
   /**
-   * Returns the first layout page for a persist operation, or undefined if the file is gone. The
-   * operation's UFS path is still valid, because later renames wait for it.
+   * Returns the first page of the layout of the file that a queued upload must write, or undefined
+   * if the file is gone. The upload's UFS path is still valid, because later renames wait for it.
    * @throws WeirError `Lost` if some data is not readable anywhere
    */
   async layoutToPersist({ action, arrival }: WritebackOp): Promise<FileLayout | undefined> {
@@ -169,7 +170,10 @@ export class Layouts {
     return { ...layout, ufs: { mountId: file.mountId, path: reads, fingerprint, writeId } };
   }
 
-  /** Returns the caching flags set by the read type policy. Without one, the reader decides. */
+  /**
+   * Returns the caching flags that the file's `readType` policy sets. If there is no such policy,
+   * they are undefined and the client chooses.
+   */
   cacheFlagsOf(inode: InodeId): Pick<FileLayout, "cache" | "promote"> {
     const hasAny = (treeOf(this.#reader)?.transfers ?? 0) > 0;
     switch (hasAny ? nearestValue(this.#reader, inode, "readType") : undefined) {
@@ -273,7 +277,7 @@ export class Layouts {
     return extents;
   }
 
-  /** Returns the file's UFS object, wherever pending renames have left it. */
+  /** Returns the file's UFS object. Its path is the old one if a rename is not written back yet. */
   objectOf(file: Inode): UfsObject | undefined {
     if (file.source === undefined) return undefined;
     const path = this.#locationInUfs(file);

@@ -203,7 +203,10 @@ export async function treeOpsPage(reader: StateReader): Promise<{ id: TreeOpId; 
   return page.map(([key, value]) => ({ id: treeOpOfKey(key), op: decode(treeOp, value, key) }));
 }
 
-/** Returns unfinished directories of a tree operation, each with its last processed name. */
+/**
+ * Returns the directories that a recursive operation has not finished, each with the last entry
+ * that it processed there.
+ */
 export async function openTreeDirectories(
   reader: StateReader,
   id: TreeOpId,
@@ -238,7 +241,8 @@ export async function extentsOf(
   const { from, limit = Number.MAX_SAFE_INTEGER } = range;
   const end = Math.min(range.to, node.cleared?.tailFrom ?? range.to);
   if (end <= from) return [];
-  // At offset 0, skip the search for a preceding extent, which needs an extra cursor.
+  // An extent that starts before `from` may overlap the range. Finding it needs an extra database
+  // cursor, so skip that search when `from` is 0.
   const before = from === 0 ? {} : { since: extentsFrom(node, from, blockSizeBytes).from };
   const extents: Extent[] = [];
   const rows =

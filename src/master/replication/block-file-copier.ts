@@ -26,7 +26,7 @@ import type { LeaderContext } from "../runtime/leader-loop.ts";
 const maxConcurrent = 8;
 const initialBackoffMs = 1000;
 const maxBackoffMs = 60_000;
-/** A repair is abandoned once its backoff reaches this value. */
+/** Stop trying to repair a damaged replica once the retry delay has grown to this value. */
 const lastRepairPauseMs = 4 * initialBackoffMs;
 /** A copy's timeout is this minimum plus its transfer time at `slowBytesPerMs`. */
 const minTimeoutMs = 120_000;
@@ -323,8 +323,8 @@ export class BlockFileCopier {
     if (isStored && ufs?.writeId !== writeId) {
       throw new WeirError("Stale", `${operation}: the UFS content has changed`);
     }
-    // If the target is already a holder, this copy repairs its replica in place, so the task must
-    // not ask for the replica to be moved to disk.
+    // If the target is already recorded as storing this block file, the copy only fills in its
+    // missing blocks. In that case, do not ask it to move the replica to a disk tier.
     const isRepair = blockFileOf(reader, inode, writeId)?.holders.includes(worker) === true;
     const task = {
       ...{ kind: "copyBlockFile" as const, inode, writeId, size, from, ufs, medium },

@@ -45,14 +45,20 @@ export class BulkLoader {
   readonly #options: BulkLoaderOptions;
   /** Bytes assigned to each worker, to spread the files in proportion to free space. */
   readonly #assignedBytes = new Map<WorkerId, number>();
-  /** Per worker and mount: the ends of the latest batches. A new batch follows the oldest. */
+  /**
+   * Completion promises of the last `tasksAtOnce` batches for each worker and mount. When the list
+   * is full, a new batch waits for the oldest, which limits concurrency.
+   */
   readonly #queues = new Map<string, Promise<unknown>[]>();
 
   constructor(options: BulkLoaderOptions) {
     this.#options = options;
   }
 
-  /** Caches the small, uncached files among `inodes` on all workers. Returns those now cached. */
+  /**
+   * Loads the small, uncached files among `inodes` from the UFS, dividing them among the workers.
+   * Returns the files that were loaded.
+   */
   async spread(inodes: readonly InodeId[], load: BulkLoad): Promise<Inode[]> {
     const left = this.#uncached(inodes).map(({ id }) => id);
     const perWorker = Math.ceil(left.length / this.#options.targets().length);
@@ -63,7 +69,10 @@ export class BulkLoader {
     return (await Promise.all(batches)).flat();
   }
 
-  /** Like `spread` for one batch and one worker, from `near` if possible. Never rejects. */
+  /**
+   * Loads one batch of small files from the UFS onto one worker, preferably one listed in `near`.
+   * Returns the files that were loaded. Never rejects.
+   */
   async load(
     inodes: readonly InodeId[],
     near: readonly WorkerId[],
@@ -121,8 +130,8 @@ export class BulkLoader {
   ): Promise<Inode[]> {
     const { reader, locations, layouts, dispatcher, propose, loadAttributes } = this.#options;
     signal.throwIfAborted();
-    // An inode's attributes are loaded only after those of its ancestors. A user's permission
-    // check needs the file's own too.
+    // Load the parent directories' attributes from the UFS first, since they must be known before a
+    // file's are stored. For an ordinary user, also load those of the files, to check permissions.
     const parents = new Set(inodes.flatMap((id) => primaryLinkOf(reader, id)?.parent ?? []));
     await loadAttributes(caller === undefined ? [...parents] : inodes, signal);
     const objects = this.#uncached(inodes).flatMap((file) => {

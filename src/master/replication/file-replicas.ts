@@ -115,7 +115,10 @@ async function piecesOf(
   return pieces;
 }
 
-/** Creates a piece's replicas one by one, so that only the first is read from the UFS. */
+/**
+ * Creates the missing replicas of a block range or block file one at a time, so that later replicas
+ * are copied from the first instead of from the UFS.
+ */
 async function copyPiece(
   inode: InodeId,
   { part, range, bytes, holders: before }: Piece,

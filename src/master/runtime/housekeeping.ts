@@ -49,7 +49,10 @@ const clearingSteps = 200;
  */
 const sweepLimit = 200;
 const sweepsPerStep = 10;
-/** Also limits a batch of the orphan scan by replica count, since one file can have very many. */
+/**
+ * Maximum replicas per batch of the scan for orphaned block files. The limit on inodes is not
+ * enough, because one file can have very many replicas.
+ */
 const maxSweptReplicas = 1000;
 
 interface Replica extends BlockFileName {
@@ -63,7 +66,7 @@ export interface HousekeepingOptions extends LeaderContext {
   readonly dispatcher: TaskDispatcher;
   readonly leadership: Pick<Leadership, "clusterTimeMs">;
   readonly workerTimeoutMs: number;
-  /** See `HolderCheck`. */
+  /** Starts refilling the missing blocks of a worker's replica. See `HolderCheck`. */
   readonly repair: HolderCheckOptions["repair"];
 }
 

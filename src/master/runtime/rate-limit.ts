@@ -1,4 +1,7 @@
-/** A shared bandwidth limit. Each transfer starts after the time reserved by earlier ones. */
+/**
+ * A bandwidth limit shared by several transfers. Each transfer reserves an interval of size / rate
+ * seconds, and waits until the earlier transfers' intervals have passed.
+ */
 import type { Clock } from "../../lib/clock.ts";
 
 export class RateLimiter {

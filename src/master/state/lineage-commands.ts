@@ -245,8 +245,8 @@ export function commitAttempt(
   for (const output of byInode.values()) {
     const file = inodeOf(context.state, output.inode);
     if (file?.lineageId !== command.lineage) continue;
-    // On a rerun, keep an output that is already in the UFS. This excludes unlinked files, whose
-    // UFS objects may have been deleted.
+    // On a rerun, leave an output alone if it is safely in the UFS. An unlinked file does not count
+    // as safe, because its UFS object may have been deleted.
     const isInUfs = file.form === "source" && file.nlink > 0;
     if (lineage.committed && isInUfs) continue;
     if (output.extents.length > 0) {
@@ -464,7 +464,8 @@ function requireDispensable(context: Context, id: LineageId, lineage: Lineage): 
     if (lineage.committed && file.nlink > 0) {
       refuse("NotEmpty", `"${path}" is not persisted, and only this job can recompute it`);
     }
-    // The output was invalidated. Removing it would also delete its old version from the UFS.
+    // This output awaits recomputation, but an earlier version is in the UFS. Deleting the job
+    // would remove the file, and that version with it.
     if (file.persistedVersion > 0 && file.nlink > 0) {
       refuse("NotEmpty", `"${path}" awaits recomputation: run the job, or remove the file first`);
     }

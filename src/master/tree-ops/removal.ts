@@ -20,7 +20,7 @@ import { type BacklogOptions, untilUfsCatchesUp } from "../writeback/backlog.ts"
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 
-/** Directory entries deleted per log entry, and read per page. */
+/** Maximum directory entries deleted by one log entry. */
 const namesPerStep = 64;
 const namesPerPage = 1000;
 const failurePauseMs = 1000;

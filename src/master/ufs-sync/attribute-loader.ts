@@ -209,8 +209,8 @@ export class AttributeLoader {
 }
 
 /**
- * Picks the entry to take attributes from. During a rename, a directory exists at both paths, but
- * only the one that has the directory marker object has an mtime.
+ * Picks the UFS entry to take attributes from. While an S3 directory is being renamed it exists at
+ * both paths. Prefer the one with an mtime, which is where its marker object currently is.
  */
 function bestEntry({ kind }: Inode, entries: readonly UfsEntry[]): UfsEntry | undefined {
   const alike = entries.filter((entry) => entry.kind === kind);

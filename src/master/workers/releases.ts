@@ -26,7 +26,10 @@ export class Releases {
     }
   }
 
-  /** Dequeues a worker's next notifications. The caller must check that they are still valid. */
+  /**
+   * Dequeues the next block files that a worker may evict. The caller must check that each is still
+   * evictable before notifying the worker.
+   */
   take(worker: WorkerId): readonly BlockFileName[] {
     const waiting = this.#waiting.get(worker) ?? [];
     const taken = waiting.splice(0, maxPerHeartbeat);

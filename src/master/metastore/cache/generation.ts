@@ -18,7 +18,7 @@ export class Generation {
   readonly cells: Cell[] = [];
   readonly #saved = new Map<Cell, Contents>();
   readonly #keys = new KeysByKind();
-  /** Number of cells whose keys have been added to `#keys`. */
+  /** How many of the changed rows (`cells`) have been added to the sorted key index (`#keys`). */
   #sortedUpTo = 0;
   #cellOf: Map<string, Cell> | undefined;
 

@@ -1,6 +1,7 @@
 /**
- * Reads a checkpoint by merging its tables and logs directly. This is faster than the LevelDB
- * binding and verifies block checksums. I/O is synchronous, so use a worker thread in a server.
+ * Reads a LevelDB checkpoint by parsing and merging its table and log files directly. This is
+ * faster than the LevelDB binding and verifies block checksums. The I/O is synchronous, so a server
+ * must call it from a worker thread.
  */
 import { readSync } from "node:fs";
 import type { HeldFile } from "./checkpoint.ts";

@@ -105,7 +105,7 @@ function isUnderReplicated({ holders, wanted = 1, staged }: BlockFile): boolean 
   return staged === undefined && holders.length < wanted;
 }
 
-/** Deletes the block file's rows from the holder and under-replication indexes. */
+/** Removes a block file from the per-worker index and from the index of under-replicated data. */
 function deleteIndexRows(
   context: Context,
   { inode, writeId }: BlockFileName,

@@ -51,7 +51,10 @@ import {
   ufsMayHold,
 } from "../writeback/queue.ts";
 
-/** Grants the write lease. Returns the status and the `writeId` that the session may commit. */
+/**
+ * Grants the write lease. Returns the file's status and the write id that identifies the data
+ * written under this lease.
+ */
 export function lease(context: Context, command: CommandOf<"lease">): CommandResult {
   const inode = requireInode(context, command.inode);
   requireWriteOrOwn(context, inode);
@@ -111,7 +114,10 @@ export function commit(context: Context, command: CommandOf<"commit">): CommandR
   return statusResult(context, inode.id);
 }
 
-/** Only block files longer than this are checked against their workers' capacity. */
+/**
+ * A commit that claims a block file longer than this (1 TiB) gets a sanity check against the
+ * capacity of the workers that store it.
+ */
 const uncheckedBytes = 2 ** 40;
 
 /**
@@ -226,7 +232,10 @@ export function releaseLease(context: Context, command: CommandOf<"releaseLease"
   return statusResult(context, command.inode);
 }
 
-/** Maximum number of (session, version) pairs that `retain` may record for one file. */
+/**
+ * Maximum number of readers, counted as (session, version) pairs, that can protect versions of one
+ * file from garbage collection.
+ */
 export const maxReadings = 1000;
 
 /**
@@ -301,7 +310,8 @@ export function releaseHold(context: Context, session: SessionId, inode: Inode["
 export function persist(context: Context, command: CommandOf<"persist">): CommandResult {
   const inode = requireInode(context, command.inode);
   requireWritableMount(context, inode);
-  // Ownership is enough, because fsync must work on an open file that was created read-only.
+  // The owner needs no write permission. A program may create a file with a read-only mode, write
+  // to the open descriptor and then call fsync.
   requireWriteOrOwn(context, inode);
   if (ufsPathOf(context.state, inode) === undefined) refuse("NotFound", "it has been unlinked");
   if (inode.draft?.kind === "overwrite") {

@@ -46,7 +46,7 @@ export interface TransactionalState extends StateWriter {
  * hints: each service reads the replicated state to decide what to do.
  */
 export type StateEvent =
-  /** A file is waiting for the obsolete upload `op` to end before it reverts to its UFS version. */
+  /** A file must revert to its content in the UFS, but first has to wait for upload `op` to end. */
   | { readonly kind: "restoreWaits"; readonly mount: MountId; readonly op: WritebackOpId }
   | { readonly kind: "writebackOpQueued"; readonly mount: MountId; readonly op: WritebackOpId }
   /** The operation was marked as failed, or is to be retried. */
@@ -97,7 +97,7 @@ interface NotesMark {
   readonly links: number;
 }
 
-/** The changes made by one log entry, for the change feed. */
+/** The changes made by one log entry. They are sent to clients, which invalidate their caches. */
 export interface Changes {
   /** Upper bound on the total length of the lists. */
   readonly size: number;
@@ -107,7 +107,7 @@ export interface Changes {
   readonly links: readonly (readonly [InodeId, InodeId])[];
   /** Inodes whose write lease another session waits for. */
   readonly recalled?: readonly InodeId[] | undefined;
-  /** Blocked lock requests that are no longer waiting, each identified by its log position. */
+  /** The queued lock requests that were granted or cancelled, identified by their log positions. */
   readonly endedWaits?: readonly Position[] | undefined;
   readonly leaseRecalls?: readonly LeaseRecall[] | undefined;
 }
@@ -222,7 +222,7 @@ export interface Context {
   readonly index: number;
   /** Unique log position of this command. */
   readonly position: Position;
-  /** 0 for the leader's own commands. */
+  /** The session of the client that sent the command, or 0 if the leader issued it. */
   readonly session: SessionId;
   /** The requesting user. Undefined for the superuser and the leader. */
   readonly caller: Caller | undefined;
@@ -271,7 +271,7 @@ export function patchKnown(context: Context, current: Inode, patch: Partial<Inod
   return changed;
 }
 
-/** Updates internal inode fields without notifying the change feed. */
+/** Updates inode fields that clients do not cache, and so sends them no change notification. */
 export function patchInternal(
   context: Context,
   id: InodeId,

@@ -63,7 +63,7 @@ import { storedToken, user } from "../../../rpc/protocol/users.ts";
 /** Hidden directory that holds removed subtrees until they are reclaimed. */
 export const trashInodeId = 2 as InodeId;
 
-/** `meta/cluster`: fixed by the first command. */
+/** `meta/cluster`: the cluster's identity and block size, set once at bootstrap. */
 export const cluster = struct({
   clusterId: text,
   clusterName: text,
@@ -85,7 +85,7 @@ export const tree = struct({
   quotas: unsigned(),
   /** Number of policies that set a default write type or owner. */
   defaults: unsigned(),
-  /** Number of policies that clients must know: read type, write replicas or replication. */
+  /** Number of path policies that set a read type, write replica count or replication level. */
   transfers: unsigned(),
   pins: unsigned(),
   ttls: unsigned(),
@@ -97,15 +97,20 @@ export type Tree = Infer<typeof tree>;
 /** `meta/configuration`: Raft membership. The payload is opaque to the state machine. */
 export const storedConfiguration = struct({ index: unsigned(), payload: bytes });
 
-/** `inode/<id>`. Its size is bounded regardless of the file's content. */
+/**
+ * `inode/<id>`: an inode. Extents have their own rows, so this record does not grow with the file.
+ */
 export const inode = struct({
   id: inodeId,
   kind: fileKind,
-  /** 0 … 0o7777. */
+  /** Permission bits, from 0 to 0o7777. */
   mode: unsigned(),
   uid: unsigned(),
   gid: unsigned(),
-  /** File size in bytes; 0 for other kinds. `statusOf` derives their `stat` size. */
+  /**
+   * Size of a regular file in bytes. It is 0 for other file types, for which `statusOf` computes
+   * the size that stat(2) reports.
+   */
   size: unsigned(),
   /** Link count; 0 once unlinked. For a directory, 2 plus the number of subdirectories. */
   nlink: unsigned(),
@@ -147,8 +152,8 @@ export const inode = struct({
        */
       shown: appended(unsigned()),
       /**
-       * The write id that the file's extents use for this object. Set when an upload gave the
-       * object a new id, so that the extents need not be rewritten.
+       * The write id by which existing extents refer to this UFS object. An upload gives the object
+       * a new `writeId`; keeping the old one here avoids rewriting those extents.
        */
       named: appended(writeId),
       /** When the object was first seen in the UFS (Unix seconds). Absent if Weir created it. */
@@ -167,8 +172,8 @@ export const inode = struct({
    */
   form: word("source", "extents"),
   /**
-   * Number of extent rows in the file's current key range (`cleared.generation`), including
-   * truncated extents that are not deleted yet.
+   * Number of extent rows of the file. Includes extents that a partial truncation cut off and that
+   * await deletion, but not those from before the file was last emptied.
    */
   extentCount: unsigned(),
   /** The write lease. If its session has ended, another session may take it. */
@@ -185,31 +190,34 @@ export const inode = struct({
       part: appended(struct({ of: unsigned(), is: unsigned() })),
     }),
   ),
-  /** Number of sessions that keep the inode alive after unlink (`retained/…`). */
+  /** Number of sessions that have registered the inode as open, so that it survives an unlink. */
   holds: unsigned(),
   /** Parent and name, if the inode has exactly one link. */
   link: optional(struct({ parent: inodeId, name })),
   /** Device number: major · 2^32 + minor. */
   rdev: appended(unsigned()),
-  /** Number of `xattr/<id>/…` keys; absent: 0. */
+  /** Number of extended attributes. Absent means 0. */
   xattrCount: appended(unsigned()),
   /**
-   * Bit 0: it has an access ACL, bit 1: a default ACL (directories); both are xattrs. Absent: 0.
+   * Which ACLs the inode has: bit 0 for an access ACL, bit 1 for a default ACL. Absent means none.
    */
   acl: appended(unsigned()),
   /** Total size of the extended attributes (`xattrBytesOf`). Absent means 0. */
   xattrBytes: appended(unsigned()),
-  /** State of incremental extent deletion, if the file has ever needed it. */
+  /** Tracks the background deletion of obsolete extents, for example after a large truncation. */
   cleared: appended(
     struct({
       /**
-       * Selects the key range of the file's extents. Incrementing it empties the file at once; the
-       * rows in earlier ranges are deleted in the background.
+       * Part of the key of every extent of the file. Incrementing it empties the file at once;
+       * extents with an older number are deleted in the background.
        */
       generation: unsigned(),
-      /** Extents from this offset are hidden and await deletion. None may be added there. */
+      /**
+       * Extents at or beyond this file offset were truncated away and await deletion. No new extent
+       * may be added there until they are gone.
+       */
       tailFrom: optional(unsigned()),
-      /** Number of `clearing/<id>/…` keys. */
+      /** Number of unfinished background deletions of extents (`clearing/<id>/…` rows). */
       pending: unsigned(),
     }),
   ),
@@ -233,7 +241,7 @@ export const inode = struct({
     struct({
       /** Extent count above which compaction is requested. */
       above: unsigned(),
-      /** Compaction is requested, and `compact/<id>` exists. */
+      /** Whether the file is queued for compaction, in which case the row `compact/<id>` exists. */
       isWanted: boolean,
       /** Bytes [from, to) are being copied into the block file of `writeId`. */
       running: optional(struct({ writeId, from: unsigned(), to: unsigned() })),
@@ -241,9 +249,15 @@ export const inode = struct({
       done: optional(writeId),
     }),
   ),
-  /** Upper bound on the subtree's depth (namespace/heights.ts). Absent without subdirectories. */
+  /**
+   * Upper bound on the length in bytes of any directory path below this one (namespace/heights.ts).
+   * Absent if there are no subdirectories.
+   */
   height: appended(unsigned()),
-  /** The latest queued attribute update. The UFS fingerprint may change until it completes. */
+  /**
+   * The latest queued write-back of mode, owner or mtime. It may change the UFS object's
+   * fingerprint although the content stays the same.
+   */
   attributesOp: appended(unsigned<WritebackOpId>()),
   /**
    * Bytes in holes, not counting holes inside the file's UFS object (`source.holes`). May be an
@@ -251,8 +265,9 @@ export const inode = struct({
    */
   holes: appended(unsigned()),
   /**
-   * The version that a job produced, saved when the file loses its lineage. Downstream jobs
-   * recorded before that job ran store an older version number, but accept this version too.
+   * For a file that used to be a job's output: the version that the job wrote. Jobs that were
+   * recorded with this input before it was computed know only the number of its initial, empty
+   * version, and use this field to recognize the real content.
    */
   producedVersion: appended(unsigned()),
   /** Number of recorded jobs with this input; absent means 0. They keep the inode alive. */
@@ -265,13 +280,14 @@ export const inode = struct({
   /** When a directory last changed parent, or a directory or symlink was loaded from the UFS. */
   movedAt: appended(timestamp),
   /**
-   * Weir has removed, or is about to remove, one of the directory's entries in the UFS. In a bucket
-   * that can make the directory vanish, which a sync must not mistake for a deletion.
+   * Set once Weir queues the removal of one of this directory's entries from the UFS. An S3
+   * directory vanishes with its last object, and a metadata sync must not mistake that for an
+   * external deletion of the directory.
    */
   hasLostNames: appended(boolean),
   /**
-   * The UFS object of a job input that was modified but not yet persisted again. It still holds
-   * `persistedVersion`, so jobs recorded with that version can read it.
+   * For a job's input file with unpersisted changes: the UFS object that still has the previous
+   * content (`persistedVersion`). Jobs that need that version can read it from there.
    */
   former: appended(struct({ writeId, fingerprint: text, size: unsigned() })),
   /** Last log index at which the directory was renamed or moved. */
@@ -281,9 +297,15 @@ export const inode = struct({
     struct({
       /** Estimated bytes overwritten, truncated or punched since the last collection. */
       deadBytes: unsigned(),
-      /** Collection is requested, and `sparse/<id>` exists. */
+      /**
+       * Whether the file is queued for garbage collection, in which case the row `sparse/<id>`
+       * exists.
+       */
       isWanted: boolean,
-      /** Extents are being copied into the block file of this write. */
+      /**
+       * While garbage collection runs: the write id of the new block file that receives the live
+       * data.
+       */
       running: optional(writeId),
     }),
   ),
@@ -334,7 +356,10 @@ export const inode = struct({
    * who may still access the inode.
    */
   lastParent: appended(unsigned<InodeId>()),
-  /** For a file that has no name yet, the session that may publish it and its future directory. */
+  /**
+   * Set for an unnamed temporary file, as with O_TMPFILE: the session that may link it into the
+   * namespace, and the directory that it is meant for.
+   */
   unpublished: appended(struct({ session: sessionId, parent: unsigned<InodeId>() })),
 });
 export type Inode = Infer<typeof inode>;
@@ -358,7 +383,10 @@ export const links = list(struct({ parent: inodeId, name }));
 export type Links = Infer<typeof links>;
 export type Link = Links[number];
 
-/** `extent/<inode>/<offset>` in generation 0, otherwise `extents/<inode>/<generation>/<offset>`. */
+/**
+ * One extent of a file. Its key is `extent/<inode>/<offset>`, or
+ * `extents/<inode>/<generation>/<offset>` if the inode's `cleared.generation` is above 0.
+ */
 export const storedExtent = struct({
   length: unsigned(),
   writeId,
@@ -371,7 +399,10 @@ export const clearing = struct({ from: unsigned() });
 
 /** `blockFile/<inode>/<writeId>`: unpersisted data and the workers that must retain it. */
 export const blockFile = struct({
-  /** Number of extents that reference it. At 0 it is garbage, unless its lease is still held. */
+  /**
+   * Number of extents that refer to this block file. At 0 it can be deleted, unless a client is
+   * still writing it.
+   */
   references: unsigned(),
   /** Committed length in bytes. */
   size: unsigned(),
@@ -410,11 +441,11 @@ export const locks = struct({
 });
 export type Locks = Infer<typeof locks>;
 
-/** `session/<id>`. */
+/** `session/<id>`: a client session. */
 export const session = struct({
   clientName: text,
   timeoutMs: unsigned(),
-  /** Cluster time at which the leader may close it. */
+  /** Cluster time at which the session expires unless the client renews it. */
   expiresAtMs: unsigned(),
   /** Cached responses below this sequence number have been deleted. */
   prunedBelow: unsigned(),
@@ -426,16 +457,19 @@ export const session = struct({
   waits: appended(list(struct({ owner: name, inode: inodeId }))),
   /** The principal that may use the session (auth/session-owners.ts). */
   owner: appended(text),
-  /** The session's reservations of inode ids, if any. */
+  /** Identifies the ranges of inode ids that the session has reserved for new files, if any. */
   reservations: appended(list(writeId)),
 });
 export type Session = Infer<typeof session>;
 
-/** `reserved/<writeId>`: consecutive inode ids from `first`. `used` has one bit for each. */
+/**
+ * `reserved/<writeId>`: a range of inode ids, starting at `first`, that a session has reserved for
+ * new files. `used` is a bitmap of the ids already taken.
+ */
 export const reservation = struct({ session: sessionId, first: inodeId, used: bytes });
 export type Reservation = Infer<typeof reservation>;
 
-/** `user/<name>`. */
+/** `user/<name>`: a user and that user's access tokens. */
 export const account = struct({ user, tokens: list(storedToken) });
 export type Account = Infer<typeof account>;
 
@@ -460,15 +494,15 @@ export const storedResponses: typeof allAnswers = {
 /** `result/<session>/<sequence>`: a large cached response. */
 export const storedResults = struct({ position: unsigned(), results: list(commandResult) });
 
-/** `mount/<id>`. */
+/** `mount/<id>`: a UFS mount. */
 export const mount = struct({
   id: mountId,
   uri: text,
   readOnly: boolean,
-  /** Includes credentials. */
+  /** The UFS options, including credentials. */
   options: textMap,
   root: inodeId,
-  /** Number of `ufsop/<id>/…` keys. */
+  /** Number of write-back operations queued for this mount (`ufsop/<id>/…` rows). */
   pendingOps: unsigned(),
   /** The empty directory that the mount point hides; it comes back at unmount. */
   covered: optional(inodeId),
@@ -478,16 +512,19 @@ export const mount = struct({
   layers: appended(list(mountLayer)),
   /** Name of the layer that receives writes. */
   writeLayer: appended(text),
-  /** Number of hard links in the mount, not counting primary links. */
+  /** Number of hard links in the mount, not counting each file's first name. */
   hardLinks: unsigned(),
-  /** UFS listings up to this cluster time are expired. Set when a backup is restored. */
+  /**
+   * Directories last listed at or before this cluster time must be synced with the UFS again. Set
+   * when a backup is restored.
+   */
   expiredAtMs: appended(unsigned()),
 });
 export type Mount = Infer<typeof mount>;
 
 export const mountIds = list(mountId);
 
-/** `worker/<id>`. */
+/** `worker/<id>`: a registered worker. */
 export const worker = struct({
   id: workerId,
   uuid: text,
@@ -502,7 +539,10 @@ export const worker = struct({
 });
 export type Worker = Infer<typeof worker>;
 
-/** `ufsop/<mount>/<id>`. Paths are relative to the mount root at the time of queuing. */
+/**
+ * The change that a queued write-back operation (`ufsop/<mount>/<id>`) makes in the UFS. Paths are
+ * relative to the mount root, as of the time when it was queued.
+ */
 export const writebackOpAction = union({
   /** Uploads the file's content at `version`. `primary` is false for an additional hard link. */
   persist: {
@@ -511,7 +551,10 @@ export const writebackOpAction = union({
     version: unsigned(),
     size: unsigned(),
     primary: boolean,
-    /** UFS path from which uncached data is read. It must remain until the upload completes. */
+    /**
+     * The UFS object from which the upload reads any bytes that workers have not cached. It must
+     * not be moved or deleted until the upload completes.
+     */
     reads: appended(name),
     /** The file's original UFS object is gone, so upload zeros for the unavailable ranges. */
     salvage: appended(boolean),
@@ -519,7 +562,7 @@ export const writebackOpAction = union({
   delete: {
     path: name,
     of: word("file", "emptyDirectory"),
-    /** The file that owned the object, if this was its last link. */
+    /** The deleted file, if this path was its last hard link. */
     inode: appended(inodeId),
   },
   rename: {
@@ -527,7 +570,7 @@ export const writebackOpAction = union({
     to: name,
     inode: inodeId,
     of: appended(word("file", "directory")),
-    /** The file whose object is replaced, if this was its last link. */
+    /** The file that the rename overwrites, if the target path was its last hard link. */
     replaces: appended(inodeId),
     /**
      * If the UFS rejects the target name, use a generated name instead. Set when an operator
@@ -570,7 +613,10 @@ export const writebackOp = struct({
   action: writebackOpAction,
   /** Directories whose UFS entries change. For a rename, the source directory comes first. */
   directories: list(inodeId),
-  /** The name being removed from the UFS. Metadata loading skips it in the meantime. */
+  /**
+   * The directory entry that this operation removes from the UFS. Until then, metadata syncs ignore
+   * the name, so that it does not reappear in Weir.
+   */
   tombstone: optional(struct({ directory: inodeId, name })),
   /** The operation moves or removes a directory. */
   moves: boolean,
@@ -594,19 +640,25 @@ export const writebackOp = struct({
    */
   tombstoneChain: appended(neighbours),
   arrivalChain: appended(neighbours),
-  /** For a persist: the uploaded object is then renamed over another file. */
+  /** Set on an upload whose object will afterwards be renamed over another file. */
   precedesReplacement: appended(boolean),
   /**
    * For an upload: the queued renames that will move the uploaded object over another file,
    * destroying that file's only copy in the UFS.
    */
   replacements: appended(list(unsigned<WritebackOpId>())),
-  /** For a rename whose source was never fully uploaded: delete the source and keep the target. */
+  /**
+   * Set on a rename if the source's new content never reached the UFS. The operation then only
+   * deletes the source, so that outdated data does not replace the target.
+   */
   isOutdated: appended(boolean),
 });
 export type WritebackOp = Infer<typeof writebackOp>;
 
-/** `conflict/<parent>/<name>`. `path` is relative to the mount, as of the time of the conflict. */
+/**
+ * `conflict/<parent>/<name>`: a write-back conflict to report to the user. `path` is relative to
+ * the mount, as of the time of the conflict.
+ */
 export const conflict = struct({
   kind: conflictKind,
   mountId,
@@ -617,7 +669,7 @@ export const conflict = struct({
 });
 export type Conflict = Infer<typeof conflict>;
 
-/** `lineage/<id>`. */
+/** `lineage/<id>`: a recorded job, with its inputs, outputs and recent runs. */
 export const lineage = struct({
   inputs: list(lineageInput),
   outputs: list(lineageOutput),
@@ -626,7 +678,9 @@ export const lineage = struct({
   state: lineageState,
   /** The attempt in flight, if `state` is `running`. */
   running: optional(struct({ epoch: writeId, worker: workerId, startedMs: unsigned() })),
-  /** An attempt has committed, so the sizes and hashes of the outputs are known. */
+  /**
+   * Whether the job has run successfully, so that the sizes and hashes of its outputs are known.
+   */
   committed: boolean,
   /** Ended attempts, oldest first, at most 8. */
   attempts: list(lineageAttempt),
@@ -641,7 +695,7 @@ export const treeOp = struct({
   caller: optional(caller),
   startedAt: timestamp,
   state: treeOpState,
-  /** Number of `treedir/<id>/…` keys. */
+  /** Number of directories that remain to be processed (`treedir/<id>/…` rows). */
   openDirectories: unsigned(),
   /** Number of queued write-back operations that belong to this tree operation. */
   pendingFiles: unsigned(),
@@ -655,8 +709,8 @@ export const treeOp = struct({
   /** Examples of matched paths, at most 8. */
   samples: list(name),
   /**
-   * Earliest change time among the files that a copying data policy skipped because they were not
-   * persisted yet. Its next run must include files changed since then.
+   * For a run of a data policy that copies files: the oldest change time of any file that was
+   * skipped because it was not persisted yet. The next run must look back that far.
    */
   skippedSince: appended(timestamp),
   movedBytes: appended(unsigned()),
@@ -666,7 +720,7 @@ export type TreeOp = Infer<typeof treeOp>;
 export const treeOpIds = list(unsigned<TreeOpId>());
 export type TreeOpIds = Infer<typeof treeOpIds>;
 
-/** `datapolicy/<id>`. */
+/** `datapolicy/<id>`: a rule that moves or copies files between the layers of a union mount. */
 export const dataPolicy = struct({
   name: text,
   root: inodeId,
@@ -689,12 +743,21 @@ export type DataPolicy = Infer<typeof dataPolicy>;
 
 export const dataPolicyIds = list(unsigned<DataPolicyId>());
 
-/** `treedir/<op>/<directory>`: entries up to and including `after` are done. */
+/**
+ * `treedir/<op>/<directory>`: a recursive operation's progress in one directory. Entries up to and
+ * including `after` have been processed.
+ */
 export const treeDirectory = struct({
   after: optional(name),
-  /** For a data job: the subdirectories are queued and the files are being processed. */
+  /**
+   * Set once a load, free, persist or replicate job has queued this directory's subdirectories and
+   * moved on to its files.
+   */
   isFilePhase: appended(boolean),
-  /** For a data job: bytes already counted as progress for unfinished files past `after`. */
+  /**
+   * Bytes of partly processed files that are already included in the job's progress. Stored so that
+   * they are not counted again when those files finish.
+   */
   aheadBytes: appended(unsigned()),
 });
 export type TreeDirectory = Infer<typeof treeDirectory>;

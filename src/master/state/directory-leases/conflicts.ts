@@ -1,6 +1,7 @@
 /**
- * Derives a request's claims from the rows that it writes, so that no command needs to know about
- * directory leases.
+ * Works out which directories a request reads or changes (its "claims"), so that conflicting
+ * directory leases of other clients can be recalled. It observes the request's metastore writes, so
+ * individual commands need not know about these leases.
  */
 import { type InodeId, rootInodeId } from "../../../lib/ids.ts";
 import type { Schema } from "../../../lib/codec/schema.ts";
@@ -17,7 +18,10 @@ import { edgeOf, inodeOf, mountOf } from "../core/queries.ts";
 import { type Claim, coveringDirectory, readClaims } from "./claims.ts";
 import type { LeaseClass } from "./table.ts";
 
-/** Commands whose outcome does not depend on what an exclusive holder has yet to commit. */
+/**
+ * A client with an exclusive directory lease may have changes that it has not committed yet. The
+ * results of these commands do not depend on such changes.
+ */
 const independent = new Set<Command["kind"]>([
   "acquireDirectories",
   "retain",
@@ -27,7 +31,9 @@ const independent = new Set<Command["kind"]>([
   "endLockWait",
 ]);
 
-/** A view of the state through which one request is executed. */
+/**
+ * Wraps the state while one request executes, and records which directories the request affects.
+ */
 export class ClaimTracker implements TransactionalState {
   readonly #state: TransactionalState;
   readonly #request: Request;
@@ -78,7 +84,7 @@ export class ClaimTracker implements TransactionalState {
     this.#state.delete(key);
   }
 
-  /** Returns the claims. Call it once, after the request was executed. */
+  /** Returns the directories that the request read or changed. Call it once, after execution. */
   finish(results: readonly CommandResult[]): readonly Claim[] {
     for (const before of this.#before.values()) if (before !== undefined) this.#compare(before);
     for (const [i, command] of this.#request.commands.entries()) {
@@ -118,7 +124,10 @@ export class ClaimTracker implements TransactionalState {
     if (isMoved) this.#claimTree(before, "exclusive");
   }
 
-  /** Claims the subtrees that a command affects without writing to them. */
+  /**
+   * Records the subtrees that a command affects although it writes none of their rows, as when a
+   * mount is reconfigured.
+   */
   #succeeded(command: Command): void {
     const state = this.#state;
     if (command.kind === "startTreeOp" || command.kind === "startDataJob") {
@@ -142,7 +151,10 @@ export class ClaimTracker implements TransactionalState {
   }
 }
 
-/** Returns the inodes that decide a client's request, even if it fails and writes nothing. */
+/**
+ * Returns the inodes on which a client request's result depends. They can conflict with a directory
+ * lease even if the request fails and writes nothing.
+ */
 function inodesReadBy(
   reader: PointReader,
   { session, commands, caller, isUntrusted }: Request,
@@ -157,7 +169,7 @@ function inodesReadBy(
   return ids.filter((id) => !isHidden(reader, caller, id));
 }
 
-/** Returns the inode that a command would remove, if that can be a directory. */
+/** Returns the inode that an rmdir, a recursive delete or an overwriting rename would remove. */
 function removedBy(reader: PointReader, command: Command): InodeId | undefined {
   if (command.kind === "rename")
     return edgeOf(reader, command.targetParent, command.targetName)?.child;
@@ -170,7 +182,8 @@ function hasSameContent(a: Inode, b: Inode): boolean {
 }
 
 function hasSameAttributes(before: Inode, after: Inode): boolean {
-  // Clients do not use placeholders, so loading the real attributes invalidates nothing.
+  // The old attributes were only placeholders for values not yet fetched from the UFS. Clients
+  // never use those, so replacing them invalidates no cache.
   if (before.attributesPending === true) return true;
   return (
     hasSameRights(before, after) &&

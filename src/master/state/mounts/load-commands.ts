@@ -156,8 +156,9 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
   const isFile = kind === "file";
   const writeId = context.position as number as WriteId;
   const since = context.wallTime.sec;
-  // Save the directory's timestamps, because `addEdge` below overwrites them. For the new inode,
-  // `source.since` or `movedAt` records the time of discovery, at which its TTL starts.
+  // Save the parent directory's timestamps, because `addEdge` below overwrites them.
+  // The new inode stores the current time in `source.since` or `movedAt`, so that its TTL counts
+  // from when Weir discovered it.
   const { mtime: modified, ctime: changed } = directory;
   const link: Link = { parent: directory.id, name: entry.name };
   const created = createInode(
@@ -191,7 +192,10 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
   }
 }
 
-/** Adopts a changed UFS object as the file's next version, unless the file is dirty. */
+/**
+ * If a file's UFS object was changed outside Weir, makes that the file's new content. Does nothing
+ * if the file has unpersisted changes.
+ */
 function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   if (!isRefreshable(inode) || entry.kind !== "file") return;
   const { fingerprint } = entry;
@@ -267,8 +271,8 @@ function removeIfClean(
 }
 
 /**
- * Switches a hard-linked file to the UFS object of another of its links, after the object that it
- * was read from has disappeared. Returns false while write-back of other links is still queued.
+ * Each hard link of a file has its own object in the UFS. When the one that Weir reads from has
+ * disappeared, this switches to another. Returns false if that must wait for queued write-back.
  */
 function promoteHardLink(context: Context, file: Inode): boolean {
   const { state } = context;

@@ -74,15 +74,18 @@ export function raiseAncestorHeights(context: Context, child: Inode, link: Link)
   for (let up: Link | undefined = link; up !== undefined; ) {
     height += depthOfName(up.name);
     const above = inodeOf(context.state, up.parent)!;
-    // Stop at the first ancestor whose height is already large enough. Every directory's height
-    // covers that of its children (invariant 1), so the ones above need no update.
+    // Stop at the first ancestor whose bound is already large enough. A parent's bound always
+    // includes those of its children, so the directories above need no update either.
     if ((above.height ?? 0) >= height) return;
     patchInternal(context, above.id, { height });
     up = primaryLinkOf(context.state, above.id);
   }
 }
 
-/** Recomputes a directory's subtree height. Fails unless `below` lists all its subdirectories. */
+/**
+ * Recomputes a directory's `height`, the bound on the longest path below it, which may have become
+ * too large after deletions. Fails unless `below` lists all its subdirectories.
+ */
 export function lowerHeight(
   context: Context,
   { directory, below }: CommandOf<"lowerHeight">,

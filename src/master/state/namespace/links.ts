@@ -269,8 +269,8 @@ export function forgetFileLink(context: Context, child: Inode, link: Link): void
 }
 
 /**
- * Called when a file that recorded jobs read is deleted. Forgets the earlier version of it in the
- * UFS, which jobs can no longer use, and reports that the input changed.
+ * Handles the deletion of a file that is an input of recorded jobs. Drops the reference to its
+ * previous version in the UFS, and notifies the leader that the input changed.
  */
 function inputRemoved(context: Context, { id, former }: Inode): void {
   if (former !== undefined) patchInode(context, id, { former: undefined });
@@ -278,8 +278,8 @@ function inputRemoved(context: Context, { id, former }: Inode): void {
 }
 
 /**
- * Removes an empty directory without changing the UFS. If it has extended attributes, garbage
- * collection deletes the inode later, because their rows are not prefetched for this command.
+ * Removes an empty directory without changing the UFS. If it has extended attributes, the inode is
+ * left to garbage collection, because deleting them here would need a blocking disk read.
  */
 export function forgetDirectory(context: Context, child: Inode, link: Link): void {
   forgetFailed(context, child);

@@ -110,7 +110,10 @@ export class UsageLedger {
     this.#settleForQuotas();
   }
 
-  /** Must be called before a directory changes its parent. */
+  /**
+   * Brings the usage totals for quotas up to date. Call it before moving a directory to a new
+   * parent.
+   */
   moves(): void {
     this.#settleForQuotas();
   }
@@ -194,7 +197,7 @@ export class UsageLedger {
     this.#limited.carriedUp();
   }
 
-  /** Adds usage to a directory and its ancestors. Charges to a deleted directory are dropped. */
+  /** Adds usage to a directory and its ancestors. Does nothing if the directory was deleted. */
   #propagate(directory: InodeId, usage: Usage): void {
     if (inodeOf(this.#state, directory) === undefined) return;
     for (let at: InodeId | undefined = directory; at !== undefined; ) {

@@ -358,7 +358,7 @@ function sessionsIn({ held, waiting }: Locks): ReadonlySet<SessionId> {
   return new Set([...held, ...waiting.map((each) => each.lock)].map(({ session }) => session));
 }
 
-/** Updates the sessions' `waits` for byte-range waits that began or ended. */
+/** Updates each session's list of blocked fcntl(2) lock requests, which deadlock detection uses. */
 function noteWaits({ state }: Context, inode: InodeId, before: Locks, after: Locks): void {
   const ended = waitsMissingFrom(after, before);
   const begun = waitsMissingFrom(before, after);
@@ -377,7 +377,10 @@ function noteWaits({ state }: Context, inode: InodeId, before: Locks, after: Loc
   }
 }
 
-/** Returns, per session, the owners with byte-range waits in `one` but not in `other`. */
+/**
+ * Returns the owners of the blocked fcntl(2) lock requests that are in `one` but not in `other`,
+ * grouped by session.
+ */
 function waitsMissingFrom(other: Locks, one: Locks): ReadonlyMap<SessionId, readonly string[]> {
   const known = new Set(other.waiting.map(({ position }) => position));
   const owners = new Map<SessionId, string[]>();

@@ -46,14 +46,17 @@ export function releaseInodes(
   return { ok: true };
 }
 
-/** Ends all reservations of a session. */
+/** Releases all inode ids that a session has reserved. */
 export function endReservations(context: Context, id: SessionId): void {
   const held = reservationsOf(context, id);
   for (const writeId of held) context.state.delete(reservationKey(writeId));
   if (held.length > 0) setReservations(context, id, []);
 }
 
-/** Marks an id as used. Fails with `LeaseLost` unless it is an unused id of this session. */
+/**
+ * Marks a reserved inode id as used. Fails with `LeaseLost` if this session did not reserve it or
+ * has already used it.
+ */
 export function useReservedId(context: Context, id: ReservedId): InodeId {
   const found = reservationOf(context.state, id.writeId);
   if (found?.session !== context.session || !isReserved(context.state, id)) {

@@ -175,7 +175,7 @@ export class TreeProgress {
     this.#now.movedBytes = saturatingAdd(this.#now.movedBytes ?? 0, sizeBytes);
   }
 
-  /** Adds the results of a batch of files in a data job. */
+  /** Adds the results of a batch of files processed by a load, free, persist or replicate job. */
   addResults(files: FilesDone): void {
     const { matched, matchedBytes, done, movedBytes, failed, failures } = files;
     this.#now.matched += matched;
@@ -210,7 +210,7 @@ export class TreeProgress {
     return this.#now.failed > 0;
   }
 
-  /** Clears the failures before another pass. */
+  /** Clears the recorded failures when the operation starts over, so that none is counted twice. */
   forgetFailures(): void {
     this.#now.failed = 0;
     this.#now.failures = [];

@@ -24,8 +24,9 @@ const absent: BaseVersion = { object: undefined, target: undefined, uploads: [] 
 /** Placeholder parent id for the unique temporary names that RENAME_EXCHANGE uses in the UFS. */
 const noDirectory = 0 as InodeId;
 /**
- * Of the unacknowledged upload attempts for a path, the first 8 and the last 8 are remembered. The
- * first ones matter because one of them may have succeeded just before a long UFS outage.
+ * Weir remembers uploads whose outcome is unknown, so that it can recognize their objects as its
+ * own. It keeps this many of the oldest and of the newest attempts per path. The oldest matter
+ * because one may have succeeded just before a long UFS outage.
  */
 const rememberedUploads = 8;
 

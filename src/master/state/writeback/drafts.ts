@@ -1,13 +1,15 @@
 /**
- * Drafts: files that a writer has created or emptied and has not finished. The write lease cannot
- * express this, because it also ends at every FLUSH, when the writer idles, and on recall.
+ * Tracks drafts: files that a client has created or truncated to zero and is still writing. This
+ * keeps half-written content from replacing good data in the UFS. The write lease cannot serve this
+ * purpose, because it also ends on every flush, when the writer is idle, and when another client
+ * asks for it.
  *
- * A `new` draft has nothing in the UFS to destroy, and ends when it is flushed with data. An
- * `overwrite` ends only by `endDraft` or with its session.
+ * A draft of a new file (`new`) endangers nothing in the UFS, and ends at the first flush with
+ * data. An `overwrite` ends only when the client sends `endDraft` or its session ends.
  *
  * Invariants
- * 1. `draft/<session>/<inode>` exists exactly if the inode's draft names the session.
- * 2. No version of an unfinished overwrite, and no empty draft, is written to the UFS.
+ * 1. The row `draft/<session>/<inode>` exists if and only if that session owns the inode's draft.
+ * 2. Neither an unfinished overwrite nor an empty draft is ever written to the UFS.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -76,11 +78,13 @@ function settleDraft(context: Context, id: InodeId, outcome: EndDraft["outcome"]
   const hasFailed = outcome !== "complete" && kind === "overwrite";
   if (hasFailed && file.writeType !== "MUST_CACHE") {
     if (file.lease?.session === session) endLease(context, id);
-    // Keep the partial data unless the file's only writer knows that its write failed.
+    // Revert to the content in the UFS. Save the partial data under another name, unless the writer
+    // itself reported the failure and no other session wrote to the file.
     restoreFromUfs(context, id, { keepsBytes: outcome === "interrupted" || isShared });
   }
   const { lease } = removeDraft(context, id);
-  // A new file that is still being written goes to the UFS when its lease ends.
+  // Queue the write-back now, except for a new file that still has a write lease. That one is
+  // queued when the lease ends.
   if (kind === "overwrite" || lease === undefined) persistByWriteType(context, id);
   retireInode(context, id);
 }

@@ -74,7 +74,7 @@ export function restoreFromUfs(
   else restoreInPlace(context, now);
 }
 
-/** Drops the file's content and makes the old object its next version. */
+/** Discards the file's unpersisted content and points it back to its old object in the UFS. */
 function restoreInPlace(context: Context, file: Inode): void {
   patchInode(context, file.id, {
     ...oldContent(context, file, file.version + 1),

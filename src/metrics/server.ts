@@ -16,8 +16,8 @@ const requestTimeoutMs = 10_000;
 type ServerOptions = MonitorOptions & { readonly role: "master" | "worker" | "mount" };
 
 /**
- * Creates the monitor of this process and serves it until the process exits. If the configured port
- * is taken, uses a free one, so that several processes of one role can share a configuration.
+ * Serves this process's metrics and health checks over HTTP until it exits. If the configured port
+ * is taken, uses a free one, so that several processes on one host can share a configuration.
  * @throws WeirError `ConfigInvalid` for an unusable address or token file; `Unauthenticated`
  */
 export async function serveMonitor(
@@ -60,7 +60,7 @@ export class ServedMonitor extends Monitor {
     this.url = `${this.#usesTls ? "https" : "http"}://${urlHost(this.#host)}:${port}`;
   }
 
-  /** Logs where the endpoints are, if that is not where the configuration puts them. */
+  /** Logs a warning with the actual URL if the configured port was taken. */
   warnIfMoved(): void {
     const { role, logger } = this.#options;
     if (this.#hasWantedPort) return;
@@ -83,7 +83,8 @@ export class ServedMonitor extends Monitor {
     http.setTimeout(requestTimeoutMs);
     http.maxConnections = maxPlainConnections;
     if (!this.#usesTls) return http;
-    // No connection is ever admitted, so the listener limits the number and age of all of them.
+    // `Listener` limits the number and lifetime of connections that have not authenticated. None is
+    // ever marked as authenticated here, so those limits apply to all of them.
     return new Listener(this.#options.credentials, (socket) => {
       const isPrivate = socket instanceof TLSSocket || isLoopback(socket.remoteAddress);
       if (isPrivate) http.emit("connection", socket);

@@ -1,11 +1,12 @@
 /**
- * The in-memory Raft log after the base (the last compacted entry). Recent entries are plain
- * objects, and older ones are packed into shared buffers.
+ * The in-memory Raft log. It starts after the last compacted entry, called the base. Recent entries
+ * are plain objects; older ones are packed into shared buffers to save memory.
  *
  * Invariants
- * 1. The packs and then the recent entries are contiguous. The first pack may straddle the base.
+ * 1. The packed entries, followed by the recent ones, have consecutive indexes. The first buffer
+ *    may still contain entries that were compacted.
  * 2. Terms never decrease.
- * 3. The base's term is known, so an append directly after it can be checked.
+ * 3. The base's term is kept, for Raft's consistency check on an append that directly follows it.
  */
 import assert from "node:assert/strict";
 import { PackedEntries } from "./packed-entries.ts";
@@ -44,7 +45,7 @@ export class Log {
     return this.termAt(this.lastIndex)!;
   }
 
-  /** Returns the term at `index`, or undefined before the base or after the last entry. */
+  /** Returns the term at `index`, or undefined before `baseIndex` or after the last entry. */
   termAt(index: number): Term | undefined {
     if (index <= this.#baseIndex) return index === this.#baseIndex ? this.#baseTerm : undefined;
     const place = index - this.#packedTo - 1;
@@ -76,7 +77,8 @@ export class Log {
   }
 
   /**
-   * Returns entries [from, to) up to `maxBytes`, but at least one. `from` must be after the base.
+   * Returns entries [from, to), limited to `maxBytes` but at least one. `from` must not be
+   * compacted.
    */
   slice(from: number, to: number, maxBytes = Number.POSITIVE_INFINITY): Entry[] {
     assert(from > this.#baseIndex, "a slice reaches into compacted entries");
@@ -123,7 +125,7 @@ export class Log {
       : { index: at as Index, term: found };
   }
 
-  /** Forgets entries at and before `index`, which becomes the base. */
+  /** Discards the entries up to and including `index`, keeping only that entry's term. */
   compact(index: Index): void {
     if (index <= this.#baseIndex) return;
     const term = this.termAt(index);
@@ -158,7 +160,9 @@ export class Log {
     this.#packs.push(new PackedEntries(this.#recent.splice(0, count)));
   }
 
-  /** Returns the pack containing `index`, which must be a packed entry after the base. */
+  /**
+   * Returns the buffer that holds entry `index`. The entry must be packed and not yet compacted.
+   */
   #packOf(index: number): PackedEntries {
     let [low, high] = [0, this.#packs.length - 1];
     while (low < high) {

@@ -1,4 +1,7 @@
-/** Tracks local writes. This node's entries and vote count only once durable (see state.ts). */
+/**
+ * Tracks this node's journal writes. Its own entries and vote count toward a quorum only once they
+ * are durable (see state.ts).
+ */
 import { onSelfVoteDurable } from "./election.ts";
 import { advanceCommit } from "./replication.ts";
 import type { Persist, State } from "./state.ts";

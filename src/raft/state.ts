@@ -225,9 +225,9 @@ export class State {
   }
 
   /**
-   * Whether too many committed entries are waiting to be applied for this node to accept more.
-   * Counting uncommitted entries could deadlock, because they may only commit once a further entry
-   * is accepted.
+   * Whether this node must stop accepting entries because too many committed ones are not applied
+   * yet. Uncommitted entries are not counted: they may need a further entry in order to commit, so
+   * refusing that entry could deadlock.
    */
   get isBehindWithApplying(): boolean {
     return (

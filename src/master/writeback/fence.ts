@@ -16,7 +16,10 @@ import type { StateReader } from "../metastore/types.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 
-/** How long a lost worker's UFS calls may outlast the worker timeout. */
+/**
+ * How long a UFS call that a worker had already started is assumed to keep running after that
+ * worker has timed out.
+ */
 const maxUfsCallMs = 60_000;
 
 export interface WritebackFenceOptions {

@@ -5,11 +5,11 @@
  * Invariants
  * 1. An operation waits for all earlier ones on the same path, an ancestor or a descendant. A
  *    permanently failed operation blocks others only if it is a rename or a deletion.
- * 2. The queue is read ahead until `lookAhead` operations are ready for a first attempt. Waiting
- *    and failed operations do not count, and retries get at most half the slots.
- * 3. File deletions and small operations are batched, and count as a fraction of an operation. One
- *    that could not run in a batch runs individually from then on.
- * 4. Persists of one file are ordered as if they had the same path.
+ * 2. Operations are loaded from the metastore until `lookAhead` of them can run. Blocked and failed
+ *    ones do not count. Retries may use at most half of the concurrency limit.
+ * 3. File deletions and small operations run in batches, and count less toward `lookAhead`. An
+ *    operation that could not run in a batch runs individually from then on.
+ * 4. Uploads of the same file run in order, even if they use different paths.
  */
 import { getHeapStatistics } from "node:v8";
 import type { WritebackOpId } from "../../lib/ids.ts";
@@ -23,11 +23,11 @@ const checksPerCount = 8;
 /** Up to this many operations are kept in memory without checking heap usage. */
 const alwaysHeld = 4096;
 /**
- * Limits how often the delayed operations are scanned for ones that are due. The minimum interval
- * is 1 ms per this many operations.
+ * Scanning the delayed operations for due ones takes linear time, so wait 1 ms between scans for
+ * every 500 of them.
  */
 const pausedPerRestMs = 500;
-/** This many batched operations count as one. */
+/** When deciding whether enough work is loaded, this many batched operations count as one. */
 const batchedPerOp = 8;
 /** Consecutive failures after which an operation counts as stuck. */
 const stuckAttempts = 3;
@@ -39,7 +39,10 @@ export interface StuckOps {
 
 export interface PendingWriteback {
   readonly op: WritebackOp;
-  /** `waiting`: blocked by other operations or an operator. `done`: finished but not committed. */
+  /**
+   * `waiting`: blocked by an earlier operation, or failed until an operator intervenes. `paused`:
+   * delayed until `notBeforeMs`. `done`: executed, but its result is not in the Raft log yet.
+   */
   phase: "waiting" | "paused" | "ready" | "inFlight" | "done";
   attempts: number;
   error: string | undefined;
@@ -64,14 +67,20 @@ export class MountQueue {
   readonly #pending = new Map<WritebackOpId, PendingWriteback>();
   /** Orders operations whose paths overlap. Omits permanently failed ones that block no others. */
   readonly #order = new PathOrder<WritebackOpId>();
-  /** Ready operations: first attempts, batchable deletions, small ones, and retries (FIFO). */
+  /**
+   * Operations that can start now, in four queues: ordinary first attempts, file deletions to
+   * batch, small operations to batch, and retries.
+   */
   readonly #ready = new SortedIds<WritebackOpId>();
   readonly #readyFiles = new SortedIds<WritebackOpId>();
   readonly #readySmall = new SortedIds<WritebackOpId>();
   readonly #retries = new Set<WritebackOpId>();
   /** Operations that failed permanently or keep failing. */
   readonly #stuck = new Set<PendingWriteback>();
-  /** Attribute changes that `#detachAttributeChanges` has not processed yet. */
+  /**
+   * Attribute changes that still wait for operations below their path; see
+   * `#detachAttributeChanges`.
+   */
   readonly #attributeChanges = new Set<PendingWriteback>();
   readonly #paused = new Set<PendingWriteback>();
   /** No delayed operation is due before this monotonic time. */
@@ -143,9 +152,8 @@ export class MountQueue {
   }
 
   /**
-   * Examines the next `max` failing operations, round-robin, and returns those that the caller may
-   * drop if they are obsolete: ones waiting for a retry, and permanently failed ones that block no
-   * others.
+   * Returns up to `max` failing operations, round-robin, for the caller to check for obsolescence.
+   * Includes only those that await a retry, or that failed permanently and block nothing.
    */
   nextStuck(max: number): PendingWriteback[] {
     const batch: PendingWriteback[] = [];
@@ -203,7 +211,10 @@ export class MountQueue {
     return [...retries, ...this.#startFrom(this.#ready, now, max - this.#started.size, barred)];
   }
 
-  /** Starts up to `max` ready file deletions with ids below `heldFrom` as one batch. */
+  /**
+   * Starts a batch of up to `max` ready file deletions. Skips those in `barred`, and those with an
+   * id of `heldFrom` or higher, which are being postponed.
+   */
   startFiles(
     now: number,
     max: number,
@@ -213,7 +224,7 @@ export class MountQueue {
     return this.#startFrom(this.#readyFiles, now, max, barred, heldFrom);
   }
 
-  /** As `startFiles`, for the operations that were added as small. */
+  /** Like `startFiles`, but starts a batch of small operations, such as uploads of small files. */
   startSmall(
     now: number,
     max: number,
@@ -346,9 +357,9 @@ export class MountQueue {
   }
 
   /**
-   * Stops attribute changes from waiting for operations below their path. A chmod or touch of a
-   * directory normally waits for them, so that they do not overwrite its mtime. But one stuck file
-   * would then block the change, and with it every later operation in that directory.
+   * Lets a directory's chmod or touch run without waiting for operations inside that directory.
+   * Normally it waits, so that they do not overwrite its mtime. But if one of them keeps failing,
+   * that would block the attribute change and every later operation in the directory.
    */
   #detachAttributeChanges(): void {
     let left = lookAhead;
@@ -367,7 +378,9 @@ export class MountQueue {
     this.#attributeChanges.delete(pending);
   }
 
-  /** Removes an operation from its phase's collection and marks it as waiting. */
+  /**
+   * Removes an operation from the ready, delayed, running and failed sets, and marks it as waiting.
+   */
   #forget(pending: PendingWriteback): void {
     if (pending.phase === "ready") this.#readyOf(pending).delete(pending.op.id);
     this.#paused.delete(pending);

@@ -52,7 +52,7 @@ const filesPerDeleteTask = 320;
 const removalsPerMount = 4;
 /** Concurrent batches of small operations per mount. */
 const batchesPerMount = 8;
-/** Results per log entry. Small, because applying an entry blocks the event loop. */
+/** Maximum write-back results per log entry. Kept small, because applying blocks the event loop. */
 const resultsPerEntry = 64;
 /** The in-flight limit for an unreachable UFS, so that it does not tie up the workers. */
 const inFlightUnreachable = 4;
@@ -82,7 +82,10 @@ const permanentCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
 const permanentErrorAttempts = 5;
 /** Delay before recomputing a lost file, since a restarting worker may still have its data. */
 const recomputeDelayMs = 5000;
-/** After this many failures, a migration is left to the next run of its policy. */
+/**
+ * After this many failed attempts to move a file between union layers, give up until the data
+ * policy runs again.
+ */
 const migrationAttempts = 3;
 /** The current leader's progress on an operation. */
 export interface WritebackProgress {
@@ -119,7 +122,10 @@ const awaitedPauseMs = 500;
 
 export interface WritebackQueueOptions extends LeaderContext {
   readonly dispatcher: TaskDispatcher;
-  /** Without a pacer, nothing is held and only file deletions are batched. */
+  /**
+   * Postpones and batches write-back during bursts of client activity. Without it, operations are
+   * not postponed, and only file deletions are batched.
+   */
   readonly pacer?: WritebackPacer | undefined;
   /**
    * Returns the layout to persist, or undefined if the file is gone. Throws `Lost` for lost data.
@@ -211,7 +217,7 @@ export class WritebackQueue {
     }
   }
 
-  /** Starts the operations that the pacer has released. */
+  /** Schedules the operations that were postponed during a burst of client activity. */
   resume(): void {
     this.#planRound();
   }
@@ -289,7 +295,10 @@ export class WritebackQueue {
     this.#planRound();
   }
 
-  /** Loads a newly queued operation, unless earlier ones are unloaded or the queue is full. */
+  /**
+   * Adds a newly queued operation to the in-memory queue. If that is full, or earlier operations
+   * are not loaded yet, leaves it in the metastore to be loaded later.
+   */
   #append(queue: MountState, op: WritebackOp | undefined): void {
     if (!queue.complete || queue.writeback.isFull) queue.complete = false;
     else if (op !== undefined) this.#add(queue, op);
@@ -451,7 +460,8 @@ export class WritebackQueue {
         this.#options.pacer?.heldFrom,
       );
       if (started.length === 0) return;
-      // Delete open files separately, because the UFS may first have to copy them for readers.
+      // Do not batch the deletion of a file that is still open. Its object may first have to be
+      // copied to a hidden path for the readers, which is slow.
       const isHeld = ({ op }: PendingWriteback) => isStillRead(this.#options, op);
       for (const pending of started.filter(isHeld)) writeback.separate(pending);
       const files = started.filter(({ isBatchable }) => isBatchable);
@@ -632,8 +642,9 @@ export class WritebackQueue {
       this.#pause(pending);
       return;
     }
-    // A fragmented file that is being written can change faster than a worker fetches its layout.
-    // Drop the upload so that compaction can run; open-file-writeback.ts queues the file again.
+    // If a heavily fragmented file is being written, it can change before the worker has fetched
+    // its whole layout, so the upload would never succeed. Drop the upload, which lets compaction
+    // defragment the file. open-file-writeback.ts queues it again later.
     const isTooQuick = error.code === "Stale" && hasMovedOn(reader, op);
     if (isTooQuick || (error.code === "NameTooLong" && isS3Delete(reader, op))) {
       this.#propose([pending], [done(op, {})]).catch(() => this.#pause(pending));
@@ -696,8 +707,8 @@ export class WritebackQueue {
   }
 
   /**
-   * After an upload, deletes the previous version of the object, which the UFS may have kept. If
-   * this fails, the next write or age-based cleanup deletes it.
+   * An upload may leave a hidden copy of the object that it replaced. This deletes that copy. If it
+   * fails, the next write or age-based cleanup does so.
    */
   #forgetReplaced(op: WritebackOp, mount: Mount, { action }: WritebackWork): void {
     if (action.kind !== "persist") return;

@@ -53,8 +53,9 @@ export interface Roster {
   /** Returns the node id bound to a name. */
   boundTo(name: string): NodeId | undefined;
   /**
-   * Returns whether a node has been removed. `knownAt` is the log index at which the node last knew
-   * itself to be a member. Older configurations prove nothing, since they may predate its addition.
+   * Returns whether a node has been removed from the cluster. `knownAt` is the last log index at
+   * which the node knew itself to be a member. Only a later member list can show a removal, because
+   * an earlier one may date from before the node was added.
    */
   wasRemoved(nodeId: NodeId, knownAt: number | undefined): boolean;
   /** Index of the latest committed configuration that includes this node, if any. */

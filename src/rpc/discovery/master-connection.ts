@@ -44,7 +44,10 @@ export interface MasterConnectionOptions {
   readonly masters: readonly { host: string; port: number }[];
   readonly logger: Logger;
   readonly clock: Clock;
-  /** Returns the session that holds this client's directory leases, which its reads must name. */
+  /**
+   * Returns the session that holds this client's directory leases. It is sent with each request, so
+   * that the client's own reads do not cause those leases to be recalled.
+   */
   readonly holder?: (() => SessionId | undefined) | undefined;
   /** Index of the master for `from: "any"` reads. Default: derived from the process id. */
   readonly reader?: number | undefined;
@@ -53,7 +56,7 @@ export interface MasterConnectionOptions {
 }
 
 export class MasterConnection {
-  /** Direct connections to the masters of the configuration, in its order. */
+  /** One connection per configured master, in the order of the configuration file. */
   readonly each: readonly RpcClient[];
   /** The configured masters, followed by newer members learned from redirects. */
   readonly #known: RpcClient[];

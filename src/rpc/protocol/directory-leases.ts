@@ -1,16 +1,20 @@
 /**
- * Wire types and timing of directory leases; see docs/internals/leases.md.
+ * Wire types and timeouts of directory leases, which let a client serve a directory from its cache.
+ * The masters ask for a lease back (a recall) through the change feed, their stream of
+ * notifications. A client renews its leases with a read that confirms that it has missed no
+ * notification. See docs/internals/leases.md.
  *
- * Rules for a holder
- * 1. It trusts a lease until `directoryLeaseMs` after it sent the last read that confirmed its
- *    change feed, provided that the feed has had no gap since the grant's `index`.
- * 2. Confirmations that follow a recall do not extend what was recalled. The holder answers every
- *    recall of its session with `releaseDirectories`, even if it does not know the lease.
- * 3. A recall can overtake its grant. It applies to all grants of the directory up to its `id`.
- * 4. After a gap or a new subscription, confirmations extend only the leases that a later call of
- *    `directoryLeases` reports.
- * 5. Its own commands never wait for its leases, so it must apply them to its cache itself.
- * 6. A lease does not cover a status with `attributesPending`.
+ * Rules for the client
+ * 1. It trusts a lease for `directoryLeaseMs` after sending the last successful renewal, provided
+ *    that the feed has had no gap since the grant's `index`.
+ * 2. Renewals do not extend a recalled lease. The client responds to every recall with
+ *    `releaseDirectories`, even if it does not know the lease.
+ * 3. A recall can arrive before its grant. It applies to all grants of the directory up to its
+ *    `id`.
+ * 4. After a gap in the feed or a new subscription, renewals extend only the leases that a later
+ *    call of `directoryLeases` reports.
+ * 5. Its own commands do not recall its leases, so it must apply them to its cache itself.
+ * 6. A lease does not cover attributes that are not loaded from the UFS yet (`attributesPending`).
  */
 import type { Position } from "../../lib/ids.ts";
 import {
@@ -24,16 +28,21 @@ import {
 } from "../../lib/codec/schema.ts";
 import { inodeId, sessionId } from "./ids.ts";
 
-/** How long a holder trusts its leases after a confirmation, by its own monotonic clock. */
+/** How long a client may trust its directory leases after renewing them, by its monotonic clock. */
 export const directoryLeaseMs = 3000;
-/** Leases are safe if no master's clock runs more than this many times as fast as a holder's. */
+/**
+ * The tolerated clock drift: a master's clock may run up to this many times as fast as a client's.
+ */
 export const maxClockRateRatio = 1.2;
-/** How long a leader waits for the answer to a recall before it revokes the lease. */
+/** How long the leader waits for a client to give up a lease on request before revoking it. */
 export const revokeAfterMs = directoryLeaseMs * maxClockRateRatio;
-/** How long after a recall the masters refuse leases that would conflict again. */
+/**
+ * After a conflict has forced a client to give up a directory lease, the masters refuse similar
+ * leases on that directory for this long.
+ */
 export const contendedMs = 10_000;
 
-/** Further leases are refused, so a holder should release those that it no longer uses. */
+/** Maximum directory leases per session. A client should release those that it no longer uses. */
 export const maxLeasesPerSession = 4096;
 /** Maximum number of directories in one command. */
 export const maxLeaseBatch = 256;
@@ -45,26 +54,42 @@ export type LeaseMode = Infer<typeof leaseMode>;
 const leaseId = unsigned<Position>();
 
 const deferralTerms = struct({
-  /** By how many bytes a path may grow below the directory, in Weir and in the UFS. */
+  /**
+   * Maximum length in bytes of a new path relative to this directory, given the path length limits
+   * of Weir and of the UFS.
+   */
   roomBytes: unsigned(),
-  /** An entry may be marked immutable, which its status does not show. */
+  /**
+   * Whether the directory may contain immutable entries. The client cannot tell this from their
+   * cached attributes.
+   */
   mayHaveImmutables: boolean,
 });
 export type DeferralTerms = Infer<typeof deferralTerms>;
 
-/** A lease that has not been recalled. Durations count from when the request was sent. */
+/** A directory lease granted to a client. Durations count from when the client sent its request. */
 export const leaseGrant = struct({
   directory: inodeId,
   id: leaseId,
   /** May be `shared` although `exclusive` was requested. The root is never exclusive. */
   mode: leaseMode,
-  /** The log index that this description reflects. Any recall has a higher index. */
+  /**
+   * The log index at which the lease was known to be valid. Any recall of it has a higher index.
+   */
   index: unsigned(),
-  /** How long the entries stay within their sync interval. Absent if there is no limit. */
+  /**
+   * How long until the directory's entries must be synced with the UFS again. Absent means never.
+   */
   freshForMs: optional(unsigned()),
-  /** How long a new name needs no check against the UFS. Absent if there is no limit. */
+  /**
+   * For how long names may be created without checking whether they already exist in the UFS.
+   * Absent if there is no limit.
+   */
   createsForMs: optional(unsigned()),
-  /** Present if the holder may defer changes while the lease is exclusive. */
+  /**
+   * Present if, under an exclusive lease, the client may apply changes locally and commit them
+   * later. Gives the limits that the client must then check itself.
+   */
   terms: appended(deferralTerms),
 });
 export type LeaseGrant = Infer<typeof leaseGrant>;
@@ -72,13 +97,16 @@ export type LeaseGrant = Infer<typeof leaseGrant>;
 const releaseFields = {
   directory: inodeId,
   id: leaseId,
-  /** Only exclusivity ends. The lease continues as a shared one with the same id. */
+  /** If true, an exclusive lease is only downgraded to a shared one, which keeps the same id. */
   keepsShared: boolean,
 };
 
 export const leaseRelease = struct(releaseFields);
 export type LeaseRelease = Infer<typeof leaseRelease>;
 
-/** Asks `session` for a release. A full recall may follow one with `keepsShared`. */
+/**
+ * Asks a session to give up a directory lease or, with `keepsShared`, to downgrade it. A request to
+ * downgrade may be followed by one to give it up entirely.
+ */
 export const leaseRecall = struct({ session: sessionId, ...releaseFields });
 export type LeaseRecall = Infer<typeof leaseRecall>;

@@ -65,7 +65,7 @@ export const attemptOutput = struct({
 /** Maximum number of failures that one step reports individually. */
 export const maxFailures = 8;
 
-/** Results for the files that one step of a data job processed. */
+/** Results for the files processed in one step of a load, free, persist or replicate job. */
 export const filesDone = struct({
   /** Number and total size of the files that the job selected. */
   matched: unsigned(),
@@ -80,8 +80,8 @@ export const filesDone = struct({
   /** Details of the first `maxFailures` failures. */
   failures: list(struct({ inode, code: text, detail: text })),
   /**
-   * Bytes of unfinished large files that are already counted as progress, before (`was`) and after
-   * (`is`) this step. The step is rejected as stale if `was` differs from the stored value.
+   * Progress within large files that are not finished yet: the bytes counted before (`was`) and
+   * after (`is`) this step. A step whose `was` differs from the stored value is rejected as stale.
    */
   ahead: appended(struct({ was: unsigned(), is: unsigned() })),
 });
@@ -93,18 +93,25 @@ export const leaderCommands = {
   openSession: { clientName: text, timeoutMs: unsigned(), owner: appended(text) },
   /** Renews a batch of sessions, restarting the timeout of each. */
   touchSessions: { sessions: list(unsigned<SessionId>()) },
-  /** Cleans up a closed or expired session in steps. The leader repeats it until `id` is 0. */
+  /**
+   * Cleans up part of a closed or expired session. The leader repeats the command until the
+   * result's `id` is 0, which means that nothing is left.
+   */
   closeSession: { session: unsigned<SessionId>() },
 
   // Directory leases
-  /** Acts as the session's `acquireDirectories`, for a listing that asks for a lease. */
+  /**
+   * Grants a directory lease to a session that requested one along with a directory listing. Has
+   * the same effect as the client command `acquireDirectories`.
+   */
   grantDirectory: { session: unsigned<SessionId>(), directory: inode, mode: leaseMode },
   /**
-   * Recalls leases, even if they were acquired again since. `isContended` refuses new exclusive
-   * leases on the directories for a while. The leader repeats it until `id` is 0.
+   * Asks clients to give up directory leases, even ones that they have reacquired in the meantime.
+   * With `isContended`, new exclusive leases on those directories are refused for a while. The
+   * leader repeats the command until the result's `id` is 0.
    */
   recallDirectories: { recalls: list(leaseRecall), isContended: boolean },
-  /** Enforces recalls that have been unanswered for `revokeAfterMs`. */
+  /** Revokes directory leases that clients were asked to give up at least `revokeAfterMs` ago. */
   revokeDirectories: { recalls: list(leaseRecall) },
   /** Ends all directory leases of a client that is known to have stopped using them. */
   endDirectoryLeases: { session: unsigned<SessionId>() },
@@ -122,8 +129,9 @@ export const leaderCommands = {
   },
   workerLost: { worker: workerId },
   /**
-   * Removes the worker as a holder of up to `maxHolderBatch` block files, because its replicas are
-   * missing, incomplete or no longer needed. Skips block files that are being written.
+   * Records that the worker is no longer responsible for storing these dirty block files (at most
+   * `maxHolderBatch`), because its replicas are missing, incomplete or not needed. Skips block
+   * files that are being written.
    */
   holderGone: { worker: workerId, blockFiles: list(struct({ inode, writeId })) },
   /**
@@ -166,12 +174,14 @@ export const leaderCommands = {
     /** Cluster time when the listing began. With `last`, it becomes the directory's sync time. */
     startedAtMs: appended(unsigned()),
     /**
-     * Set if the leader has left out all names that write-back may have changed since the listing.
-     * Such changes then do not cause the page to be rejected as stale.
+     * Normally a page is rejected as stale if write-back changed the directory after it was listed.
+     * This flag skips that check, because the leader has left the affected names out of the page.
      */
     omitsChanged: appended(boolean),
   },
-  /** Sets the attributes of inodes that still have `attributesPending`. */
+  /**
+   * Stores the mode, owner and mtime fetched from the UFS for inodes that had only placeholders.
+   */
   loadAttributes: {
     inodes: list(
       struct({ inode, mode: unsigned(), uid: unsigned(), gid: unsigned(), mtime: timestamp }),
@@ -254,7 +264,10 @@ export const leaderCommands = {
     exitCode: optional(signed),
     error: text,
     durationMs: unsigned(),
-    /** The worker or leader failed, not the job, so the attempt does not count to the limit. */
+    /**
+     * True if the worker or leader failed rather than the job. The retry limit ignores such
+     * attempts.
+     */
     blameless: boolean,
     /** Stops retries: the lineage stays `failed` until it is reset. */
     final: optional(boolean),
@@ -304,8 +317,8 @@ export const leaderCommands = {
     last: boolean,
     error: optional(text),
     /**
-     * Results of a data job's second pass over a directory. The first pass lists subdirectories in
-     * `names`; the second processes the files and leaves `names` empty.
+     * The results for the files processed in this step of a load, free, persist or replicate job.
+     * `names` is then empty; such a job uses it only in earlier steps, to queue subdirectories.
      */
     files: appended(filesDone),
   },
@@ -329,8 +342,8 @@ export const leaderCommands = {
    */
   startBlockFileGc: { inode },
   /**
-   * Points extents at the new block file, which stores them consecutively. Skips extents that the
-   * file no longer has. Result: `id` is the number moved.
+   * Points extents at the new block file into which garbage collection copied them back to back.
+   * Skips extents that the file no longer has. The result's `id` is the number moved.
    */
   moveExtents: { inode, writeId, holders: list(workerId), extents: list(extent) },
   /**

@@ -15,7 +15,10 @@ import { lineageNode } from "./namespace.ts";
 
 export const jobStatus = struct({
   node: lineageNode,
-  /** The last four describe the outputs of a finished job. `cached`: some are only on workers. */
+  /**
+   * The job's state. For a finished job, it describes the outputs: `lost`, `cached` (some exist
+   * only on workers), `persisted` or `deleted`.
+   */
   condition: word(
     "recorded",
     "queued",
@@ -27,7 +30,7 @@ export const jobStatus = struct({
     "persisted",
     "deleted",
   ),
-  /** The start of the command line. */
+  /** The job's command line, truncated for display. */
   command: text,
   /** The worker of the latest attempt. */
   worker: optional(workerId),
@@ -52,7 +55,9 @@ const affectedFiles = struct({
   examples: list(struct({ path: name, size: unsigned() })),
 });
 
-/** The consequences of losing one worker now. */
+/**
+ * Predicts which files would be recomputed, and which lost for good, if a given worker failed now.
+ */
 export const lossImpact = struct({
   recomputed: affectedFiles,
   lost: affectedFiles,

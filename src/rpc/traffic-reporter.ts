@@ -1,14 +1,14 @@
 /**
- * Sends the growth of a process's counters to the masters once a second. A report is never
- * repeated, so a failure can leave a gap in the statistics but cannot inflate them.
+ * Reports to the masters, once a second, how much this process's traffic counters have increased.
+ * Failed reports are not retried, so traffic may be missed but is never counted twice.
  */
 import type { MasterConnection } from "./discovery/master-connection.ts";
 import { masterApi } from "./protocol/master-api.ts";
 import { type Traffic, trafficKeys, trafficOf, type TrafficReport } from "./protocol/traffic.ts";
 
-/** Short, because a client that closes waits for its last report. */
+/** Timeout for sending a report. It is short because closing a client waits for its last report. */
 export const reportDeadlineMs = 1000;
-/** Timers can fire a little early. */
+/** Added to the timer's delay, because timers can fire slightly before the second is over. */
 const timerSlackMs = 5;
 
 export class TrafficReporter {
@@ -18,14 +18,16 @@ export class TrafficReporter {
   #reportedAtMs = performance.now();
   #timer: NodeJS.Timeout | undefined;
 
-  /** `totals` returns a copy of counters that never decrease. Failures of `send` are ignored. */
+  /** `totals` returns a snapshot of the cumulative counters. Failures of `send` are ignored. */
   constructor(totals: () => Partial<Traffic>, send: (report: TrafficReport) => Promise<unknown>) {
     this.#totals = totals;
     this.#send = send;
     this.#schedule();
   }
 
-  /** Reports to the master in use, which forwards to the leader. Sends nothing while idle. */
+  /**
+   * Creates a reporter that sends to the masters. It sends nothing for intervals without traffic.
+   */
   static to(masters: MasterConnection, totals: () => Partial<Traffic>): TrafficReporter {
     let last: Promise<unknown> | undefined;
     return new TrafficReporter(totals, async (report) => {

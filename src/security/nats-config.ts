@@ -8,7 +8,10 @@ export interface NatsServerOptions {
   readonly listen?: string | undefined;
   /** The directory with nats.pem and ca.crt on the server's host. Default: `security.certsDir`. */
   readonly certsDir?: string | undefined;
-  /** For several servers: this server's `HOST:PORT` for routes, and those of all servers. */
+  /**
+   * For a NATS cluster: the `HOST:PORT` on which this server accepts connections from other NATS
+   * servers (`listen`), and the same address of every server (`routes`).
+   */
   readonly cluster?: { readonly listen: string; readonly routes: readonly string[] } | undefined;
 }
 

@@ -32,7 +32,7 @@ export class TimedUfs extends GuardedUfs {
     return this.#timed("stat", () => super.stat(...args));
   }
 
-  /** Times only the first chunk, because the reader sets the pace of the others. */
+  /** Reports the time to the first chunk only, because the total depends on the reader's speed. */
   override async *read(...args: Arguments<"read">): AsyncIterable<Uint8Array> {
     const startMs = performance.now();
     let firstMs: number | undefined;

@@ -120,7 +120,10 @@ export interface Conditional extends OperationControl {
 export interface RetainOptions {
   /** The hidden UFS path at which the file stays readable; see `unlinkedPath`. */
   readonly path: string;
-  /** If false, retain the file only if that is as cheap as deleting it. */
+  /**
+   * If true, the file must be retained even if that needs a copy, as in S3. If false, it is
+   * retained only where that costs no more than deleting it.
+   */
   readonly must: boolean;
 }
 
@@ -182,7 +185,10 @@ export interface ReadOptions {
   /** Read the file only if it has this fingerprint. */
   readonly fingerprint?: string | undefined;
   readonly signal?: AbortSignal | undefined;
-  /** Allows buffering the whole range under one timeout, which is cheaper for a small one. */
+  /**
+   * Allows the whole range to be read into memory in one step, with a single timeout. For a small
+   * range, that is cheaper than streaming.
+   */
   readonly buffered?: boolean | undefined;
   /** Receives the file's attributes if the UFS sends them with the content, as S3 does. */
   readonly onAttributes?: ((attributes: ReadAttributes) => void) | undefined;
@@ -201,7 +207,10 @@ export interface WriteOptions extends Conditional {
    * retry of the write may read from it. Best effort.
    */
   readonly keeps?: string | undefined;
-  /** Returns the total size of the file's holes. Called only if a limit might be exceeded. */
+  /**
+   * Returns the total size of the file's holes. A UFS that stores holes as zeros calls it, for
+   * large files only, to enforce its limit on them.
+   */
   readonly holeBytes?: (() => Promise<number>) | undefined;
   /**
    * Pauses the write timeout until `waiting` settles. Used for waits that the UFS did not cause,
@@ -233,9 +242,9 @@ export interface UnderFileSystem {
   readonly uri: string;
   readonly readOnly: boolean;
   /**
-   * Lists one page of a directory, sorted by name in byte order. The exception is escaped names,
-   * which stand for S3 keys that are not valid paths (lib/escaped-names.ts). They may appear in any
-   * page, and count towards `limit` by their raw key components rather than by name.
+   * Lists one page of a directory, sorted by name in byte order. S3 keys that are not valid file
+   * names are listed under escaped names (lib/escaped-names.ts). Those are paged by their original
+   * key, so they may appear out of order.
    */
   list(path: string, options: ListOptions): Promise<UfsPage>;
   stat(path: string): Promise<UfsStat | undefined>;
@@ -255,9 +264,9 @@ export interface UnderFileSystem {
   /** Writes a whole file, creating its parents. Returns its fingerprint once it is durable. */
   write(path: string, source: AsyncIterable<Uint8Array>, options: WriteOptions): Promise<string>;
   /**
-   * Creates files under unused names in existing directories, more cheaply than `write`. Returns
-   * their fingerprints in order, once they are durable. A file without a fingerprint is either
-   * absent or complete; use `write` for it, which also reports the cause.
+   * Creates several new files in existing directories, more cheaply than calling `write` for each.
+   * Returns their fingerprints in order once they are durable, with undefined for each failure. A
+   * failed file is never left partly written. Retry it with `write`, which reports the error.
    */
   createFiles?(files: readonly NewFile[], options: CreateOptions): Promise<(string | undefined)[]>;
   /** Deletes the old version that `WriteOptions.keeps` preserved, if it has this fingerprint. */

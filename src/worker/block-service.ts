@@ -56,7 +56,8 @@ export class WorkerBlockService implements BlockService {
     const contents: (Uint8Array | undefined)[] = [];
     for (const file of files) {
       signal.throwIfAborted();
-      // The client reads a missing or damaged file again by itself, and gets the error then.
+      // Return no data for a missing or corrupt file. The client then retries it with an ordinary
+      // read, which reports any error.
       contents.push(await this.#readStart(file, file.length).catch(() => undefined));
     }
     return contents;
@@ -67,7 +68,7 @@ export class WorkerBlockService implements BlockService {
     for await (const piece of this.#blockStore.read(id, 0, { offset: 0, length }))
       pieces.push(piece);
     this.#streamedBytes += length;
-    // Copy, because a short piece may keep a much larger buffer in memory.
+    // Copy the data, because a small slice would keep its whole underlying buffer in memory.
     return Buffer.concat(pieces);
   }
 
@@ -129,7 +130,8 @@ export class WorkerBlockService implements BlockService {
 
   async putWhole({ files }: BlockPut): Promise<void> {
     const puts = files.map(({ blockFile, bytes }) => this.#writers.put(blockFile, bytes));
-    // A message counts against the server's limit until none of its data is in use.
+    // Wait for all writes before reporting a failure. The request must count toward the server's
+    // limit for as long as any write still uses its data.
     await Promise.allSettled(puts);
     await Promise.all(puts);
   }

@@ -1,12 +1,12 @@
 /**
- * The worker's persistent identity: a `uuid` file in its first disk tier directory, or else its
- * first memory one. That directory is called the home.
+ * The worker's persistent identity: a `uuid` file in its home directory. The home is its first disk
+ * tier directory or, if it has no disk tier, its first memory tier directory.
  *
  * Invariants
- * 1. Only the home has this file, so that moving any other disk to another worker does not transfer
- *    the identity. The masters would then consider this worker's remaining replicas lost.
- * 2. Every tier directory has a backup of the UUID. It is used only on the host that wrote it, and
- *    only while the home that it names is still configured.
+ * 1. Only the home has this file. Otherwise moving any disk to another worker would carry the
+ *    identity with it, and the masters would consider the replicas left behind lost.
+ * 2. Every tier directory has a backup of the UUID. A backup is used only on the host that wrote
+ *    it, and only while the home directory recorded in it is still configured.
  */
 import { randomBytes } from "node:crypto";
 import { rm } from "node:fs/promises";
@@ -60,7 +60,8 @@ async function writeBackup(directory: TierDirectory, known: Copy | undefined, co
   const text = JSON.stringify(copy);
   if (JSON.stringify(known) !== text) await directory.writeText("uuid-copy", text);
   if (directory.path === copy.home) return;
-  // Only one tier directory may have the `uuid` file (invariant 1), so remove it from the others.
+  // Remove any `uuid` file from this secondary directory, so that moving its disk to another worker
+  // does not transfer this worker's identity.
   await directory.call(() => rm(join(directory.path, "uuid"), { force: true }));
 }
 

@@ -84,7 +84,10 @@ const nothing = struct({});
 
 /** The calling user; absent for the superuser. */
 const optionalCaller = appended(caller);
-/** The reader's session, if it takes directory leases. A read never recalls that session's. */
+/**
+ * The reading client's session, if it uses directory leases. It is sent so that a client's own
+ * reads never make the masters ask for its leases back.
+ */
 const holder = appended(session);
 const namedAddress = { name: text, host: text, raftPort: unsigned(), rpcPort: unsigned() };
 const syncCounts = {
@@ -168,8 +171,8 @@ export const masterApi = {
     }),
   ),
   /**
-   * Returns all directory leases of a session, for a holder that has missed part of the change
-   * feed. Linearizable. A lease whose id is unchanged has been held without interruption.
+   * Returns all directory leases of a session, for a client that has missed some change
+   * notifications. Linearizable. A lease with an unchanged id has been held without interruption.
    */
   directoryLeases: method(
     "directoryLeases",
@@ -183,7 +186,10 @@ export const masterApi = {
     struct({ parent: inode, name, consistency, caller: optionalCaller, holder }),
     struct({ appliedIndex, status: fileStatus }),
   ),
-  /** Resolves an absolute path. `follow` follows a final symlink. `/` has no `parent`. */
+  /**
+   * Resolves an absolute path. If `follow` is set, a symbolic link in the last component is
+   * followed. The response has no `parent` for the root.
+   */
   resolve: method(
     "resolve",
     struct({ path: name, consistency, caller: optionalCaller, follow: appended(boolean), holder }),
@@ -250,7 +256,10 @@ export const masterApi = {
       /** Also return `layouts` and `token`. Only the leader can do this. */
       withLayouts: appended(boolean),
       holder,
-      /** Acquires a lease for `holder` before reading the page. Only the leader can do this. */
+      /**
+       * Requests a lease on the directory for the session in `holder`. Only the leader can grant
+       * it.
+       */
       lease: appended(leaseMode),
     }),
     struct({
@@ -318,19 +327,25 @@ export const masterApi = {
     blockFileId,
     struct({ isLeased: boolean, committedBytes: unsigned() }),
   ),
-  /** Issues a token to store data for the unused ids of one of the client's reservations. */
+  /**
+   * Issues a token that lets a client send workers the data of files that it has not created yet,
+   * using inode ids that it has reserved.
+   */
   reservationToken: method(
     "reservationToken",
     struct({ writeId }),
     struct({ token: optional(blockToken) }),
   ),
-  /** Tells a worker whether all of these block files belong to unused reserved inode ids. */
+  /**
+   * Returns whether all these block files have inode ids that are reserved for files not yet
+   * created. Workers use it to validate writes that arrive before their file exists.
+   */
   areReserved: method(
     "areReserved",
     struct({ blockFiles: list(blockFileId) }),
     struct({ areReserved: boolean }),
   ),
-  /** Revalidates a name against the UFS as an exclusive `create` would, and looks it up. */
+  /** Returns whether a name is free, checking the UFS whenever an exclusive `create` would. */
   checkName: method(
     "checkName",
     struct({ parent: inode, name, caller: optionalCaller }),
@@ -637,13 +652,15 @@ export const masterApi = {
     }),
     struct({ jobs: list(jobStatus), more: boolean }),
   ),
-  /** Lists the active reruns of jobs with lost outputs, then this leader's recent ones. */
+  /** Lists the jobs being rerun to recover lost files, followed by recently finished reruns. */
   recoveries: method(
     "recoveries",
     struct({ caller: optionalCaller }),
     struct({ recoveries: list(recoveryInfo) }),
   ),
-  /** Predicts which files would be recomputed or lost without a worker. Superuser only. */
+  /**
+   * Predicts which files would be recomputed or lost if the given worker failed. Superuser only.
+   */
   lossImpact: method(
     "lossImpact",
     struct({ worker: unsigned<WorkerId>(), caller: optionalCaller }),
@@ -656,8 +673,8 @@ export const masterApi = {
     struct({ appliedIndex, steps: list(lineageNode) }),
   ),
   /**
-   * Returns the worst-case time to recompute an unpersisted job output, and the limit on that
-   * time.
+   * Returns the longest time that recomputing any unpersisted job output could take, and the
+   * configured limit for that time.
    */
   recoveryBound: method(
     "recoveryBound",
@@ -822,9 +839,12 @@ export const masterApi = {
         recalled: appended(list(inode)),
         /** (directory, inode) for each directory entry that was added or removed. */
         links: appended(list(pair(inode, inode))),
-        /** Blocked lock requests that are no longer waiting, identified by their log positions. */
+        /**
+         * The queued lock requests that were granted or cancelled, identified by their log
+         * positions.
+         */
         endedWaits: appended(list(unsigned<Position>())),
-        /** Recalled directory leases. A client ignores those of other sessions. */
+        /** Directory leases that must be given up. A client ignores those of other sessions. */
         leaseRecalls: appended(list(leaseRecall)),
       },
       /** Some changes were missed. Drop all caches; the stream resumes at `index`. */
@@ -834,11 +854,14 @@ export const masterApi = {
 
   // Monitoring
   ...processApi,
-  /** Lists the processes that this master knows. Of the masters, it reports only itself as up. */
+  /**
+   * Lists the cluster's processes as this master knows them. It does not check the other masters,
+   * so it never reports them as up.
+   */
   processes: method("processes", nothing, struct({ appliedIndex, processes: list(processEntry) })),
   /**
-   * Long poll of a gateway or mount, served by every master. It registers the process, delivers the
-   * results of the previous calls, and waits for more.
+   * The long poll through which a gateway or FUSE mount receives diagnostic calls from a master.
+   * Each poll registers the process, delivers the results of earlier calls and waits for new ones.
    */
   pollRelay: method(
     "pollRelay",
@@ -847,7 +870,9 @@ export const masterApi = {
   ),
   /** Adds a process's traffic to the leader's statistics. A follower forwards the call. */
   reportTraffic: method("reportTraffic", trafficReport, nothing),
-  /** Returns the leader's samples that end after `afterMs`, and the current unpersisted size. */
+  /**
+   * Returns the cluster's traffic samples after `afterMs`, and the total size of unpersisted files.
+   */
   trafficHistory: method(
     "trafficHistory",
     struct({ afterMs: unsigned() }),
@@ -903,15 +928,17 @@ export const masterApi = {
     struct({ staged: optional(stagedObject) }),
   ),
   /**
-   * Queues write-back of the dirty files on a worker (absent: on any), except MUST_CACHE ones.
-   * Returns the id of the latest operation.
+   * Queues write-back of all dirty files, or only those on `worker`, except MUST_CACHE files.
+   * Returns the id of the last queued operation, to pass to `flushProgress`.
    */
   beginFlush: method(
     "beginFlush",
     struct({ worker: optional(unsigned<WorkerId>()) }),
     struct({ lastOp: unsigned() }),
   ),
-  /** Counts the queued write-back operations up to `lastOp` (absent: all). */
+  /**
+   * Counts the write-back operations that are still queued, optionally only those up to `lastOp`.
+   */
   flushProgress: method("flushProgress", struct({ lastOp: optional(unsigned()) }), flushProgress),
   dirtyFiles: method("dirtyFiles", struct({ worker: optional(unsigned<WorkerId>()) }), dirtyFiles),
   /**

@@ -38,7 +38,10 @@ export const problemKinds = [
 /** A problem lists at most this many of the paths that it affects. */
 export const maxExamples = 5;
 
-/** How long a `thorough` request waits for UFS tests. A worker gives up on a call after 10 s. */
+/**
+ * How long the leader waits for workers to test their access to each UFS. It is a little longer
+ * than a worker's own 10 s timeout for a UFS call.
+ */
 export const ufsTestTimeoutMs = 12_000;
 
 export const problem = struct({

@@ -102,7 +102,10 @@ export interface CallOutcome {
   readonly request: unknown;
   /** The response or a `WeirError`. Undefined at the end of a stream. */
   readonly result: unknown;
-  /** Arrival on the `performance.now` clock. Undefined for streams and unauthenticated calls. */
+  /**
+   * When the request arrived, by `performance.now`. Undefined for streams and unauthenticated
+   * calls.
+   */
   readonly receivedMs?: number | undefined;
 }
 
@@ -129,8 +132,8 @@ export class RpcServer {
   #nextConnection = 1;
 
   /**
-   * Starts listening. Clients are told to retry until there are handlers, so register all of them
-   * in one turn of the event loop. After that, unknown methods get `NotSupported`.
+   * Starts listening. Register all handlers in the same event loop iteration: clients are told to
+   * retry only until the first one exists, and then get `NotSupported` for any missing method.
    * @throws WeirError `Unavailable`
    */
   static async listen(options: RpcServerOptions): Promise<RpcServer> {

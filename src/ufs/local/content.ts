@@ -84,8 +84,8 @@ export async function replaceFile(
   options: WriteOptions & { readonly inPlace?: boolean },
   operation: string,
 ): Promise<string> {
-  // With `inPlace`, write directly under the final name. This is for Weir's own staging files,
-  // which users cannot see, and which cleanup after a crash finds by that name.
+  // With `inPlace`, write directly under the final name. This is used for hidden files that hold
+  // data spilled from a full cache, so that cleanup after a crash can find them by name.
   const hidden = anchor.child(options.inPlace === true ? name : temporaryName());
   const flags = constants.O_WRONLY | constants.O_CREAT | constants.O_EXCL | constants.O_NOFOLLOW;
   const handle = await open(hidden, flags, 0o600);

@@ -52,7 +52,8 @@ async function removeExpected(
   operation: string,
 ): Promise<ReadonlySet<ObjectToRemove>> {
   const removed = new Set<ObjectToRemove>();
-  // Deleting an object takes up to four keys: its own and those of three hidden objects.
+  // Each object needs up to four keys in the request: its own, and those of up to three hidden
+  // objects that Weir keeps for it, such as its previous version.
   const atOnce = Math.floor(pageLimit / 4);
   for (let from = 0; from < objects.length; from += atOnce) {
     const page = objects.slice(from, from + atOnce);
@@ -88,7 +89,8 @@ async function removeKnown(
   const known = objects
     .filter(({ fingerprint }) => fingerprint !== undefined)
     .sort((a, b) => compareKeys(a.key, b.key));
-  // Leave a single object to `removeObject`: a listing would cost as much as the HEAD it replaces.
+  // For a single object, checking its fingerprint with a listing is no cheaper than with a HEAD
+  // request, so leave it to `removeObject`.
   if (known.length < 2) return removed;
   const prefix = directoryOf(known[0]!.key, known.at(-1)!.key);
   for (let next = 0; next < known.length; ) {

@@ -1,6 +1,6 @@
 /**
- * S3 client middleware for rules that apply to every request. Reads that bypass the middleware
- * (quick-get.ts) fall back to it after any error.
+ * AWS SDK middleware that applies to every S3 request. The fast read path (quick-get.ts) bypasses
+ * the SDK, but retries through it after any error.
  */
 import type { PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
 import { httpStatusOf } from "../errors.ts";
@@ -84,7 +84,10 @@ export function recognizeMissingKeys(sdk: Sdk, client: S3Client): void {
   );
 }
 
-/** Encrypts every object, hidden ones included: bucket policies often reject any other upload. */
+/**
+ * Requests server-side encryption for every new object, including Weir's internal ones, because
+ * bucket policies often reject unencrypted uploads.
+ */
 export function encryptObjects(client: S3Client, { sse, sseKmsKeyId }: BucketOptions): void {
   client.middlewareStack.add(
     (next, context) => (args) => {

@@ -24,7 +24,9 @@ export function partBytesOf(size: number): number {
   return Math.max(smallestPartBytes, mebibytes * 1024 ** 2);
 }
 
-/** Grace period after cancellation, long enough for a healthy server to respond. */
+/**
+ * How long a cancelled upload still waits for the response to its final request; see `withGrace`.
+ */
 const graceMs = 5000;
 /** Middleware at this step runs inside the SDK's retry loop. */
 const eachAttempt = { step: "deserialize" } as const;

@@ -129,9 +129,9 @@ export class UnionLayers {
   }
 
   /**
-   * Checks that the file shown at `path` is the `expected` version, and returns the version that a
-   * conditional write should expect in the write layer. If that layer has a shadowed file that was
-   * written outside Weir, renames it first so that it is not overwritten.
+   * Prepares a conditional write to the union. Checks that the visible file is the `expected`
+   * version, and returns the equivalent precondition for the write layer. If the write would
+   * destroy a shadowed file that was put in that layer outside Weir, renames that file first.
    * @throws WeirError `Conflict`
    */
   async prepareWrite(
@@ -298,9 +298,8 @@ export class UnionLayers {
     control: OperationControl,
   ): Promise<void> {
     await this.makeParents(path, control, target);
-    // Check whether the copy would overwrite a hidden file in the target layer. Skip the check if
-    // that layer has higher priority and no whiteout applies, since a file there would be the
-    // visible one.
+    // Look for a shadowed file in the target layer that the copy would overwrite. A layer with
+    // higher priority than the source cannot have one, unless a whiteout hides it.
     const isUpward = this.all.indexOf(target) < this.all.indexOf(source);
     const isMasked = isUpward && source === this.write && (await this.hasWhiteout(path));
     const hidden = isUpward && !isMasked ? undefined : await this.statIn(target, path);
@@ -363,8 +362,8 @@ export class UnionLayers {
   }
 
   /**
-   * Records which file a copy came from, if the copy was interrupted before it could do so. A file
-   * counts as a copy if its size, mtime and content match a file in another layer.
+   * Repairs the record of where a file was copied from, which is missing if a copy between layers
+   * was interrupted. The original is the file in another layer with equal size, mtime and content.
    */
   async repairProvenance(
     path: string,

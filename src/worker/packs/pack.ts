@@ -1,13 +1,14 @@
 /**
- * A pack file stores many small block files. It begins with an index of fixed-size slots, followed
- * by the data. A slot does for its record what a sidecar does for a block file of its own.
+ * A pack file stores many small block files, each called a record. It begins with an index of
+ * fixed-size entries (slots), followed by the data. Each slot holds the metadata of one record.
  *
  * Invariants
- * 1. Data ranges, slots and file names are never reused. A reader with an outdated address gets the
- *    right bytes or a missing file, never the bytes of another record.
- * 2. Slots are overwritten in place and never cross a sector, so a power failure leaves the old or
- *    the new one. Deleting a record zeroes its slot, which needs no free space.
- * 3. Nothing is appended after a restart or a failed write, so a torn tail is only dead space.
+ * 1. Data ranges, slots and file names are never reused. A reader with an outdated location gets
+ *    the right bytes or finds the file missing, but never gets another record's bytes.
+ * 2. Slots are overwritten in place and never cross a disk sector, so updates are atomic even in a
+ *    power failure. Deleting a record zeroes its slot, which needs no free space.
+ * 3. Nothing is appended to a pack after a restart or a failed write, so a torn write at its end
+ *    only wastes space.
  */
 import { randomBytes } from "node:crypto";
 import { link, unlink } from "node:fs/promises";
@@ -28,7 +29,7 @@ export function isPackName(name: string): boolean {
   return /^pack-[0-9a-f]{16}$/.test(name);
 }
 
-/** The place of one block file in a pack. */
+/** The location of one small block file inside a shared pack file. */
 export interface PackRecord {
   readonly id: BlockFileId;
   readonly pack: Pack;
@@ -42,16 +43,19 @@ export interface PackRecord {
 export class Packs {
   readonly directory: TierDirectory;
   readonly all = new Set<Pack>();
-  /** The pack that takes new records. */
+  /** The pack file to which new block files are appended. */
   current: Pack | undefined;
-  /** Bytes of deleted records that still occupy space. They are not part of `usedBytes`. */
+  /** Space in pack files that deleted block files still occupy. Not included in `usedBytes`. */
   deadBytes = 0;
 
   constructor(directory: TierDirectory) {
     this.directory = directory;
   }
 
-  /** Allocates a record, which the caller must eventually remove. Small tiers get small packs. */
+  /**
+   * Allocates space in a pack file for a block file, starting a new pack if the current one is
+   * full. The caller must eventually free it with `Pack.remove`.
+   */
   reserve(id: BlockFileId, length: number, tier: { readonly quotaBytes: number }): PackRecord {
     const limitBytes = Math.min(maxDataBytes, tier.quotaBytes / 16);
     if (this.current?.hasSlot !== true || this.current.dataBytes + length > limitBytes) {
@@ -73,17 +77,21 @@ export class Pack {
   dataBytes = 0;
   deadBytes = 0;
   readonly #packs: Packs;
-  /** Indexed by slot. */
+  /** The block files in this pack, by their position in its index. Undefined for deleted ones. */
   readonly #records: (PackRecord | undefined)[] = [];
   #exists: boolean;
   #isNameSynced = false;
   #hasFailedSync = false;
-  // Data and slots are batched separately, so that a full disk cannot fail a deletion.
+  // Data writes and index writes go in separate batches. A deletion only writes the index, and must
+  // not fail because a data write in its batch found the disk full.
   readonly #writeData = batched((writes: Write[]) => this.#write(writes));
   readonly #writeSlot = batched((writes: Write[]) => this.#write(writes));
   readonly #syncSoon = batched<undefined>(() => this.#sync());
 
-  /** Pass `fileBytes` for an existing file, whose data counts as dead until it is adopted. */
+  /**
+   * Pass `fileBytes` to open an existing pack file. All its data counts as garbage until `adopt`
+   * registers the block files that are still in use.
+   */
   constructor(packs: Packs, name: string, fileBytes?: number) {
     this.#packs = packs;
     this.path = packs.directory.dataPath(name);
@@ -109,7 +117,7 @@ export class Pack {
     return this.adopt({ id, slot: this.#records.length, offset, length });
   }
 
-  /** Registers a record as live. Its length must be positive. */
+  /** Registers a non-empty block file stored in this pack, so that its bytes count as in use. */
   adopt({ id, slot, offset, length }: Omit<PackRecord, "pack">): PackRecord {
     this.#extendTo(offset + length);
     this.#addDead(-length);
@@ -125,18 +133,24 @@ export class Pack {
     return this.#writeData({ position: offset, bytes });
   }
 
-  /** Writes a record's slot, unless the record was removed. Its data must be written already. */
+  /** Writes a block file's index entry, unless it has been removed. Write its data first. */
   async writeSlot({ slot }: PackRecord, bytes: Uint8Array): Promise<void> {
     if (this.#records[slot] === undefined) return;
     await this.#writeSlot({ position: slot * slotBytes, bytes });
   }
 
-  /** Makes completed writes durable. Concurrent calls share an fsync, and a failure is final. */
+  /**
+   * Makes completed writes durable. Concurrent calls share one fsync. Once an fsync has failed, all
+   * later calls fail too.
+   */
   sync(): Promise<void> {
     return this.#syncSoon(undefined);
   }
 
-  /** Deletes a record, and the file with its last record. May be repeated after a failure. */
+  /**
+   * Removes a block file from the pack, and deletes the pack file if it is now empty. Safe to
+   * retry.
+   */
   async remove({ slot, length }: PackRecord): Promise<void> {
     if (this.#records[slot] !== undefined) this.#addDead(length);
     this.#records[slot] = undefined;
@@ -172,7 +186,7 @@ export class Pack {
   }
 
   async #write(writes: Write[]): Promise<void> {
-    // The sort is stable, so the last write of a slot wins.
+    // The sort is stable, so writes to the same position keep their order and the last one wins.
     writes.sort((a, b) => a.position - b.position);
     await this.#withFile(async (file) => {
       for (let i = 0; i < writes.length; ) {

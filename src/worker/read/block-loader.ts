@@ -42,7 +42,10 @@ const followBytes = 4 * 1024 * 1024;
 /** Maximum time that a short-circuit reader waits for a load. */
 const leadMs = 1000;
 
-/** `isPreload` marks a load that no reader asked for, which is not a cache miss. */
+/**
+ * Where to read a block in the UFS. `isPreload` is set if no client is reading the block, so that
+ * the load is not counted as a cache miss.
+ */
 type Source = NonNullable<BlockRead["ufs"]> &
   Pick<ReadOptions, "onAttributes"> & { readonly isPreload?: true };
 type Block = Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength" | "promote">;
@@ -69,12 +72,12 @@ export class BlockLoader {
     setMaxListeners(0, this.#closing.signal);
   }
 
-  /** Bytes read from under storage since the start. */
+  /** Total bytes that this worker has read from any UFS since it started. */
   get storeBytes(): number {
     return this.#ufsBytes;
   }
 
-  /** The part of `storeBytes` that readers caused. */
+  /** Bytes read from a UFS because of cache misses, which excludes preloading. */
   get missBytes(): number {
     return this.#missBytes;
   }
@@ -205,8 +208,9 @@ export class BlockLoader {
   }
 
   /**
-   * Joins or starts a load for a streaming read. A small block is buffered in memory, so its load
-   * is usable even if the block cannot be cached. For a large one, that case returns undefined.
+   * Joins or starts the load of a block, so that a reader can stream the data as it arrives.
+   * Returns undefined if the reader must go to the UFS directly, as for a large block that cannot
+   * be cached. A small block is buffered in memory, so it can be streamed even then.
    */
   async #loadToFollow(request: Block, source: Source): Promise<Load | undefined> {
     const load = this.#join(request, source);
@@ -214,8 +218,8 @@ export class BlockLoader {
   }
 
   /**
-   * Joins or starts the load of a block. The caller must release it. Returns undefined if the block
-   * cannot be cached, or has been cached in a pack.
+   * Joins or starts the load of a block. The caller must release the result. Returns undefined if
+   * the block cannot be cached, or is already complete in a pack (a file shared by small blocks).
    */
   async #loadOf(request: Block, source: Source, others?: Others): Promise<Load | undefined> {
     return this.#ifCached(this.#join(request, source, others));
@@ -252,7 +256,7 @@ export class BlockLoader {
     let blockFile: BlockFile | undefined;
     load.retain();
     const whole = this.#wholeBlock(request, source, others);
-    // A first block that is shorter than the block size is the whole block file.
+    // A short block 0 must be the file's only block, so it can go in a pack with other small files.
     const isPackable = request.blockIndex === 0 && blockStore.isPackable(request.blockLength);
     const isSmall = isPackable || request.blockLength <= smallBlockBytes;
     const chunks = isSmall ? load.gather(whole) : whole;
@@ -285,7 +289,7 @@ export class BlockLoader {
     }
   }
 
-  /** Caches a whole small block file in a pack, and returns whether that succeeded. */
+  /** Caches a small block file inside a shared pack file. Returns whether that succeeded. */
   async #pack({ blockFile: id, promote }: Block, bytes: Uint8Array): Promise<boolean> {
     const { blockStore } = this.#options;
     const isStored = await blockStore.put(id, bytes, { loaded: true }).catch(() => false);
@@ -342,7 +346,8 @@ export class BlockLoader {
     // The block file is being moved or repaired. Skip caching this block rather than make readers
     // wait.
     if (found?.exclusiveLock !== undefined) return undefined;
-    // A record cannot take a second block. Whoever loaded it understated the file's length.
+    // This block file was stored in a shared pack file, where it cannot grow, because an earlier
+    // reader gave too small a length. Drop it, so that it can be cached again in full.
     if (found?.record !== undefined) {
       blockStore.drop(found);
       return undefined;

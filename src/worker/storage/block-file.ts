@@ -40,7 +40,10 @@ export const crcUnitBytes = unitBytes;
 /** Largest block file that is stored in a shared pack file. */
 export const maxPackedBytes = 256 * 1024;
 
-/** Multiple of its quota, counting deleted records, at which a tier stops packing. */
+/**
+ * A tier stops adding to pack files once its usage, including deleted data that still takes space
+ * in them, exceeds its quota by this factor.
+ */
 const maxOvercommit = 1.25;
 
 /** Shared empty values, which save memory when a worker has a million block files. */
@@ -66,13 +69,19 @@ export class BlockFile {
   tier: Tier;
   /** The replica is dirty: it must not be evicted until the masters release it. */
   kept: boolean;
-  /** Its place in a pack file. A packed block file has one block, which cannot grow. */
+  /**
+   * Set if this block file is stored inside a shared pack file. It then has one block and cannot
+   * grow.
+   */
   record: PackRecord | undefined = undefined;
   blocks = new BlockTable();
   #damaged: ReadonlySet<number> = noBlocks;
   /** The data was unsynced at the last reboot and has not been checked for corruption since. */
   isUnverified = false;
-  /** An fsync failed. The kernel may have dropped the dirty pages, so a retry proves nothing. */
+  /**
+   * Set after a failed fsync. The kernel may have discarded the dirty pages, so a later successful
+   * fsync would not mean that the data is on disk.
+   */
   hasFailedSync = false;
   /** True once no client on this host can still be writing directly to the data file. */
   isOwn = false;
@@ -159,8 +168,8 @@ export class BlockFile {
   }
 
   /**
-   * Position of the first byte in the file at `path`, which is nonzero exactly in a pack file. Read
-   * `path` and `offset` in the same tick, because a move changes both.
+   * Where this block file's data starts in the file at `path`: 0, unless that is a shared pack
+   * file. Do not await between reading `path` and `offset`, because a move changes both.
    */
   get offset(): number {
     return this.record?.offset ?? 0;
@@ -312,14 +321,16 @@ export class Tier {
     return this.#packs[this.directories.indexOf(directory)]!;
   }
 
-  /** Space that compacting the packs would free, in addition to `usedBytes`. */
+  /**
+   * Bytes of deleted data in pack files, which compaction would free. Not included in `usedBytes`.
+   */
   get deadBytes(): number {
     return this.#packs.reduce((sum, { deadBytes }) => sum + deadBytes, 0);
   }
 
   /**
-   * Allocates a record in a pack of `directory`. Returns undefined while compaction is far behind,
-   * so that dead space cannot grow without limit.
+   * Allocates space for a small block file in one of the directory's pack files. Returns undefined
+   * if too much deleted data awaits compaction, which bounds the wasted space.
    */
   reserveRecord(directory: TierDirectory, { id, bytes }: BlockFile): PackRecord | undefined {
     if (this.usedBytes + this.deadBytes > maxOvercommit * this.quotaBytes) return undefined;

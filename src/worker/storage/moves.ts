@@ -30,7 +30,10 @@ export interface BlockFileMovesOptions {
   readonly grown: (blockFile: BlockFile, bytes: number) => void;
 }
 
-/** A move of a packed block file within its directory: to another pack, or to its own file. */
+/**
+ * How to move a small block file out of the pack file that it shares with others: into another pack
+ * (`repack`), or into a file of its own (`unpack`). It stays in the same directory.
+ */
 export type Rewrite = "repack" | "unpack";
 
 export class BlockFileMoves {
@@ -117,8 +120,9 @@ export class BlockFileMoves {
       this.settleLeases(blockFile);
       return;
     }
-    // A record is removed even under a lease, because that leaves its bytes as they are. A copy
-    // with corrupt blocks is quarantined, because an operator may be able to recover more of it.
+    // The old copy is either in a pack file or corrupt. One in a pack can be removed even while a
+    // client reads it, because its bytes are not overwritten. A corrupt one is quarantined, because
+    // an operator may be able to recover more of it.
     former.directory.usedBytes -= former.bytes;
     await this.#remove(source, { preserve: !isIntact });
   }

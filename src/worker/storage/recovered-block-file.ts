@@ -216,7 +216,8 @@ export async function resolveDuplicate(one: Found, other: Found, logger: Logger)
   if (later.blockFile.kept || earlier.blockFile.kept) {
     const has = await intactLength(later.blockFile);
     const had = await intactLength(earlier.blockFile);
-    // An intact later file wins even if shorter, because the writer may have rolled back.
+    // If the newer copy is intact, use it even if it is shorter. Its writer may have truncated it
+    // on purpose, to roll back a write.
     const isSure =
       later.blockFile.revision > earlier.blockFile.revision && has === later.blockFile.bytes;
     if (!isSure && had > has) chosen = earlier;
@@ -225,7 +226,8 @@ export async function resolveDuplicate(one: Found, other: Found, logger: Logger)
   const { key, path } = chosen.blockFile;
   const spare = (chosen === later ? earlier : later).blockFile;
   logger.warn({ key, chosen: path, isWhole }, "found a duplicate block file");
-  // The move may have been interrupted before it synced the new slot.
+  // If the chosen copy is in a pack file, fsync that before discarding the other copy. The
+  // interrupted move may not have made its index entry durable.
   await chosen.blockFile.record?.pack.sync().catch(() => (isWhole = false));
   await tolerateDiskError(spare.directory, discard(spare, { preserve: !isWhole }));
   return chosen;

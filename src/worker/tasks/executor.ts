@@ -177,7 +177,7 @@ async function listIn(
   return { entries: stat === undefined ? [] : [{ name: only, ...stat }], last: false };
 }
 
-/** Returns the bytes that a UFS can still take; `Number.MAX_SAFE_INTEGER` if it states no limit. */
+/** Returns a UFS's free space in bytes, or `Number.MAX_SAFE_INTEGER` if it reports no limit. */
 async function freeBytesOf(uri: string): Promise<number> {
   const address = parseUfsUri(uri);
   if (address.scheme !== "file") return Number.MAX_SAFE_INTEGER;

@@ -173,13 +173,14 @@ export class Placement {
   }
 
   /**
-   * Moves a packed block file within its directory, even if the tier is at its quota. The caller
-   * must be its only writer.
+   * Moves a block file out of its shared pack file, into another pack or a file of its own in the
+   * same directory. Works even if the tier is full. The caller must be its only writer.
    * @throws WeirError as `BlockFileMoves.move`
    */
   async rewrite(blockFile: BlockFile, rewrite: Rewrite): Promise<void> {
     const { moves } = this.#options;
-    // A writer may append to a corrupt replica, which is repaired later.
+    // A block file is moved to its own file so that a writer can append to it. Allow that even if
+    // it has corrupt data, which is repaired later.
     const options = { bytes: 0, salvage: rewrite === "unpack", rewrite };
     await this.exclusively(blockFile, () => moves.move(blockFile, blockFile.tier, options));
   }

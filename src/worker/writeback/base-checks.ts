@@ -33,7 +33,10 @@ export class BaseChecks {
     throw new WeirError("Unavailable", `Cannot use ${this.#ufs.uri}: there is no such directory`);
   }
 
-  /** As `look`, for a path that is about to be written. */
+  /**
+   * Stats a path that is about to be written. In a union mount, tolerates unreachable layers other
+   * than the write layer.
+   */
   async lookAtTarget(path: string): Promise<Seen | undefined> {
     const ufs = this.#ufs;
     const stat = await (ufs instanceof UnionFileSystem ? ufs.statToReplace(path) : ufs.stat(path));

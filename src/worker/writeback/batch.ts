@@ -1,6 +1,7 @@
 /**
  * Executes a batch of small, independent write-back operations. New files in a local UFS are
- * created together. Everything else, including a file for which that fails, runs as it would alone.
+ * created with one bulk call. All other operations, and files for which that call fails, are
+ * executed individually.
  *
  * Invariant: a batch ends only after all its operations have ended. If one leaves a UFS call
  * running, the whole task fails, so that the leader waits for that call before any retry.
@@ -36,7 +37,8 @@ export async function performBatch(
     executor.perform(action).catch((thrown: unknown) => {
       const { code, message } = toWeirError(thrown, "Cannot write back to the UFS");
       const outcome = { error: { code, message } };
-      // Give up the remaining operations, or their timeouts would add up.
+      // After one timeout, fail the remaining operations at once instead of waiting for each to
+      // time out.
       if (hasCode(thrown, "DeadlineExceeded")) timeout = outcome;
       return outcome;
     });
@@ -49,7 +51,10 @@ export async function performBatch(
   return outcomes;
 }
 
-/** Returns the results of the uploads that `createFiles` could perform. */
+/**
+ * Creates the batch's new files in a local UFS with one call. Returns results only for the files
+ * that were created; the caller executes the other actions.
+ */
 async function createNewFiles(
   actions: readonly UfsAction[],
   ufs: UnderFileSystem,

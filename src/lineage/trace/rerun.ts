@@ -41,7 +41,8 @@ export interface Rerun {
 
 /** Returns the error for a job whose file accesses differ from the recorded ones. */
 export function differsFromRecord(action: string): WeirError {
-  const hint = "record it again with weir run --trace, and name files that it only tests with --in";
+  const hint =
+    "record it again with weir run --trace, and use --in for files that it checks but never reads";
   return new WeirError("JobFailed", `Cannot use the outputs of the job: it ${action}; ${hint}`);
 }
 

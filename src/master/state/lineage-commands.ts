@@ -351,7 +351,7 @@ export function invalidateLineage(
   if (inputs.length !== lineage.inputs.length) {
     refuse(
       "InvalidArgument",
-      `${inputs.length} inputs, expected ${lineage.inputs.length} as before`,
+      `got ${inputs.length} inputs, but the job was recorded with ${lineage.inputs.length}`,
     );
   }
   // Even when an admin sends the command, check the permissions of the job's owner, because the job

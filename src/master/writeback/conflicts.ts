@@ -62,7 +62,7 @@ const details: Readonly<Record<ConflictKind, (name: string) => string>> = {
   partialCopy: (name) =>
     `Weir's changes to "${name}", which was replaced or deleted in the UFS; unchanged ranges that were not cached are zeros`,
   interrupted: (name) =>
-    `an interrupted overwrite of "${name}", or a reverted change; that name is as in the UFS again`,
+    `an interrupted overwrite of "${name}", or a reverted change; the original file was restored from the UFS`,
   refused: (name) => `renamed by Weir, because the UFS does not accept the name "${name}"`,
   notDeleted: () => "not deleted, because it was changed in the UFS",
   notRenamed: () => "not renamed, because it was changed or deleted in the UFS",

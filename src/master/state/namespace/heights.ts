@@ -51,7 +51,7 @@ function depthOfLink(context: Context, { parent, name }: Link): number {
 }
 
 function tooDeepMessage(depth: number, max: number): string {
-  return `the path would have ${depth} bytes, expected at most ${max} (a name counts 8 or more)`;
+  return `the path would have ${depth} bytes, expected at most ${max} (each component counts as at least 8 bytes)`;
 }
 
 /**

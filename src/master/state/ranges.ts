@@ -1,15 +1,15 @@
 /**
- * Computes the key ranges to load before a log entry is applied, because apply is synchronous.
+ * Computes which metastore key ranges a log entry will scan. They must be loaded into memory first,
+ * because applying an entry is synchronous and cannot wait for the disk.
  *
  * Invariants
- * 1. Apply scans no other ranges. They are derived from ids only, because a name may resolve
- *    differently within the entry. If an inode has no extents, its first command loads none, and
- *    apply does not scan them either.
- * 2. The first command on an inode or session loads only the part that it reads. If an earlier
- *    command in the entry may have changed the rows, the whole range is loaded once. Otherwise the
- *    result would depend on each master's cache contents.
- * 3. Commands have not been validated or authorized yet, so their fields must not be able to
- *    multiply the rows loaded. Every master repeats this work, also after a restart.
+ * 1. Applying an entry scans only these ranges. They are derived from ids and never from names,
+ *    which an earlier command in the entry may change. A file without extents is not scanned.
+ * 2. The first command on an inode or session loads only the rows that it reads. If an earlier
+ *    command in the entry may have changed those rows, the whole range is loaded instead. Otherwise
+ *    the result would depend on what each master happens to have cached.
+ * 3. A malicious command must not be able to inflate the number of rows loaded. Commands are not
+ *    yet validated at this point, and every master repeats this work, also after a restart.
  */
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import type { Command, EntryPayload } from "../../rpc/protocol/commands.ts";
@@ -137,7 +137,7 @@ class RangeCollector {
         rangesOfHole(inode, holeIn(inode, command), this.#blockSizeBytes),
       );
     } else if (command.kind === "createFile") {
-      // It scans nothing, but a later command may scan the rows that it adds.
+      // `createFile` scans nothing itself, but a later command may scan the new file's rows.
       const { inode } = command.reserved;
       if (inodeOf(this.#reader, inode) !== undefined) return;
       this.#inodes.add(inode);
@@ -148,7 +148,8 @@ class RangeCollector {
       for (const { inode } of command.outputs) this.#extents(inode, rangesOfAll);
     } else if (command.kind === "invalidateLineage") {
       for (const inode of new Set(command.outputs)) {
-        // An output that this entry creates has extents only if an earlier command wrote to it.
+        // Load the extents of the job's existing outputs. An output created within this log entry
+        // has extents only if an earlier command in the entry wrote to it.
         const isOutput = inodeOf(this.#reader, inode)?.lineageId === command.lineage;
         if (isOutput || this.#inodes.has(inode)) this.#extents(inode, rangesOfAll);
       }
@@ -184,7 +185,10 @@ class RangeCollector {
     );
   }
 
-  /** The first upload of a file with a single extent needs no scan: see `allExtentRows`. */
+  /**
+   * Returns the ranges needed to record a finished upload. None are needed for the first upload of
+   * a file with a single extent, which is read by key (see `allExtentRows`).
+   */
   #uploaded(file: Inode): readonly ScanRange[] {
     const isPlain = !this.#areExtentsTouched && (file.source ?? file.pendingRestore) === undefined;
     return isPlain && soleExtentRows(this.#reader, file) !== undefined ? none : rangesOfAll(file);
@@ -237,7 +241,7 @@ function rangesOfAll(inode: Inode): readonly ScanRange[] {
   return isClearedAtOnce(inode) ? [extentRange(inode)] : [];
 }
 
-/** Recognizes the frequent commands that are known to leave other files' extents alone. */
+/** Returns true for common commands that are known not to change any other file's extents. */
 function keepsExtents(command: Command): boolean {
   if (command.kind === "create") return command.fileKind === "directory";
   return ["ufsDone", "ufsAttempt", "createFile", "unlink"].includes(command.kind);

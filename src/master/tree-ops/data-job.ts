@@ -256,7 +256,9 @@ class Run {
     }
   }
 
-  /** Queues a directory's subdirectories before processing its files, which may take long. */
+  /**
+   * Adds a directory's subdirectories to the job first, so that they need not wait for its files.
+   */
   async #openBelow(open: OpenDirectory, mayContainMatch: (name: string) => boolean): Promise<void> {
     const { reader, propose } = this.#options;
     const { directory } = open;

@@ -78,7 +78,10 @@ export class FileActions {
     return this.#share < 1;
   }
 
-  /** Caches small files in batches, ahead of `settle`. Returns the bytes read from the UFS. */
+  /**
+   * Speeds up a load job by caching its small files in batches, before they are processed one by
+   * one. Returns the number of bytes read from the UFS.
+   */
   async loadSmall(inodes: readonly InodeId[]): Promise<number> {
     const { what, bytesPerSecond } = this.#job;
     if (what !== "load" || bytesPerSecond !== undefined) return 0;

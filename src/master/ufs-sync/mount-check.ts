@@ -20,7 +20,7 @@ import type { StateReader } from "../metastore/types.ts";
 import { failureOf } from "./ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
-/** Overall timeout. The S3 client alone would retry its 5 s connection timeout several times. */
+/** Timeout of the whole check. Without it, the S3 client would keep retrying a dead endpoint. */
 const checkTimeoutMs = 8000;
 
 /** Returns the UFS settings that a command adds or changes, or undefined if none need checking. */

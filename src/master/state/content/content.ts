@@ -49,8 +49,8 @@ import { blockFileOf, holesOf, referencedSourceId, visibleSource } from "../core
 import { requireStorableSize } from "../writeback/ufs-limits.ts";
 
 /**
- * `replaceLimit` caps how many extents one command may replace. This many extents per written range
- * are exempt from that cap.
+ * The first this many extents replaced by each written range do not count towards `replaceLimit`,
+ * the maximum number of extents that one command may replace.
  */
 const rowsPerRange = 3;
 
@@ -98,9 +98,11 @@ function affectedExtents(context: Context, inode: Inode, change: ContentChange):
 
 /**
  * Creates the next version of a file: the sorted `added` extents replace the data they overlap, and
- * the file is cut to `size`. This detaches the file from its lineage and makes it dirty. If too
- * many extents are replaced, only a prefix is applied, the size stays and `isWhole` is false.
- * `unreferencedBytes` were written to the block file but overwritten before the commit.
+ * the size becomes `size`. The file is then dirty, and no longer counts as a job's output.
+ *
+ * If too many extents would be replaced, only the first part of the change is applied, the size is
+ * unchanged and `isWhole` is false. `unreferencedBytes` counts data that the client wrote and then
+ * overwrote before committing, which is garbage from the start.
  */
 export function changeContent(
   context: Context,

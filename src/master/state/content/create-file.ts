@@ -31,7 +31,7 @@ export function createFile(context: Context, command: CreateFile): CommandResult
     refuse("Stale", "a write-through file must be written under a lease");
   }
   addContent(context, file, command);
-  // The UFS does not know the file yet, so these changes queue no write-back of their own.
+  // These attribute changes need no separate write-back, because the file is not in the UFS yet.
   for (const change of changes) {
     if (change.kind === "setXattr") setXattr(context, { inode, ...change });
     else setAttributes(context, { inode, ...change, atime: undefined, mtime: undefined });

@@ -1,7 +1,7 @@
 /**
- * Hole punching. A hole is a range without extents and reads as zeros. The exception is a file with
- * `source.shown`, whose gaps between extents are read from its UFS object. The first punch in such
- * a file fills those gaps with explicit extents that point into the object.
+ * Punches holes in files. A hole is a range without extents, and reads as zeros. In a partly
+ * overwritten UFS file, however, such ranges are read from the UFS object. The first punch in that
+ * kind of file therefore adds explicit extents for the object's data, so that gaps mean holes.
  */
 import { compactionAfter } from "./compaction.ts";
 import { keepForJobs, withFewerHoles, withoutLineage } from "./content.ts";
@@ -85,7 +85,7 @@ export function holeIn(inode: Inode, { from, to }: ByteRange): ByteRange {
   return { from, to: Math.min(to, inode.size, inode.cleared?.tailFrom ?? inode.size) };
 }
 
-/** Returns the extent scans that `punchRange` needs. */
+/** Returns the key ranges of the extents that `punchRange` will read. */
 export function rangesOfHole(inode: Inode, range: ByteRange, blockSizeBytes: number): ScanRange[] {
   const source = visibleSource(inode);
   if (source === undefined || range.from >= source.end) {
@@ -94,7 +94,10 @@ export function rangesOfHole(inode: Inode, range: ByteRange, blockSizeBytes: num
   return isClearedAtOnce(inode) ? [extentRange(inode)] : [];
 }
 
-/** Fails with `NotSupported` if one command cannot convert the UFS object into extents. */
+/**
+ * Fails with `NotSupported` if the hole is in data stored in the UFS, and the file is too large or
+ * too fragmented for one command to create explicit extents for that data.
+ */
 export function requirePunchable(context: Context, inode: Inode, { from }: ByteRange): void {
   const source = visibleSource(inode);
   if (source === undefined || from >= source.end) return;

@@ -34,8 +34,8 @@ type Cleared = Inode["cleared"];
 export function startClearing(context: Context, inode: Inode, from: number): NonNullable<Cleared> {
   const { generation = 0, pending = 0 } = inode.cleared ?? {};
   const key = clearingKey(inode.id, generation);
-  // An earlier truncation may still have a row under this key. Overwriting it is safe, because the
-  // new range to delete includes the old one (invariant 2).
+  // An earlier truncation may still be in progress under this key. Overwriting its record is safe,
+  // because the new range to delete includes the old one.
   const isNew = context.state.get(key) === undefined;
   context.state.write(clearing, key, { from });
   const now = { pending: isNew ? pending + 1 : pending };
@@ -45,9 +45,9 @@ export function startClearing(context: Context, inode: Inode, from: number): Non
 }
 
 /**
- * Deletes all extents of a file, incrementally if there are many. Their block files become garbage,
- * but block file `except` is dropped at once. The caller must store the result as the inode's
- * `cleared` field and set `extentCount` to 0.
+ * Deletes all extents of a file, incrementally if there are many, and queues their block files for
+ * garbage collection. Block file `except` is not queued; only its record is removed. The caller
+ * must store the result as the inode's `cleared` field and set `extentCount` to 0.
  */
 export function clearExtents(context: Context, inode: Inode, except?: WriteId): Cleared {
   if (except !== undefined) dropBlockFile(context, inode.id, except);
@@ -66,7 +66,7 @@ export function clearingStep(step: { inode: InodeId; generation: number; from: n
   return { ...extentRange({ id, cleared: { generation } }, from), limit: clearStepLimit };
 }
 
-/** Deletes one batch of extents. Returns `id` 1 if the command must be proposed again. */
+/** Deletes one batch of extents. The result's `id` is 1 if more may remain, and 0 when done. */
 export function clearExtentsStep(
   context: Context,
   command: CommandOf<"clearExtents">,

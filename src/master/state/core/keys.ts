@@ -49,8 +49,8 @@ export function firstIdOf(key: string): number {
 const slots = 4096;
 
 /**
- * Memoizes single-id keys in a direct-mapped cache, because building and hashing a key costs more
- * than using it.
+ * Wraps a function that builds a key from an id with a small cache, because building and hashing
+ * the key string costs more than the lookup that uses it.
  */
 function idKeys(make: (value: number) => string): (value: number) => string {
   const ids = new Float64Array(slots);
@@ -177,7 +177,7 @@ export function nameOfTombstone(key: string): string {
   return key.slice("tombstone/".length + idLength + 1);
 }
 
-/** An extended attribute by its full name, as in `user.comment`. */
+/** Key of an extended attribute. `name` includes the namespace, as in `user.comment`. */
 export function xattrKey(inode: InodeId, name: string): string {
   return `xattr/${id(inode)}/${name}`;
 }
@@ -315,7 +315,7 @@ export function stagingKey(inode: InodeId, writeId: WriteId): string {
 }
 export const allStagingRange = prefixRange("staging/");
 
-/** The block file in a `holderIndexKey`, a `underReplicatedKey` or a `stagingKey`. */
+/** Extracts the block file id from a `holderIndexKey`, `underReplicatedKey` or `stagingKey`. */
 export function blockFileOfKey(key: string): { inode: InodeId; writeId: WriteId } {
   return {
     inode: idAt(key, key.length - 2 * idLength - 1) as InodeId,
@@ -343,7 +343,7 @@ export function sessionCountKey(owner: string): string {
 export function userKey(name: string): string {
   return `user/${name}`;
 }
-/** The users whose names sort after this one. */
+/** Returns the key range of the users whose names sort after `after`. */
 export function userRange(after: string | undefined): KeyRange {
   const all = prefixRange("user/");
   return after === undefined ? all : { from: `${userKey(after)}\0`, to: all.to };
@@ -369,7 +369,9 @@ export function responsesRange(session: SessionId): KeyRange {
 export function isFirstOfRow(sequence: number): boolean {
   return sequence % sequencesPerRow === 0;
 }
-/** Returns the first sequence number of the next response row. */
+/**
+ * Returns the first request sequence number whose cached response is stored in the following row.
+ */
 export function nextResponsesRow(sequence: number): number {
   return (Math.floor(sequence / sequencesPerRow) + 1) * sequencesPerRow;
 }
@@ -419,7 +421,7 @@ export function holdingsKey(session: SessionId): string {
 }
 /** The sessions that have directory leases. Absent if there are none. */
 export const leaseSummaryKey = "meta/directoryLeases";
-/** The directories whose leases were recently in the way of an operation. */
+/** Key of the list of directories whose leases recently blocked an operation. */
 export const contentionKey = "meta/contention";
 
 /** Locks on a file. */
@@ -455,7 +457,9 @@ export const mountKey: (mount: MountId) => string = idKeys((mount) => `mount/${i
 export function workerKey(worker: WorkerId): string {
   return `worker/${id(worker)}`;
 }
-/** Encodes the UUID as UTF-8, because keys hold only one byte per character. */
+/**
+ * Key that maps a worker's UUID to its id. The UUID is UTF-8 encoded, since keys are byte strings.
+ */
 export function workerUuidKey(uuid: string): string {
   return `uuid/${Buffer.from(uuid, "utf8").toString("latin1")}`;
 }
@@ -524,7 +528,10 @@ export function treeDirectoryRange(treeOp: TreeOpId): KeyRange {
 const garbagePrefix = "garbage/";
 const garbageKeyLength = garbagePrefix.length + 3 * idLength + 2;
 
-/** A block file, or a whole inode if `writeId` is 0, and the cluster time it became garbage. */
+/**
+ * Identifies an item awaiting garbage collection: a block file, or a whole inode if `writeId` is 0.
+ * `retiredAtMs` is the cluster time at which it became garbage.
+ */
 export interface GarbageId {
   readonly retiredAtMs: number;
   readonly inode: InodeId;

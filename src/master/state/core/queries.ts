@@ -339,7 +339,9 @@ export function isReachable(reader: PointReader, directory: InodeId): boolean {
   return top === rootInodeId;
 }
 
-/** Returns the absolute path through the primary link, or undefined if it is unreachable. */
+/**
+ * Returns the inode's absolute path (of its first hard link), or undefined if it is unreachable.
+ */
 export function pathOf(reader: PointReader, id: InodeId): string | undefined {
   const parts: string[] = [];
   let at = id;
@@ -378,7 +380,9 @@ export function ufsPathOfLink(reader: PointReader, link: Link): string | undefin
   return parts.reverse().join("/");
 }
 
-/** Like `ufsPathOfLink`, for the primary link. Returns "" for the mount root. */
+/**
+ * Returns the inode's path relative to its mount root, using its first hard link. "" for the root.
+ */
 export function ufsPathOf(reader: PointReader, inode: Inode): string | undefined {
   if (inode.mountPoint) return isReachable(reader, inode.id) ? "" : undefined;
   const link = primaryLinkOf(reader, inode.id);
@@ -535,7 +539,9 @@ export function reservationOf(reader: PointReader, writeId: WriteId): Reservatio
   return reader.read(reservation, reservationKey(writeId));
 }
 
-/** Returns whether `inode` is an unused id of the reservation `writeId`. */
+/**
+ * Returns whether `inode` is a still unused id in the range that a client reserved under `writeId`.
+ */
 export function isReserved(reader: PointReader, id: { inode: InodeId; writeId: WriteId }): boolean {
   const found = reservationOf(reader, id.writeId);
   if (found === undefined) return false;

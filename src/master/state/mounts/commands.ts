@@ -231,7 +231,10 @@ function requireNoPendingWrites({ state }: Context, { id, pendingOps }: Mount): 
   }
 }
 
-/** Restores the root's mode for a shared mount, or restricts it to its owner for a private one. */
+/**
+ * Makes a mount private, by restricting its root directory's mode to the owner, or shared, by
+ * restoring the previous mode.
+ */
 function share(context: Context, mount: Mount, isShared: boolean): void {
   const isPrivate = mount.sharedMode !== undefined;
   if (isShared !== isPrivate) return;
@@ -301,7 +304,10 @@ export function unmount(context: Context, command: CommandOf<"unmount">): Comman
   return { ok: true };
 }
 
-/** Fails if the mount has unpersisted data. Uncommitted writes fail later, at their commit. */
+/**
+ * Fails if the mount has unpersisted data. Writes that clients have not committed yet are not
+ * detected here; their commit fails after the unmount.
+ */
 function requireAllPersisted(context: Context, { pendingOps }: Mount, root: Inode): void {
   const orForce = "or discard them (unmount --force)";
   if (pendingOps > 0) {

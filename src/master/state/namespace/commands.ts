@@ -120,7 +120,10 @@ export function create(context: Context, command: CommandOf<"create">): CommandR
   return statusResult(context, created.id);
 }
 
-/** Checks and adds a new inode whose name is valid. The caller queues its write-back. */
+/**
+ * Checks permissions and creates an inode. The caller must validate the name beforehand, and queue
+ * the write-back afterwards.
+ */
 export function addInode(context: Context, command: CommandOf<"create">): Inode {
   const existing = edgeOf(context.state, command.parent, command.name);
   const isUnnamed = command.unnamed === true;

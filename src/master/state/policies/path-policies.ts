@@ -62,7 +62,7 @@ export function ownPolicy(reader: PointReader, inode: Inode): PathPolicy | undef
   return inode.policies === undefined ? undefined : reader.read(pathPolicy, policyRowKey(inode.id));
 }
 
-/** Finds the nearest policy that sets each key, walking from the inode up its primary links. */
+/** For each key, finds the policy that sets it on the inode itself or on its nearest ancestor. */
 export function nearest<K extends PolicyKey>(
   reader: PointReader,
   from: InodeId,
@@ -129,8 +129,8 @@ export function leasedStatusOf(reader: PointReader, inode: Inode): FileStatus {
 }
 
 /**
- * Returns whether a TTL on `at` applies to `below`. A deleting TTL stops at mount boundaries, so
- * that mounting a UFS under it does not destroy that UFS's data.
+ * Returns whether a TTL set on directory `at` applies to its descendant `below`. A TTL that deletes
+ * files does not cross mount points, so that it cannot wipe a UFS mounted under that directory.
  */
 export function ttlAppliesTo({ action }: Ttl, at: Inode, below: Inode): boolean {
   return action !== "delete" || at.mountId === below.mountId;

@@ -188,8 +188,8 @@ export function retryWriteback(
 function requeueHardLinks(context: Context, inode: Inode, matches: (link: Link) => boolean): void {
   const links = linksOf(context.state, inode.id);
   const matching = links.filter(matches);
-  // For a regular file, skip the first (primary) link: if the failed link has become primary, the
-  // existing UFS object is renamed to it. A symlink must be written under every name.
+  // For a regular file, skip the first hard link: the file's existing UFS object is always moved to
+  // that name, so it needs no upload. A symlink must be written under every name.
   const all = inode.kind === "symlink" ? links : links.slice(1);
   for (const link of matching.length > 0 ? matching : all) queueHardLink(context, inode, link);
 }
@@ -256,8 +256,8 @@ function settle(context: Context, op: WritebackOp, done: Outcome): void {
       const { written = action } = done;
       if (!isWritten) keepRenameTargets(context, op, inode);
       if (!isWritten || !action.primary) break;
-      // The leader reports a file's uploads in order. Should an older one be reported late anyway,
-      // the file must not start reading from that object, which lacks the newer bytes.
+      // Ignore the completion of an upload that is older than the persisted version. This should
+      // not happen, but it would make the file read from an object that lacks the newer bytes.
       if (written.version < inode.persistedVersion) break;
       if (ufsPathOf(context.state, inode) !== undefined)
         markPersisted(context, inode, written, fingerprint);
@@ -347,8 +347,8 @@ function objectRemoved(context: Context, op: WritebackOp, inode: InodeId, done: 
   const node = inodeOf(context.state, inode);
   const aside = done.aside === true ? true : undefined;
   if (node === undefined) {
-    // The inode is gone. An attempt whose response was lost may have moved its object to a hidden
-    // path, so queue a delete of that path.
+    // The inode no longer exists. An earlier attempt may have moved its UFS object to a hidden
+    // path, where unlinked files stay readable, so queue a delete of that path.
     if (done.error === undefined) queueForgetAside(context, op.mountId, inode);
     return;
   }

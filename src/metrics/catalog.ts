@@ -142,7 +142,9 @@ export type MetricName<Type extends MetricDefinition["type"]> = {
   [Name in keyof typeof catalog]: (typeof catalog)[Name]["type"] extends Type ? Name : never;
 }[keyof typeof catalog];
 
-/** The default metrics of prom-client that Weir exports. Some others break the naming rules. */
+/**
+ * The prom-client default metrics to export. Some of the others violate Prometheus naming rules.
+ */
 export const runtimeMetrics: readonly string[] = [
   "process_cpu_seconds_total",
   "process_start_time_seconds",

@@ -34,7 +34,7 @@ type Answer = readonly [status: number, body: string, headers?: Readonly<Record<
 export class Monitor {
   /** Undefined if `metrics.enabled` is false. */
   readonly metrics: Metrics | undefined;
-  /** Base URL of the endpoints, if they have a listener of their own. */
+  /** Base URL of the metrics and health endpoints, if they are served on a separate port. */
   url: string | undefined;
   /** Returns why the process cannot serve requests, or undefined if it can. Must return quickly. */
   whyNotReady: () => string | undefined | Promise<string | undefined> = () => "starting";

@@ -11,7 +11,9 @@ export interface JournalIdentity {
   readonly admittedAt?: number | undefined;
 }
 
-/** One durable write. Entries that overlap the log replace its suffix from their first index. */
+/**
+ * One durable write. If its entries overlap the log, the log is first truncated where they start.
+ */
 export interface JournalBatch {
   readonly hardState?: HardState | undefined;
   readonly entries: readonly Entry[];
@@ -27,7 +29,7 @@ export interface JournalState {
   readonly hardState: HardState;
   /** All retained entries, without gaps. */
   readonly entries: readonly Entry[];
-  /** The position before the first retained entry: (0, 0), or the compaction point. */
+  /** The index and term of the last compacted entry, or (0, 0) if the log was never compacted. */
   readonly baseIndex: Index;
   readonly baseTerm: Term;
 }

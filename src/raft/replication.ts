@@ -18,12 +18,12 @@ type Heartbeat = Extract<Message, { kind: "heartbeat" }>;
 type CommitNotice = Extract<Message, { kind: "commitNotice" }>;
 type HeartbeatReply = Extract<Message, { kind: "heartbeatReply" }>;
 
-// Follower
+// Message handling on followers
 
 /** Handles AppendEntries. A successful reply is sent only once the entries are durable. */
 export function onAppend(state: State, message: Append): void {
   followLeader(state, message.from);
-  // Drop the message as backpressure. The leader resends it after a heartbeat.
+  // Drop new entries while the state machine lags. The leader resends them after a heartbeat.
   if (message.entries.length > 0 && state.isBehindWithApplying) return;
   const { log } = state;
   let { prevIndex, prevTerm } = message as { prevIndex: number; prevTerm: number };
@@ -95,7 +95,7 @@ function followLeader(state: State, leader: NodeId): void {
   else becomeFollower(state, state.term, leader);
 }
 
-// Leader
+// Message handling on the leader
 
 export function onAppendReply(state: State, message: AppendReply): void {
   const progress = state.progress.get(message.from);

@@ -43,8 +43,9 @@ export type Grant = Infer<typeof grant>;
 
 const claimFields = {
   /**
-   * `write` is for the holder of a write lease. `rewrite` is for workers that compact a file.
-   * `create` only stores whole new block files for reserved inode ids.
+   * The permitted access. `write` is for a client with a write lease, and `rewrite` for a worker
+   * that compacts a file. `create` allows only storing the data of new files under reserved inode
+   * ids.
    */
   mode: word("read", "write", "rewrite", "create"),
   /** The party that may renew the token. */

@@ -14,8 +14,8 @@ export async function verifyClaims(
 ): Promise<TokenPrincipal> {
   const { jwtVerify } = await import("jose/jwt/verify");
   try {
-    // Base64 decoders ignore padding and spare bits. A second spelling of a revoked token would
-    // evade every check that remembers the token's text.
+    // Accept only the canonical encoding. Base64 decoders ignore padding and spare bits, so a
+    // revoked token could otherwise be re-encoded to evade checks that compare its text.
     const signature = token.slice(token.lastIndexOf(".") + 1);
     if (Buffer.from(signature, "base64url").toString("base64url") !== signature) {
       throw new Error("The signature is not canonical base64url");

@@ -26,7 +26,9 @@ interface UfsFreeSpaceOptions {
   readonly clock: Clock;
 }
 
-/** Asks workers for the free space of local directories. Lives for one leader term. */
+/**
+ * Caches the free space of `file://` mounts, as measured by workers. One instance per leader term.
+ */
 export class UfsFreeSpace {
   readonly #options: UfsFreeSpaceOptions;
   readonly #known = new Map<MountId, Measurement>();

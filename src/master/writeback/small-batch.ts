@@ -1,7 +1,7 @@
 /**
- * Executes small, independent write-back operations of one mount together: one log entry records
- * the attempts, and each worker gets one task, whose results take one more entry. An operation that
- * turns out to be unusual leaves the batch and runs individually.
+ * Executes small, independent write-back operations of one mount as a batch, to save Raft entries
+ * and RPCs. Each worker involved gets a single task. An operation that needs special handling, such
+ * as one that hits a conflict, is taken out of the batch and runs on its own.
  */
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
@@ -18,9 +18,12 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { PendingWriteback } from "./mount-queue.ts";
 import { attemptOf, done, laterVersion, workOf, type WritebackWork } from "./task-builder.ts";
 
-/** Leaves room for clients' commands in a log entry of 128. */
+/** A log entry groups up to 128 commands, so this limit leaves room for a few from clients. */
 export const opsPerBatch = 120;
-/** These limits bound a batch's duration, its memory on the worker and the size of its task. */
+/**
+ * Operations above these limits are not batched. This bounds a batch's duration, its memory use on
+ * the worker and its message size.
+ */
 const maxFileBytes = 128 * 1024;
 const maxExtents = 8;
 const maxPathBytes = 1024;
@@ -33,7 +36,9 @@ export interface BatchOptions extends LeaderContext {
   readonly resync: (mount: MountId, path: string) => void;
   /** Requeues an operation to run individually. */
   readonly separate: (pending: PendingWriteback) => void;
-  /** Commits commands, which finish the operations in `ended`. */
+  /**
+   * Commits `commands` through Raft. `ended` lists the write-back operations that they complete.
+   */
   readonly commit: (ended: readonly PendingWriteback[], commands: Command[]) => Promise<void>;
   /** Called when the UFS has executed an operation. */
   readonly onResponse: () => void;
@@ -45,7 +50,7 @@ interface Prepared {
   readonly work: WritebackWork;
 }
 
-/** Returns whether an operation is quick enough to share a task with others. */
+/** Returns whether a write-back operation is small and simple enough to run in a batch. */
 export function isSmall(reader: PointReader, { action, failed }: WritebackOp): boolean {
   if (action.kind === "rename" || action.kind === "migrate" || failed !== undefined) return false;
   if (action.path.length > maxPathBytes) return false;
@@ -56,7 +61,10 @@ export function isSmall(reader: PointReader, { action, failed }: WritebackOp): b
   return action.kind !== "persist" || (file.source === undefined && file.extentCount <= maxExtents);
 }
 
-/** Ends each operation's attempt through `commit`, `separate` or `onFailure`. Never rejects. */
+/**
+ * Runs a batch of write-back operations. Each one is then committed, requeued to run on its own, or
+ * reported as failed, through the callbacks in `options`. Never rejects.
+ */
 export async function executeBatch(
   batch: readonly PendingWriteback[],
   options: BatchOptions,
@@ -85,7 +93,10 @@ export async function executeBatch(
   await Promise.all(byWorker(prepared).map((share) => run(share, options)));
 }
 
-/** Returns an operation's work, or undefined if it is obsolete. */
+/**
+ * Builds the worker's instructions for a write-back operation. Returns undefined if the operation
+ * is obsolete, and "unusual" if it must run outside the batch.
+ */
 async function prepare(
   op: WritebackOp,
   options: BatchOptions,
@@ -97,13 +108,15 @@ async function prepare(
   return isSmall(options.reader, op) ? work : "unusual";
 }
 
-/** The operations of one task, and the workers that hold the data of all of them. */
+/**
+ * A group of operations to send to one worker. `prefer` lists the workers that have all its data.
+ */
 interface Share {
   readonly members: Prepared[];
   prefer: readonly WorkerId[];
 }
 
-/** Divides a batch among few workers, so that each reads its own replicas. */
+/** Splits a batch into groups, such that one worker has all the data for a group locally. */
 function byWorker(prepared: readonly Prepared[]): Share[] {
   const shares: Share[] = [];
   for (const each of prepared) {

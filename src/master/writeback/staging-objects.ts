@@ -27,7 +27,7 @@ import { RangeWalk } from "../reads/tree-walk.ts";
 const sweepEveryMs = 500;
 const retryMs = 2000;
 const deletesAtOnce = 8;
-/** How long `errorOf` reports a failed upload, unless a later upload to the mount succeeds. */
+/** How long the error of a failed upload is remembered. A successful upload clears it earlier. */
 const failureLifetimeMs = 60_000;
 
 export interface StagingObjectsOptions extends LeaderContext {

@@ -307,7 +307,7 @@ export class Driver {
     if (journal.diskFull) this.#compactJournal(limit as Index);
     const byBytes = this.#weight.compactableIndex(limit);
     const tail = Math.max(Math.min(flushed - retainedEntries, limit), byBytes);
-    // Followers catching up from a snapshot delay compaction, up to a memory limit.
+    // Keep the entries that followers need after installing a snapshot, up to a memory limit.
     const atMostHeld = this.#heldWeight.compactableIndex(limit);
     const needed = snapshotFloor((tail + core.lastIndex) / 2);
     overflow?.forget(needed);

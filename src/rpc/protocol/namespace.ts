@@ -44,7 +44,10 @@ export type FileKind = Infer<typeof fileKind>;
 export const writeType = word("MUST_CACHE", "ASYNC_THROUGH", "CACHE_THROUGH", "THROUGH");
 export type WriteType = Infer<typeof writeType>;
 
-/** A file's state in the UFS: write-back not requested, queued, or done for `version`. */
+/**
+ * Whether a file's current version is in the UFS (`persisted`), queued for write-back (`pending`),
+ * or neither (`none`).
+ */
 export const persistence = word("none", "pending", "persisted");
 
 /** Identity of the process that makes a call. An absent caller means the superuser. */
@@ -79,7 +82,7 @@ export const migration = struct({
   /** Glob (lib/glob.ts) for the path relative to the policy's directory. */
   pattern: optional(name),
   atLeastBytes: optional(unsigned()),
-  /** Average rate limit, applied between files. At least 1; unlimited if absent. */
+  /** Average rate limit, enforced by pausing between files. At least 1; unlimited if absent. */
   bytesPerSecond: appended(unsigned()),
 });
 export type Migration = Infer<typeof migration>;
@@ -195,7 +198,7 @@ export const dataPolicyInfo = struct({
   /** Interval between automatic runs. If absent, the policy runs only on request. */
   everyMs: optional(unsigned()),
   nextRunAt: optional(timestamp),
-  /** The run in flight. */
+  /** The id of the policy's current run, if one is in progress. */
   running: optional(unsigned<TreeOpId>()),
   /** Ended runs, the oldest first, at most 20. */
   runs: list(dataPolicyRun),
@@ -302,7 +305,9 @@ export const usage = struct({
 });
 export type Usage = Infer<typeof usage>;
 
-/** Folds the carry fields into the byte totals, which lose precision above 2^53. */
+/**
+ * Combines the high and low parts of each byte total into one number, which is inexact above 2^53.
+ */
 export function wholeUsage(totals: Usage): Usage {
   const { bytes, unpersistedBytes, files, directories, unloadedDirectories } = totals;
   return {
@@ -331,7 +336,7 @@ export const fileReplicas = struct({
 });
 export type FileReplicas = Infer<typeof fileReplicas>;
 
-/** Whether a pin applies to an inode and, for a file, how much of it live workers have. */
+/** Whether an inode is pinned in the cache and, for a file, how many of its bytes are cached. */
 export const cacheState = struct({
   inode: inodeId,
   pinned: boolean,
@@ -342,7 +347,7 @@ export type CacheState = Infer<typeof cacheState>;
 /** Limits for a subtree. An absent field is unlimited. */
 export const quota = struct({
   bytes: optional(unsigned()),
-  /** Files and directories together. */
+  /** Maximum combined number of files and directories. */
   inodes: optional(unsigned()),
 });
 export type Quota = Infer<typeof quota>;
@@ -396,7 +401,7 @@ export type SpaceOutlook = Infer<typeof spaceOutlook>;
 export const segment = struct({
   fileOffset: unsigned(),
   length: unsigned(),
-  /** Absent: a hole, which reads as zeros. */
+  /** The block that stores this range. Absent for a hole, which reads as zeros. */
   block: optional(
     struct({
       writeId,
@@ -420,7 +425,7 @@ export type Segment = Infer<typeof segment>;
 /** Maximum number of extents in one page of a layout. */
 export const layoutPageExtents = 4096;
 
-/** Where a file's bytes are, at one version. */
+/** The blocks that make up one version of a file, and where they are stored. */
 export const fileLayout = struct({
   status: fileStatus,
   blockSizeBytes: unsigned(),
@@ -603,7 +608,10 @@ export const job = struct({
     struct({
       /** Must equal `fuse.mountPoint` on the worker that runs the job. */
       point: text,
-      /** Weir directories to create besides the inputs' parents. Default: the outputs' parents. */
+      /**
+       * Directories that must exist when the job starts, in addition to those that contain its
+       * inputs. Default: the directories that contain its outputs.
+       */
       directories: optional(list(text)),
       /** Set for jobs recorded by `weir run --trace`. All paths are in the Weir namespace. */
       trace: appended(
@@ -645,7 +653,7 @@ export function ownsJob(user: Caller, owner: JobOwner): boolean {
   return !owner.isAdmin && owner.uid === user.uid;
 }
 
-/** An input as it was when the lineage was recorded. */
+/** A job's input file, with the version that it had when the job was recorded. */
 export const lineageInput = struct({ path: name, inode: inodeId, version: unsigned() });
 export type LineageInput = Infer<typeof lineageInput>;
 

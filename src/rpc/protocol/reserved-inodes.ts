@@ -1,6 +1,6 @@
 /**
- * Commands for inodes whose ids the client knows in advance. A client can then show a new file to
- * programs and store its data before the file exists, and commit all of it in one command.
+ * Commands that let a client reserve inode ids in advance. It can then give a new file its inode
+ * number and send the data to workers first, and create the file on the masters with one command.
  */
 import {
   boolean,
@@ -22,7 +22,10 @@ export const maxReservationsPerSession = 64;
 /** Maximum length of `changes` in `createFile`. */
 export const maxNewFileChanges = 16;
 
-/** A reserved id. `writeId` identifies its reservation, and names the new file's block file. */
+/**
+ * A reserved inode id. `writeId` identifies the reserved range that it comes from, and is also the
+ * write id of the new file's block file.
+ */
 export const reservedId = struct({ inode, writeId });
 export type ReservedId = Infer<typeof reservedId>;
 
@@ -42,13 +45,19 @@ export const reservedInodeCommands = {
    * is the first, and `writeId` identifies the reservation.
    */
   reserveInodes: {},
-  /** Ends a reservation. Data that was stored for its unused ids is reclaimed. Idempotent. */
+  /**
+   * Releases a range of reserved inode ids, and frees any data stored under unused ones.
+   * Idempotent.
+   */
   releaseInodes: { writeId },
   /**
-   * Acts as an exclusive `create`, a `commit` and `changes`, in that order and with their checks.
-   * The name is not revalidated against the UFS; see the `checkName` method. Fails with `Stale` if
-   * the file has to be written under a lease instead: a holder accepts no data, the file is
-   * write-through or exceeds a block, or its path has a replica policy. Result: as for `create`.
+   * Creates a file exclusively, sets its content and applies `changes`, with the same checks as the
+   * separate commands. Returns the same result as `create`. It does not check again whether the
+   * name exists in the UFS; the `checkName` method does that.
+   *
+   * Fails with `Stale` if the client must use a write lease instead. That happens if a listed
+   * worker accepts no new data, the file is write-through or exceeds one block, or its path has a
+   * replication policy.
    */
   createFile: {
     parent: inode,
@@ -60,12 +69,15 @@ export const reservedInodeCommands = {
     umask: optional(unsigned()),
     writeType: optional(writeType),
     byDefault: optional(boolean),
-    /** The whole block file `reserved`, of at most one block. Absent for an empty file. */
+    /**
+     * The size of the file's data (at most one block), the workers that already store it, and the
+     * desired number of replicas. Absent for an empty file.
+     */
     content: optional(struct({ size: unsigned(), holders: list(workerId), wanted: unsigned() })),
     changes: list(newFileChange),
-    /** The times that programs have seen. A ctime in the future or long past is ignored. */
+    /** The timestamps already reported to applications. An implausible ctime is ignored. */
     times: struct({ atime: timestamp, mtime: timestamp, ctime: timestamp }),
-    /** Leaves the file as a draft with its write lease, instead of queuing its write-back. */
+    /** Set if the client is still writing the file. It gets a write lease, and write-back waits. */
     staysOpen: boolean,
   },
 } as const;

@@ -7,8 +7,8 @@ const counts = {
   shortCircuitBytes: float,
   writeBytes: float,
   /**
-   * Bytes that workers fetched from a UFS for readers, and not for load jobs. A prefetched small
-   * file is reported by the client, and only once it is read.
+   * Bytes fetched from a UFS because of cache misses; explicit load jobs do not count. A small file
+   * that was prefetched counts only when a client reports having read it.
    */
   missBytes: float,
   ufsReadBytes: float,
@@ -16,7 +16,7 @@ const counts = {
   metadataOps: float,
 };
 
-/** Amounts counted over an interval. */
+/** Bytes transferred and metadata operations performed during an interval. */
 export const traffic = struct(counts);
 export type Traffic = Infer<typeof traffic>;
 

@@ -34,7 +34,9 @@ const localFile = struct({
 
 /** Handle of a short-circuit write. Random, so that it is unique across worker restarts. */
 const writer = unsigned();
-/** The tier file of a short-circuit write. `fileId` is its `st_ino`. */
+/**
+ * The worker's local file that a co-located client writes to directly. `fileId` is its `st_ino`.
+ */
 const ownFile = { path: text, fileId: unsigned() };
 
 export const workerApi = {
@@ -107,7 +109,10 @@ export const workerApi = {
       ),
     }),
   ),
-  /** Reports reads of located block files, for eviction and promotion. */
+  /**
+   * Tells the worker which block files the client has read directly after `locateBlockFiles`, so
+   * that those reads count in its eviction and promotion decisions.
+   */
   touchBlockFiles: method("touchBlockFiles", struct({ blockFiles: list(blockFile) }), struct({})),
   releaseBlockFiles: method(
     "releaseBlockFiles",

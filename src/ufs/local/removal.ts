@@ -33,7 +33,7 @@ const cannotRetainCodes = new Set([
 
 /** The directory operations that the delete functions need. */
 export interface LocalChanges {
-  /** Runs `use` on the open, writable directory. */
+  /** Opens the directory at `path` for changes to its entries, and runs `use` on it. */
   changing<T>(path: string, use: (anchor: Anchor) => Promise<T>): Promise<T>;
   readonly operation: string;
 }

@@ -28,8 +28,8 @@ export async function setObjectAttributes(
     previousFingerprints(bucket, seen, operation),
   ]);
   const former = [...noted, objectFingerprint(head)];
-  // A copy is only sure to keep its ETag if the object was uploaded in one part without KMS. In any
-  // other case, first record the old fingerprints, so that readers can still use them afterwards.
+  // Copying the object may change its ETag, unless it was uploaded in one part without KMS. If it
+  // may, first record the old ETags as aliases, so that reads that use them keep working.
   const usesKms = [head.ServerSideEncryption, bucket.options.sse].some((s) => s?.includes("kms"));
   const keepsEtag = /^[0-9a-f]{32}$/.test(objectFingerprint(head)) && !usesKms;
   const announced = keepsEtag ? {} : await announceCopy(bucket, seen, former, control, operation);

@@ -1,5 +1,6 @@
 /**
- * Copies a union's directory tree up into the write layer, which can then rename it as a whole.
+ * Prepares a directory rename on a union mount by copying the whole tree into the layer that
+ * receives writes, like copy-up in overlayfs.
  *
  * Invariant: each file stays visible at its path and readable by its old fingerprint, because
  * readers use the source path until the rename completes.

@@ -14,7 +14,7 @@ import { writeSidecar } from "../storage/data-files.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
 import { writeAll } from "../../lib/os/file-io.ts";
 
-/** An open file and its path at that time. The block file may have moved since. */
+/** An open file and the path at which it was opened. The block file may have moved since. */
 export interface Opened<F> {
   readonly file: F;
   readonly path: string;

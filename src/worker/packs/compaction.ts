@@ -1,7 +1,7 @@
 /**
- * Reclaims the space of deleted records by moving the remaining ones to a new pack. These are
- * ordinary moves, so they are crash-safe, and the old pack is deleted with its last record. They
- * are exempt from the tier's quota, because a full tier needs them most.
+ * Compacts packs, the files that each store many small block files as records. Live records are
+ * moved to a new pack, and the old pack is deleted once it is empty. The moves are crash-safe. They
+ * ignore the tier's quota, since otherwise a full tier could never reclaim this space.
  */
 import pMap from "p-map";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
@@ -14,9 +14,12 @@ import { isMovable } from "../tiers/eviction.ts";
 import type { Pack, PackRecord } from "./pack.ts";
 
 const roundIntervalMs = 1000;
-/** Records that move at once, sharing writes and fsyncs. */
+/** Number of small block files moved concurrently, so that they can share writes and fsyncs. */
 const concurrency = 64;
-/** Dead fraction at which a pack is compacted, normally and in a tier that is short of space. */
+/**
+ * A pack file is compacted once this fraction of its data has been deleted. The lower threshold
+ * applies when the tier is short of space.
+ */
 const threshold = { normal: 1 / 2, short: 1 / 8 };
 
 interface CompactionOptions {
@@ -24,7 +27,7 @@ interface CompactionOptions {
   readonly logger: Logger;
 }
 
-/** Compacts packs periodically, until `signal` aborts. */
+/** Periodically reclaims the space of deleted data in pack files, until `signal` aborts. */
 export async function watchPacks(
   options: CompactionOptions & { readonly clock: Clock },
   signal: AbortSignal,
@@ -36,7 +39,7 @@ export async function watchPacks(
   }
 }
 
-/** Runs one round, emptiest pack first. Never rejects. */
+/** Compacts the pack files with enough deleted data, starting with the emptiest. Never rejects. */
 export async function compactPacks(options: CompactionOptions, signal: AbortSignal): Promise<void> {
   const { blockStore, logger } = options;
   const move = async (record: PackRecord): Promise<void> => {
@@ -63,13 +66,14 @@ export async function compactPacks(options: CompactionOptions, signal: AbortSign
 async function moveOut(blockStore: BlockStore, record: PackRecord): Promise<void> {
   const { placement, checks } = blockStore;
   const blockFile = blockStore.peek(record.id);
-  // Moving a leased record would free nothing, because its reader keeps the old pack open.
+  // Skip block files that are in use or corrupt. Moving one that a client is reading would free no
+  // space, because the client keeps the old pack file open.
   if (blockFile?.record !== record || !isMovable(blockFile) || blockFile.damaged.size > 0) return;
   try {
     await placement.rewrite(blockFile, "repack");
   } catch (error) {
     if (hasCode(error, "Corrupt")) await checks.check(blockFile);
-    // The disk has no space for a copy, so demote or evict the record instead.
+    // The disk is too full for a copy, so move the block file to a slower tier or evict it.
     else if (isFullDisk(error)) await placement.leave(blockFile);
     else throw error;
   }

@@ -1,4 +1,7 @@
-/** Recovers packed block files at startup. Usually only the index of each pack is read. */
+/**
+ * At startup, finds the small block files stored together in pack files. Usually only the index of
+ * each pack file is read.
+ */
 import type { Logger } from "../../lib/logger.ts";
 import type { BlockFile } from "../storage/block-file.ts";
 import { readFully } from "../storage/block-reader.ts";
@@ -8,7 +11,8 @@ import { indexBytes, Pack, slotCount } from "./pack.ts";
 import { decodeSlot } from "./slots.ts";
 
 /**
- * Registers a pack and returns its block files. A corrupt slot loses only its own record.
+ * Reads a pack file's index, registers the pack and returns the block files in it. A corrupt index
+ * entry loses only the block file that it describes.
  * @throws if the index cannot be read, in which case nothing is registered
  */
 export async function readPack(
@@ -48,12 +52,18 @@ export async function readPack(
   return blockFiles;
 }
 
-/** Whether a record must be read before it is reported. Clean ones are verified on first use. */
+/**
+ * Returns whether a recovered block file must be verified before it is reported to the masters.
+ * Only unpersisted data needs this; cached UFS data is verified on first use.
+ */
 export function isSuspect({ kept, isUnverified }: BlockFile): boolean {
   return kept && isUnverified;
 }
 
-/** Verifies a suspect record. Syncs it if it is intact, or quarantines it and returns false. */
+/**
+ * Verifies the checksums of a packed block file that a power failure may have damaged. Syncs it if
+ * it is intact. Otherwise quarantines it and returns false.
+ */
 export async function verifyRecord(blockFile: BlockFile, logger: Logger): Promise<boolean> {
   const { directory, key, record } = blockFile;
   if ((await intactLength(blockFile)) < blockFile.bytes) {
@@ -62,7 +72,7 @@ export async function verifyRecord(blockFile: BlockFile, logger: Logger): Promis
     return false;
   }
   blockFile.isUnverified = false;
-  // After a failure the record is still readable, and the next startup verifies it again.
+  // Ignore a failed sync: the data is still readable, and the next startup verifies it again.
   await record!.pack
     .sync()
     .then(() => writeSidecar(blockFile, { sync: true }))

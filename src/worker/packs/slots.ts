@@ -1,10 +1,16 @@
-/** The format of a slot in a pack's index. Numbers are little-endian; an unused slot is zero. */
+/**
+ * Encodes and decodes the index entries (slots) of a pack file, which stores many small block
+ * files. Each slot describes one of them. Numbers are little-endian, and an unused slot is all
+ * zeros.
+ */
 import { crc32 } from "../../lib/codec/crc32.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
 import { BlockFile, crcUnitBytes } from "../storage/block-file.ts";
 import { type Pack, slotBytes } from "./pack.ts";
 
-/** Field positions. The first three are doubles, and the others are 32-bit integers. */
+/**
+ * Byte offsets of an index entry's fields. The first three are doubles, the rest 32-bit integers.
+ */
 const at = {
   inode: 0,
   writeId: 8,
@@ -13,13 +19,15 @@ const at = {
   length: 28,
   bootId: 32,
   flags: 36,
-  /** Up to four, which limits a record to `maxPackedBytes`. */
+  /**
+   * Up to four CRCs, one per 64 KiB of data. This limits a packed block file to `maxPackedBytes`.
+   */
   crcs: 40,
   slotCrc: 60,
 };
 const flag = { kept: 1, loaded: 2, synced: 4 };
 
-/** Encodes the slot of a packed block file. Set `synced` if its data is durable. */
+/** Encodes a block file's entry in its pack file's index. Set `synced` if its data is durable. */
 export function encodeSlot(blockFile: BlockFile, { synced }: { synced: boolean }): Buffer {
   const { id, kept, loaded } = blockFile;
   const { length, crcs } = blockFile.blocks.get(0)!;
@@ -38,8 +46,8 @@ export function encodeSlot(blockFile: BlockFile, { synced }: { synced: boolean }
 }
 
 /**
- * Decodes one slot of `index` and registers its record with `pack`. The block file is marked as
- * unverified if a power failure may have lost its data.
+ * Decodes entry number `slot` of a pack file's index, and registers that block file with `pack`.
+ * The block file is marked as unverified if a power failure may have lost its data.
  */
 export function decodeSlot(
   index: Buffer,
@@ -49,7 +57,7 @@ export function decodeSlot(
 ): BlockFile | "empty" | "corrupt" {
   const start = slot * slotBytes;
   const integer = (field: number) => index.readUInt32LE(start + field);
-  // Without the rounding, V8 would store every id as a heap-allocated double.
+  // `Math.floor` lets V8 store these ids as small integers instead of heap-allocated doubles.
   const double = (field: number) => Math.floor(index.readDoubleLE(start + field));
   const length = integer(at.length);
   if (length === 0 && integer(at.slotCrc) === 0) return "empty";
@@ -58,7 +66,8 @@ export function decodeSlot(
   const id = { inode: double(at.inode) as InodeId, writeId: double(at.writeId) as WriteId };
   const blockFile = new BlockFile({
     id,
-    // A record is always a single block, even if the block size was reduced since.
+    // A packed block file must remain a single block, even if the block size has since been
+    // reduced.
     blockSizeBytes: Math.max(home.blockSizeBytes, length),
     loaded: has(flag.loaded),
     kept: has(flag.kept),

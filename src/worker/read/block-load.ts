@@ -55,7 +55,7 @@ export class Load {
     return this.#file !== undefined || this.#failure !== undefined;
   }
 
-  /** All bytes of a small block; undefined for others. */
+  /** The whole block, if it is small enough to be buffered in memory; otherwise undefined. */
   get gathered(): Promise<Uint8Array> | undefined {
     return this.#gathered;
   }

@@ -10,7 +10,7 @@ export interface Candidate {
   readonly bytes: number;
   /** The replica is dirty and may be the only one. */
   readonly kept: boolean;
-  /** Number of short-circuit leases. */
+  /** Number of leases held by co-located clients that access the block file directly. */
   readonly leases: number;
   /** Number of active writers and loads. */
   readonly writers: number;

@@ -234,8 +234,8 @@ export class WritebackExecutor {
   }
 
   /**
-   * Returns the fingerprint that the file must have in order to be deleted, or undefined to delete
-   * it unconditionally. If Weir has no object at the path, returns the final result instead.
+   * Returns the fingerprint for a conditional delete of `path`, or undefined for an unconditional
+   * one. If the path has no object that Weir may delete, returns the delete's final result instead.
    */
   async #deletable(
     path: string,

@@ -50,7 +50,8 @@ export function batchReadServer(service: BlockService) {
       const reason = `it has ${files.length} files, expected at most ${maxReadBatchFiles}`;
       throw new WeirError("InvalidArgument", `${operation}: ${reason}`);
     }
-    if (running >= maxRunning) throw new WeirError("Busy", `${operation}: too many are running`);
+    if (running >= maxRunning)
+      throw new WeirError("Busy", `${operation}: the worker is overloaded`);
     let room = stream.maxChunkBytes;
     const fitting = files.filter(({ length }) => (room -= length) >= 0);
     running++;

@@ -25,7 +25,7 @@ export class UserStreams {
       writes: new CreditPool({ streams: maxWritesPerUser }),
     };
     if (own.count >= maxStreamsPerUser || this.#count >= maxStreamsOfAllUsers) {
-      const reason = `this user has ${own.count} open, and all users have ${this.#count}`;
+      const reason = `too many streams are open on this worker (${own.count} by this user, ${this.#count} in total)`;
       throw new WeirError("Busy", `Cannot open a block stream: ${reason}`);
     }
     this.#byUser.set(user, own);

@@ -71,7 +71,7 @@ export function dismissConflicts(
   { ids }: CommandOf<"dismissConflicts">,
 ): CommandResult {
   if (context.caller !== undefined)
-    refuse("NotPermitted", "only the superuser dismisses conflicts");
+    refuse("NotPermitted", "only the superuser may dismiss conflicts");
   for (const key of ids.map((id) => conflictPrefix + id)) {
     if (context.state.get(key) !== undefined) context.state.delete(key);
   }

@@ -1,46 +1,26 @@
 /**
- * Dispatches queued write-back operations to workers, retries failures and commits the results.
+ * Loads queued write-back operations and decides when they start; attempts.ts executes them.
  * Runs for one leader term. The queue itself is replicated, and mount-queue.ts orders it.
  *
  * Invariant: an attempt starts only when no earlier attempt of the same operation is running,
  * whether for this leader or an earlier one.
  */
-import { sleepOn } from "../../lib/clock.ts";
-import { toWeirError, type WeirError, type ErrorCode } from "../../lib/errors.ts";
 import type { InodeId, LineageId, MountId, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
-import type { UfsObstacle } from "../../rpc/protocol/conflicts.ts";
-import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
-import type { UfsAction } from "../../rpc/protocol/tasks.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
-import {
-  type Mount,
-  type WritebackOp,
-  type WritebackOpAction,
-  writebackOp,
-} from "../state/core/model.ts";
+import { type WritebackOp, type WritebackOpAction, writebackOp } from "../state/core/model.ts";
 import type { StateEvent } from "../state/core/context.ts";
-import { isSuperseded, takesLaterVersion } from "../state/writeback/superseded.ts";
-import { inodeOf, mountOf, mountsOf, mountTargetOf, touchesPath } from "../state/core/queries.ts";
-import type { StateReader } from "../metastore/types.ts";
-import { conflictCommand } from "./conflicts.ts";
+import { isSuperseded } from "../state/writeback/superseded.ts";
+import { mountOf, mountsOf, touchesPath } from "../state/core/queries.ts";
 import {
-  type WritebackWork,
-  attemptOf,
-  done,
-  isStillRead,
-  laterVersion,
-  workOf,
-} from "./task-builder.ts";
-import { failureOf } from "../ufs-sync/ufs-lister.ts";
-import type { WritebackPacer } from "./pacer.ts";
-import { executeBatch, isSmall, opsPerBatch } from "./small-batch.ts";
-import { deleteFileBatch } from "./batch-delete.ts";
+  type AttemptOptions,
+  type MountProgress,
+  producerOf,
+  WritebackAttempts,
+} from "./attempts.ts";
+import { isStillRead } from "./task-builder.ts";
+import { isSmall, opsPerBatch } from "./small-batch.ts";
 import { pendingWritebackOpsPage } from "../reads/listings.ts";
-import { MountQueue, pathsOf, type PendingWriteback, type StuckOps } from "./mount-queue.ts";
-import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
-import type { LeaderContext } from "../runtime/leader-loop.ts";
-import { batchesOf } from "../../lib/collections/batches.ts";
+import { MountQueue, type PendingWriteback, type StuckOps } from "./mount-queue.ts";
 
 /** Maximum operations in flight per mount. */
 const inFlightPerMount = 64;
@@ -52,8 +32,6 @@ const filesPerDeleteTask = 320;
 const removalsPerMount = 4;
 /** Concurrent batches of small operations per mount. */
 const batchesPerMount = 8;
-/** Maximum write-back results per log entry. Kept small, because applying blocks the event loop. */
-const resultsPerEntry = 64;
 /** The in-flight limit for an unreachable UFS, so that it does not tie up the workers. */
 const inFlightUnreachable = 4;
 /** Delay at the start of a leader term, so that waiting clients are served first. */
@@ -68,25 +46,8 @@ const stuckPerCheck = 500;
  * have the file open, in which case the object is kept at a hidden path for them.
  */
 const deleteDelayMs = 2000;
-const initialBackoffMs = 1000;
-const maxBackoffMs = 60_000;
-/** UFS errors that no retry can fix. */
-const permanentCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
-  "InvalidArgument",
-  "NotSupported",
-  "NameTooLong",
-  "ReadOnly",
-  "TooLarge",
-]);
-/** Attempts before an operation with a permanent error is marked as failed. */
-const permanentErrorAttempts = 5;
-/** Delay before recomputing a lost file, since a restarting worker may still have its data. */
-const recomputeDelayMs = 5000;
-/**
- * After this many failed attempts to move a file between union layers, give up until the data
- * policy runs again.
- */
-const migrationAttempts = 3;
+const reloadDelayMs = 1000;
+
 /** The current leader's progress on an operation. */
 export interface WritebackProgress {
   readonly isInFlight: boolean;
@@ -95,8 +56,7 @@ export interface WritebackProgress {
   readonly error: string | undefined;
 }
 
-interface MountState {
-  readonly writeback: MountQueue;
+interface MountState extends MountProgress {
   /** False if the metastore may have operations that are not loaded yet. */
   complete: boolean;
   /**
@@ -104,64 +64,23 @@ interface MountState {
    * Undefined when no page is loading.
    */
   late: WritebackOpId[] | undefined;
-  isUfsUnreachable: boolean;
   /** Number of batch delete tasks in flight. */
   removals: number;
   /** Number of batches of small operations in flight. */
   batches: number;
   /** When to check next whether later changes have made any failing operations obsolete. */
   lookMs: number;
-  /** Time of the last successful operation, or the start of the leader term. */
-  endedMs: number;
-  /** Files whose upload was cancelled by a newer change and that have not been persisted since. */
-  readonly interrupted: Set<InodeId>;
 }
 
-/** Interval for rechecking a delayed operation. */
-const awaitedPauseMs = 500;
-
-export interface WritebackQueueOptions extends LeaderContext {
-  readonly dispatcher: TaskDispatcher;
-  /**
-   * Postpones and batches write-back during bursts of client activity. Without it, operations are
-   * not postponed, and only file deletions are batched.
-   */
-  readonly pacer?: WritebackPacer | undefined;
-  /**
-   * Returns the layout to persist, or undefined if the file is gone. Throws `Lost` for lost data.
-   */
-  readonly layoutOf: (op: WritebackOp) => Promise<FileLayout | undefined>;
-  /** Recomputes a lost file from lineage. Rejects if that is impossible. */
-  readonly recompute: (inode: InodeId) => Promise<unknown>;
-  /**
-   * Whether to postpone the operation, to coalesce writes or because a job needs the old object.
-   */
-  readonly isAwaited: (op: WritebackOp) => boolean;
-  /** Whether recorded jobs need the content of a deleted file. */
-  readonly isNeeded: (inode: InodeId) => boolean;
+export interface WritebackQueueOptions extends AttemptOptions {
   /** Returns the operations still running for earlier leaders, or undefined if not known yet. */
   readonly endingElsewhere: () => ReadonlySet<WritebackOpId> | undefined;
-  /** Starts a background sync of one path with the UFS. */
-  readonly resync: (mount: MountId, path: string) => void;
-  readonly clusterTimeMs: () => number;
 }
-
-/** Verbs for error messages. */
-const verbs: Readonly<Record<WritebackOpAction["kind"], string>> = {
-  persist: "persist",
-  delete: "delete",
-  rename: "rename",
-  mkdir: "create directory",
-  symlink: "create symbolic link",
-  migrate: "move between layers",
-  setAttributes: "set attributes of",
-};
 
 export class WritebackQueue {
   readonly #options: WritebackQueueOptions;
   readonly #queues = new Map<MountId, MountState>();
-  /** Files being recomputed. */
-  readonly #recomputing = new Set<InodeId>();
+  readonly #attempts: WritebackAttempts;
   /**
    * Whether a scheduling pass is pending. Starts as true, so that none runs during the startup
    * delay.
@@ -171,6 +90,7 @@ export class WritebackQueue {
 
   constructor(options: WritebackQueueOptions) {
     this.#options = options;
+    this.#attempts = new WritebackAttempts(options, this.#queues, () => this.#planRound());
     for (const mount of mountsOf(options.reader)) this.#queueOf(mount.id);
     options.leaderTerm.signal.addEventListener("abort", () => this.#cancelTimer?.());
     this.#cancelTimer = options.clock.after(startupDelayMs, () => {
@@ -401,7 +321,8 @@ export class WritebackQueue {
     const max =
       ending === undefined ? 0 : isUfsUnreachable ? inFlightUnreachable : inFlightPerMount;
     const barred = ending ?? new Set();
-    for (const pending of writeback.startReady(now, max, barred)) void this.#execute(pending);
+    for (const pending of writeback.startReady(now, max, barred))
+      void this.#attempts.execute(pending);
     if (ending !== undefined) {
       this.#startFiles(queue, now, barred);
       this.#startSmall(queue, now, barred);
@@ -412,42 +333,21 @@ export class WritebackQueue {
   #startSmall(queue: MountState, now: number, barred: ReadonlySet<WritebackOpId>): void {
     const { writeback } = queue;
     const heldFrom = this.#options.pacer?.heldFrom ?? Infinity;
-    const separate = (pending: PendingWriteback) => {
-      writeback.separate(pending);
-      this.#planRound();
-    };
     while (queue.batches < batchesPerMount) {
       const batch = writeback.startSmall(now, opsPerBatch, barred, heldFrom);
       if (batch.length === 0) return;
       if (queue.isUfsUnreachable) {
-        batch.forEach(separate);
+        for (const pending of batch) writeback.separate(pending);
+        this.#planRound();
         continue;
       }
       for (const pending of batch) pending.beganMs = now;
       queue.batches++;
-      void executeBatch(batch, {
-        ...this.#options,
-        separate,
-        commit: async (ended, commands) => {
-          await this.#untilCommit(batch);
-          await this.#propose(ended, commands);
-          for (const { op } of ended) this.#forgetInterruption(op);
-        },
-        onResponse: () => this.#setReachable(batch[0]!.op, true),
-        onFailure: (pending, error) => {
-          if (writeback.get(pending.op.id) === pending) this.#failed(pending, error);
-        },
-      }).finally(() => {
+      void this.#attempts.executeSmall(queue, batch).finally(() => {
         queue.batches--;
         this.#planRound();
       });
     }
-  }
-
-  async #untilCommit(batch: readonly PendingWriteback[]): Promise<void> {
-    const { pacer, clusterTimeMs } = this.#options;
-    const { id, queuedMs = 0 } = batch[0]!.op;
-    await pacer?.untilCommit(id, clusterTimeMs() - queuedMs, batch.length);
   }
 
   #startFiles(queue: MountState, now: number, barred: ReadonlySet<WritebackOpId>): void {
@@ -466,7 +366,7 @@ export class WritebackQueue {
       for (const pending of started.filter(isHeld)) writeback.separate(pending);
       const files = started.filter(({ isBatchable }) => isBatchable);
       queue.removals++;
-      void this.#removeFiles(queue, files).finally(() => {
+      void this.#attempts.removeFiles(queue, files).finally(() => {
         queue.removals--;
         this.#planRound();
       });
@@ -488,7 +388,7 @@ export class WritebackQueue {
         this.#planRound();
       } else {
         writeback.start(pending);
-        void this.#execute(pending);
+        void this.#attempts.execute(pending);
       }
     }
     return queue.lookMs;
@@ -513,274 +413,16 @@ export class WritebackQueue {
     } catch (thrown) {
       queue.complete = false;
       logger.error({ mount, error: String(thrown) }, "cannot read queued operations");
-      clock.after(initialBackoffMs, () => this.#planRound());
+      clock.after(reloadDelayMs, () => this.#planRound());
       return;
     } finally {
       queue.late = undefined;
     }
     this.#planRound();
   }
-
-  #forgetInterruption({ mountId, action }: WritebackOp): void {
-    if (action.kind === "persist") this.#queues.get(mountId)?.interrupted.delete(action.inode);
-  }
-
-  async #execute(pending: PendingWriteback): Promise<void> {
-    const { op } = pending;
-    const { reader, dispatcher, leaderTerm, layoutOf } = this.#options;
-    const cancel = new AbortController();
-    pending.cancel = cancel;
-    pending.beganMs = this.#options.clock.monotonicMs();
-    try {
-      if (this.#options.isAwaited(op) && !isSuperseded(reader, op)) {
-        pending.notBeforeMs = this.#options.clock.monotonicMs() + awaitedPauseMs;
-        this.#pause(pending);
-        return;
-      }
-      const work = isSuperseded(reader, op)
-        ? undefined
-        : await workOf(this.#options, op, () => layoutOf(op));
-      const mount = mountOf(reader, op.mountId);
-      if (work === undefined || mount === undefined) {
-        if (isFileDeleted(reader, op)) this.#forgetInterruption(op);
-        await this.#propose([pending], [done(op, {})]);
-        return;
-      }
-      const attempt = attemptOf(op, work);
-      if (attempt.length > 0) await this.#options.propose(attempt, leaderTerm.signal);
-      const result = await dispatcher.run(
-        { kind: "writebackOp", op: op.id, mount: mountTargetOf(mount), action: work.action },
-        { prefer: work.prefer, urgent: false, cancel: cancel.signal },
-        leaderTerm.signal,
-      );
-      if (result.kind !== "ufsDone") {
-        throw failureOf(result, `Cannot ${verbs[op.action.kind]} "${pathsOf(op)[0] ?? ""}"`);
-      }
-      this.#setReachable(op, true);
-      if (result.obstacle !== undefined) {
-        await this.#resolve(pending, result.obstacle);
-        return;
-      }
-      this.#forgetInterruption(op);
-      await this.#propose([pending], [done(op, { ...result, ...laterVersion(op, work) })]);
-      this.#forgetReplaced(op, mount, work);
-      if (result.skipped === true) this.#resync(op);
-    } catch (thrown) {
-      if (leaderTerm.signal.aborted) return;
-      this.#failed(pending, toWeirError(thrown, "Cannot write back to the UFS"));
-    } finally {
-      pending.cancel = undefined;
-    }
-  }
-
-  /** Resolves a conflict with a change in the UFS. The adjusted operation is then retried. */
-  async #resolve(pending: PendingWriteback, obstacle: UfsObstacle): Promise<void> {
-    const { op } = pending;
-    const { reader, logger, resync } = this.#options;
-    logger.warn({ op: op.id, ...obstacle }, "write-back conflicts with a change in the UFS");
-    await this.#propose([pending], [await conflictCommand(reader, op, obstacle)]);
-    this.#pause(pending);
-    resync(op.mountId, obstacle.path);
-  }
-
-  #resync(op: WritebackOp): void {
-    this.#options.resync(op.mountId, pathsOf(op)[0]!);
-  }
-
-  /** Deletes a batch of files with one task and records each operation's own result. */
-  async #removeFiles(queue: MountState, files: readonly PendingWriteback[]): Promise<void> {
-    const { reader, leaderTerm } = this.#options;
-    const [first] = files;
-    const mount = first && mountOf(reader, first.op.mountId);
-    if (mount === undefined || files.length === 1) {
-      await Promise.all(files.map((pending) => this.#execute(pending)));
-      return;
-    }
-    try {
-      const ops = files.map(({ op }) => op);
-      const { errors, aside, skipped } = await deleteFileBatch(ops, mount, this.#options);
-      this.#setReachable(first!.op, true);
-      const gone = files.filter(({ op }) => !errors.has(op.id));
-      await this.#untilCommit(files);
-      for (const batch of batchesOf(gone, resultsPerEntry)) {
-        const removed = batch.map(({ op: { id } }) => ({
-          op: id,
-          aside: aside.has(id),
-          skipped: skipped.has(id),
-        }));
-        await this.#propose(batch, [{ kind: "filesRemoved", files: removed }]);
-      }
-      for (const pending of files) {
-        const error = errors.get(pending.op.id);
-        if (error !== undefined) this.#failed(pending, error);
-        if (skipped.has(pending.op.id)) this.#resync(pending.op);
-      }
-    } catch (thrown) {
-      if (leaderTerm.signal.aborted) return;
-      const error = toWeirError(thrown, "Cannot write back to the UFS");
-      for (const pending of files) {
-        if (queue.writeback.get(pending.op.id) === pending) this.#failed(pending, error);
-      }
-    }
-  }
-
-  /** Records whether the UFS responded. An unreachable UFS gets a lower concurrency limit. */
-  #setReachable({ mountId }: WritebackOp, isReachable: boolean): void {
-    const queue = this.#queues.get(mountId);
-    if (queue === undefined) return;
-    queue.isUfsUnreachable = !isReachable;
-    if (isReachable) queue.endedMs = this.#options.clock.monotonicMs();
-  }
-
-  #failed(pending: PendingWriteback, error: WeirError): void {
-    const { op } = pending;
-    const { reader, logger, clock } = this.#options;
-    if (error.code === "Unavailable" || error.code === "DeadlineExceeded") {
-      this.#setReachable(op, false);
-    }
-    if (isSuperseded(reader, op)) {
-      this.#pause(pending);
-      return;
-    }
-    // If a heavily fragmented file is being written, it can change before the worker has fetched
-    // its whole layout, so the upload would never succeed. Drop the upload, which lets compaction
-    // defragment the file. open-file-writeback.ts queues it again later.
-    const isTooQuick = error.code === "Stale" && hasMovedOn(reader, op);
-    if (isTooQuick || (error.code === "NameTooLong" && isS3Delete(reader, op))) {
-      this.#propose([pending], [done(op, {})]).catch(() => this.#pause(pending));
-      return;
-    }
-    pending.attempts++;
-    pending.error = error.message;
-    pending.isLost = error.code === "Lost";
-    if (pending.isLost) void this.#recompute(pending);
-    // Retry outside the batch to isolate the cause of the failure.
-    if (error.code !== "Cancelled") pending.isBatchable = false;
-    const { attempts } = pending;
-    // Do not increase the backoff after `Cancelled`, which a worker also reports when it merely
-    // loses contact with the leader.
-    const growth = error.code === "Cancelled" ? 1 : 2;
-    pending.pauseMs = Math.max(initialBackoffMs, Math.min(growth * pending.pauseMs, maxBackoffMs));
-    pending.notBeforeMs = clock.monotonicMs() + pending.pauseMs;
-    if (op.action.kind === "migrate" && attempts >= migrationAttempts) {
-      const { message } = error;
-      this.#propose([pending], [done(op, { error: message })]).catch(() => this.#pause(pending));
-      return;
-    }
-    const isPermanent = permanentCodes.has(error.code) && attempts >= permanentErrorAttempts;
-    if (isPermanent) {
-      logger.error({ op: op.id, error: error.message }, "write-back operation failed permanently");
-      const { message, code } = error;
-      const failed = { kind: "ufsFailed" as const, op: op.id, error: message, attempts, code };
-      this.#propose([pending], [failed]).catch(() => this.#pause(pending));
-      return;
-    }
-    logger.warn(
-      { op: op.id, attempts, error: error.message },
-      "write-back operation failed; retrying",
-    );
-    this.#pause(pending);
-  }
-
-  /**
-   * Recomputes a file that was lost before write-back. Recomputation is normally triggered by a
-   * read, so a file that nobody reads would otherwise never reach the UFS.
-   */
-  async #recompute(pending: PendingWriteback): Promise<void> {
-    const { op } = pending;
-    const { reader, recompute, clock, leaderTerm } = this.#options;
-    if (op.action.kind !== "persist" || producerOf(reader, op) === undefined) return;
-    const { inode } = op.action;
-    if (this.#recomputing.has(inode)) return;
-    this.#recomputing.add(inode);
-    try {
-      await sleepOn(clock, recomputeDelayMs, leaderTerm.signal);
-      await recompute(inode);
-      pending.isLost = false;
-      this.#queues.get(op.mountId)?.writeback.tryAgain([pending]);
-      this.#planRound();
-    } catch (thrown) {
-      pending.error = toWeirError(thrown, "Cannot recompute a lost file").message;
-    } finally {
-      this.#recomputing.delete(inode);
-    }
-  }
-
-  /**
-   * An upload may leave a hidden copy of the object that it replaced. This deletes that copy. If it
-   * fails, the next write or age-based cleanup does so.
-   */
-  #forgetReplaced(op: WritebackOp, mount: Mount, { action }: WritebackWork): void {
-    if (action.kind !== "persist") return;
-    const { path, layout } = action;
-    const fingerprint = replacedSource(layout, path);
-    if (fingerprint === undefined) return;
-    const { dispatcher, logger, leaderTerm } = this.#options;
-    const forget: UfsAction = { kind: "forgetReplaced", path, fingerprint };
-    dispatcher
-      .run(
-        { kind: "writebackOp", op: op.id, mount: mountTargetOf(mount), action: forget },
-        { urgent: false },
-        leaderTerm.signal,
-      )
-      .catch((thrown: unknown) => {
-        logger.debug(
-          { op: op.id, error: String(thrown) },
-          "cannot clean up a replaced object in the UFS",
-        );
-      });
-  }
-
-  #pause(pending: PendingWriteback): void {
-    this.#queues.get(pending.op.mountId)?.writeback.stop(pending);
-    this.#planRound();
-  }
-
-  /** Commits the results. Applying them removes or updates the queued operations. */
-  async #propose(ended: readonly PendingWriteback[], commands: readonly Command[]): Promise<void> {
-    const { propose, leaderTerm, reader, clock } = this.#options;
-    for (const pending of ended) pending.phase = "done";
-    await propose(commands, leaderTerm.signal).catch((thrown: unknown) => {
-      // Back off, because a full or busy log would reject an immediate retry too.
-      const soonestMs = clock.monotonicMs() + initialBackoffMs;
-      for (const pending of ended) pending.notBeforeMs = Math.max(pending.notBeforeMs, soonestMs);
-      throw thrown;
-    });
-    for (const { op } of ended) {
-      if (reader.read(writebackOp, writebackOpKey(op.mountId, op.id)) !== undefined) continue;
-      this.#queues.get(op.mountId)?.writeback.delete(op.id);
-    }
-    this.#planRound();
-  }
-}
-
-/** Whether a file that is open for writing has changed since its persist was queued. */
-function hasMovedOn(reader: StateReader, op: WritebackOp): boolean {
-  if (op.action.kind !== "persist" || !takesLaterVersion(reader, op)) return false;
-  return inodeOf(reader, op.action.inode)?.version !== op.action.version;
 }
 
 /** Whether an operation updates the file's content or attributes. */
 function isChangeOf(inode: InodeId, action: WritebackOpAction): boolean {
   return (action.kind === "persist" || action.kind === "setAttributes") && action.inode === inode;
-}
-
-/** Returns the recorded job that produces the file being persisted, if any. */
-function producerOf(reader: StateReader, { action }: WritebackOp): LineageId | undefined {
-  return action.kind === "persist" ? inodeOf(reader, action.inode)?.lineageId : undefined;
-}
-
-function isFileDeleted(reader: StateReader, { action }: WritebackOp): boolean {
-  return action.kind === "persist" && !((inodeOf(reader, action.inode)?.nlink ?? 0) > 0);
-}
-
-/**
- * Returns whether the operation deletes an S3 object. If such a deletion fails with `NameTooLong`,
- * it counts as done, because no object can have that key. A local UFS differs: renaming a parent
- * directory can give an existing file an overlong path.
- */
-function isS3Delete(reader: StateReader, { action, mountId }: WritebackOp): boolean {
-  if (action.kind !== "delete") return false;
-  const mount = mountOf(reader, mountId);
-  return mount?.layers === undefined && mount?.uri.startsWith("s3:") === true;
 }

@@ -1,0 +1,405 @@
+/**
+ * Runs the write-back operations that queue.ts has started. Each attempt ends with a committed
+ * result, or with its operation back in the queue for a retry after a backoff.
+ */
+import { sleepOn } from "../../lib/clock.ts";
+import { toWeirError, type WeirError, type ErrorCode } from "../../lib/errors.ts";
+import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import type { UfsObstacle } from "../../rpc/protocol/conflicts.ts";
+import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
+import type { UfsAction } from "../../rpc/protocol/tasks.ts";
+import { writebackOpKey } from "../state/core/keys.ts";
+import {
+  type Mount,
+  type WritebackOp,
+  type WritebackOpAction,
+  writebackOp,
+} from "../state/core/model.ts";
+import { isSuperseded, takesLaterVersion } from "../state/writeback/superseded.ts";
+import { inodeOf, mountOf, mountTargetOf } from "../state/core/queries.ts";
+import type { StateReader } from "../metastore/types.ts";
+import { conflictCommand } from "./conflicts.ts";
+import { type WritebackWork, attemptOf, done, laterVersion, workOf } from "./task-builder.ts";
+import { failureOf } from "../ufs-sync/ufs-lister.ts";
+import type { WritebackPacer } from "./pacer.ts";
+import { executeBatch } from "./small-batch.ts";
+import { deleteFileBatch } from "./batch-delete.ts";
+import { MountQueue, pathsOf, type PendingWriteback } from "./mount-queue.ts";
+import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import type { LeaderContext } from "../runtime/leader-loop.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
+
+/** Maximum write-back results per log entry. Kept small, because applying blocks the event loop. */
+const resultsPerEntry = 64;
+const initialBackoffMs = 1000;
+const maxBackoffMs = 60_000;
+/** UFS errors that no retry can fix. */
+const permanentCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
+  "InvalidArgument",
+  "NotSupported",
+  "NameTooLong",
+  "ReadOnly",
+  "TooLarge",
+]);
+/** Attempts before an operation with a permanent error is marked as failed. */
+const permanentErrorAttempts = 5;
+/** Delay before recomputing a lost file, since a restarting worker may still have its data. */
+const recomputeDelayMs = 5000;
+/**
+ * After this many failed attempts to move a file between union layers, give up until the data
+ * policy runs again.
+ */
+const migrationAttempts = 3;
+/** Interval for rechecking a delayed operation. */
+const awaitedPauseMs = 500;
+
+/** The part of a mount's state that attempts update. */
+export interface MountProgress {
+  readonly writeback: MountQueue;
+  isUfsUnreachable: boolean;
+  /** Time of the last successful operation, or the start of the leader term. */
+  endedMs: number;
+  /** Files whose upload was cancelled by a newer change and that have not been persisted since. */
+  readonly interrupted: Set<InodeId>;
+}
+
+export interface AttemptOptions extends LeaderContext {
+  readonly dispatcher: TaskDispatcher;
+  /**
+   * Postpones and batches write-back during bursts of client activity. Without it, operations are
+   * not postponed, and only file deletions are batched.
+   */
+  readonly pacer?: WritebackPacer | undefined;
+  /**
+   * Returns the layout to persist, or undefined if the file is gone. Throws `Lost` for lost data.
+   */
+  readonly layoutOf: (op: WritebackOp) => Promise<FileLayout | undefined>;
+  /** Recomputes a lost file from lineage. Rejects if that is impossible. */
+  readonly recompute: (inode: InodeId) => Promise<unknown>;
+  /**
+   * Whether to postpone the operation, to coalesce writes or because a job needs the old object.
+   */
+  readonly isAwaited: (op: WritebackOp) => boolean;
+  /** Whether recorded jobs need the content of a deleted file. */
+  readonly isNeeded: (inode: InodeId) => boolean;
+  /** Starts a background sync of one path with the UFS. */
+  readonly resync: (mount: MountId, path: string) => void;
+  readonly clusterTimeMs: () => number;
+}
+
+/** Verbs for error messages. */
+const verbs: Readonly<Record<WritebackOpAction["kind"], string>> = {
+  persist: "persist",
+  delete: "delete",
+  rename: "rename",
+  mkdir: "create directory",
+  symlink: "create symbolic link",
+  migrate: "move between layers",
+  setAttributes: "set attributes of",
+};
+
+export class WritebackAttempts {
+  readonly #options: AttemptOptions;
+  readonly #queues: ReadonlyMap<MountId, MountProgress>;
+  readonly #planRound: () => void;
+  /** Files being recomputed. */
+  readonly #recomputing = new Set<InodeId>();
+
+  /** Calls `planRound` whenever further operations may have become ready. */
+  constructor(
+    options: AttemptOptions,
+    queues: ReadonlyMap<MountId, MountProgress>,
+    planRound: () => void,
+  ) {
+    this.#options = options;
+    this.#queues = queues;
+    this.#planRound = planRound;
+  }
+
+  /** Runs a batch of small operations. Never rejects. */
+  executeSmall({ writeback }: MountProgress, batch: readonly PendingWriteback[]): Promise<void> {
+    const separate = (pending: PendingWriteback) => {
+      writeback.separate(pending);
+      this.#planRound();
+    };
+    return executeBatch(batch, {
+      ...this.#options,
+      separate,
+      commit: async (ended, commands) => {
+        await this.#untilCommit(batch);
+        await this.#propose(ended, commands);
+        for (const { op } of ended) this.#forgetInterruption(op);
+      },
+      onResponse: () => this.#setReachable(batch[0]!.op, true),
+      onFailure: (pending, error) => {
+        if (writeback.get(pending.op.id) === pending) this.#failed(pending, error);
+      },
+    });
+  }
+
+  async #untilCommit(batch: readonly PendingWriteback[]): Promise<void> {
+    const { pacer, clusterTimeMs } = this.#options;
+    const { id, queuedMs = 0 } = batch[0]!.op;
+    await pacer?.untilCommit(id, clusterTimeMs() - queuedMs, batch.length);
+  }
+
+  #forgetInterruption({ mountId, action }: WritebackOp): void {
+    if (action.kind === "persist") this.#queues.get(mountId)?.interrupted.delete(action.inode);
+  }
+
+  /** Runs one operation. Never rejects. */
+  async execute(pending: PendingWriteback): Promise<void> {
+    const { op } = pending;
+    const { reader, dispatcher, leaderTerm, layoutOf } = this.#options;
+    const cancel = new AbortController();
+    pending.cancel = cancel;
+    pending.beganMs = this.#options.clock.monotonicMs();
+    try {
+      if (this.#options.isAwaited(op) && !isSuperseded(reader, op)) {
+        pending.notBeforeMs = this.#options.clock.monotonicMs() + awaitedPauseMs;
+        this.#pause(pending);
+        return;
+      }
+      const work = isSuperseded(reader, op)
+        ? undefined
+        : await workOf(this.#options, op, () => layoutOf(op));
+      const mount = mountOf(reader, op.mountId);
+      if (work === undefined || mount === undefined) {
+        if (isFileDeleted(reader, op)) this.#forgetInterruption(op);
+        await this.#propose([pending], [done(op, {})]);
+        return;
+      }
+      const attempt = attemptOf(op, work);
+      if (attempt.length > 0) await this.#options.propose(attempt, leaderTerm.signal);
+      const result = await dispatcher.run(
+        { kind: "writebackOp", op: op.id, mount: mountTargetOf(mount), action: work.action },
+        { prefer: work.prefer, urgent: false, cancel: cancel.signal },
+        leaderTerm.signal,
+      );
+      if (result.kind !== "ufsDone") {
+        throw failureOf(result, `Cannot ${verbs[op.action.kind]} "${pathsOf(op)[0] ?? ""}"`);
+      }
+      this.#setReachable(op, true);
+      if (result.obstacle !== undefined) {
+        await this.#resolve(pending, result.obstacle);
+        return;
+      }
+      this.#forgetInterruption(op);
+      await this.#propose([pending], [done(op, { ...result, ...laterVersion(op, work) })]);
+      this.#forgetReplaced(op, mount, work);
+      if (result.skipped === true) this.#resync(op);
+    } catch (thrown) {
+      if (leaderTerm.signal.aborted) return;
+      this.#failed(pending, toWeirError(thrown, "Cannot write back to the UFS"));
+    } finally {
+      pending.cancel = undefined;
+    }
+  }
+
+  /** Resolves a conflict with a change in the UFS. The adjusted operation is then retried. */
+  async #resolve(pending: PendingWriteback, obstacle: UfsObstacle): Promise<void> {
+    const { op } = pending;
+    const { reader, logger, resync } = this.#options;
+    logger.warn({ op: op.id, ...obstacle }, "write-back conflicts with a change in the UFS");
+    await this.#propose([pending], [await conflictCommand(reader, op, obstacle)]);
+    this.#pause(pending);
+    resync(op.mountId, obstacle.path);
+  }
+
+  #resync(op: WritebackOp): void {
+    this.#options.resync(op.mountId, pathsOf(op)[0]!);
+  }
+
+  /** Deletes a batch of files with one task and records each operation's own result. */
+  async removeFiles(queue: MountProgress, files: readonly PendingWriteback[]): Promise<void> {
+    const { reader, leaderTerm } = this.#options;
+    const [first] = files;
+    const mount = first && mountOf(reader, first.op.mountId);
+    if (mount === undefined || files.length === 1) {
+      await Promise.all(files.map((pending) => this.execute(pending)));
+      return;
+    }
+    try {
+      const ops = files.map(({ op }) => op);
+      const { errors, aside, skipped } = await deleteFileBatch(ops, mount, this.#options);
+      this.#setReachable(first!.op, true);
+      const gone = files.filter(({ op }) => !errors.has(op.id));
+      await this.#untilCommit(files);
+      for (const batch of batchesOf(gone, resultsPerEntry)) {
+        const removed = batch.map(({ op: { id } }) => ({
+          op: id,
+          aside: aside.has(id),
+          skipped: skipped.has(id),
+        }));
+        await this.#propose(batch, [{ kind: "filesRemoved", files: removed }]);
+      }
+      for (const pending of files) {
+        const error = errors.get(pending.op.id);
+        if (error !== undefined) this.#failed(pending, error);
+        if (skipped.has(pending.op.id)) this.#resync(pending.op);
+      }
+    } catch (thrown) {
+      if (leaderTerm.signal.aborted) return;
+      const error = toWeirError(thrown, "Cannot write back to the UFS");
+      for (const pending of files) {
+        if (queue.writeback.get(pending.op.id) === pending) this.#failed(pending, error);
+      }
+    }
+  }
+
+  /** Records whether the UFS responded. An unreachable UFS gets a lower concurrency limit. */
+  #setReachable({ mountId }: WritebackOp, isReachable: boolean): void {
+    const queue = this.#queues.get(mountId);
+    if (queue === undefined) return;
+    queue.isUfsUnreachable = !isReachable;
+    if (isReachable) queue.endedMs = this.#options.clock.monotonicMs();
+  }
+
+  #failed(pending: PendingWriteback, error: WeirError): void {
+    const { op } = pending;
+    const { reader, logger, clock } = this.#options;
+    if (error.code === "Unavailable" || error.code === "DeadlineExceeded") {
+      this.#setReachable(op, false);
+    }
+    if (isSuperseded(reader, op)) {
+      this.#pause(pending);
+      return;
+    }
+    // If a heavily fragmented file is being written, it can change before the worker has fetched
+    // its whole layout, so the upload would never succeed. Drop the upload, which lets compaction
+    // defragment the file. open-file-writeback.ts queues it again later.
+    const isTooQuick = error.code === "Stale" && hasMovedOn(reader, op);
+    if (isTooQuick || (error.code === "NameTooLong" && isS3Delete(reader, op))) {
+      this.#propose([pending], [done(op, {})]).catch(() => this.#pause(pending));
+      return;
+    }
+    pending.attempts++;
+    pending.error = error.message;
+    pending.isLost = error.code === "Lost";
+    if (pending.isLost) void this.#recompute(pending);
+    // Retry outside the batch to isolate the cause of the failure.
+    if (error.code !== "Cancelled") pending.isBatchable = false;
+    const { attempts } = pending;
+    // Do not increase the backoff after `Cancelled`, which a worker also reports when it merely
+    // loses contact with the leader.
+    const growth = error.code === "Cancelled" ? 1 : 2;
+    pending.pauseMs = Math.max(initialBackoffMs, Math.min(growth * pending.pauseMs, maxBackoffMs));
+    pending.notBeforeMs = clock.monotonicMs() + pending.pauseMs;
+    if (op.action.kind === "migrate" && attempts >= migrationAttempts) {
+      const { message } = error;
+      this.#propose([pending], [done(op, { error: message })]).catch(() => this.#pause(pending));
+      return;
+    }
+    const isPermanent = permanentCodes.has(error.code) && attempts >= permanentErrorAttempts;
+    if (isPermanent) {
+      logger.error({ op: op.id, error: error.message }, "write-back operation failed permanently");
+      const { message, code } = error;
+      const failed = { kind: "ufsFailed" as const, op: op.id, error: message, attempts, code };
+      this.#propose([pending], [failed]).catch(() => this.#pause(pending));
+      return;
+    }
+    logger.warn(
+      { op: op.id, attempts, error: error.message },
+      "write-back operation failed; retrying",
+    );
+    this.#pause(pending);
+  }
+
+  /**
+   * Recomputes a file that was lost before write-back. Recomputation is normally triggered by a
+   * read, so a file that nobody reads would otherwise never reach the UFS.
+   */
+  async #recompute(pending: PendingWriteback): Promise<void> {
+    const { op } = pending;
+    const { reader, recompute, clock, leaderTerm } = this.#options;
+    if (op.action.kind !== "persist" || producerOf(reader, op) === undefined) return;
+    const { inode } = op.action;
+    if (this.#recomputing.has(inode)) return;
+    this.#recomputing.add(inode);
+    try {
+      await sleepOn(clock, recomputeDelayMs, leaderTerm.signal);
+      await recompute(inode);
+      pending.isLost = false;
+      this.#queues.get(op.mountId)?.writeback.tryAgain([pending]);
+      this.#planRound();
+    } catch (thrown) {
+      pending.error = toWeirError(thrown, "Cannot recompute a lost file").message;
+    } finally {
+      this.#recomputing.delete(inode);
+    }
+  }
+
+  /**
+   * An upload may leave a hidden copy of the object that it replaced. This deletes that copy. If it
+   * fails, the next write or age-based cleanup does so.
+   */
+  #forgetReplaced(op: WritebackOp, mount: Mount, { action }: WritebackWork): void {
+    if (action.kind !== "persist") return;
+    const { path, layout } = action;
+    const fingerprint = replacedSource(layout, path);
+    if (fingerprint === undefined) return;
+    const { dispatcher, logger, leaderTerm } = this.#options;
+    const forget: UfsAction = { kind: "forgetReplaced", path, fingerprint };
+    dispatcher
+      .run(
+        { kind: "writebackOp", op: op.id, mount: mountTargetOf(mount), action: forget },
+        { urgent: false },
+        leaderTerm.signal,
+      )
+      .catch((thrown: unknown) => {
+        logger.debug(
+          { op: op.id, error: String(thrown) },
+          "cannot clean up a replaced object in the UFS",
+        );
+      });
+  }
+
+  #pause(pending: PendingWriteback): void {
+    this.#queues.get(pending.op.mountId)?.writeback.stop(pending);
+    this.#planRound();
+  }
+
+  /** Commits the results. Applying them removes or updates the queued operations. */
+  async #propose(ended: readonly PendingWriteback[], commands: readonly Command[]): Promise<void> {
+    const { propose, leaderTerm, reader, clock } = this.#options;
+    for (const pending of ended) pending.phase = "done";
+    await propose(commands, leaderTerm.signal).catch((thrown: unknown) => {
+      // Back off, because a full or busy log would reject an immediate retry too.
+      const soonestMs = clock.monotonicMs() + initialBackoffMs;
+      for (const pending of ended) pending.notBeforeMs = Math.max(pending.notBeforeMs, soonestMs);
+      throw thrown;
+    });
+    for (const { op } of ended) {
+      if (reader.read(writebackOp, writebackOpKey(op.mountId, op.id)) !== undefined) continue;
+      this.#queues.get(op.mountId)?.writeback.delete(op.id);
+    }
+    this.#planRound();
+  }
+}
+
+/** Whether a file that is open for writing has changed since its persist was queued. */
+function hasMovedOn(reader: StateReader, op: WritebackOp): boolean {
+  if (op.action.kind !== "persist" || !takesLaterVersion(reader, op)) return false;
+  return inodeOf(reader, op.action.inode)?.version !== op.action.version;
+}
+
+/** Returns the recorded job that produces the file being persisted, if any. */
+export function producerOf(reader: StateReader, { action }: WritebackOp): LineageId | undefined {
+  return action.kind === "persist" ? inodeOf(reader, action.inode)?.lineageId : undefined;
+}
+
+function isFileDeleted(reader: StateReader, { action }: WritebackOp): boolean {
+  return action.kind === "persist" && !((inodeOf(reader, action.inode)?.nlink ?? 0) > 0);
+}
+
+/**
+ * Returns whether the operation deletes an S3 object. If such a deletion fails with `NameTooLong`,
+ * it counts as done, because no object can have that key. A local UFS differs: renaming a parent
+ * directory can give an existing file an overlong path.
+ */
+function isS3Delete(reader: StateReader, { action, mountId }: WritebackOp): boolean {
+  if (action.kind !== "delete") return false;
+  const mount = mountOf(reader, mountId);
+  return mount?.layers === undefined && mount?.uri.startsWith("s3:") === true;
+}

@@ -17,8 +17,8 @@ import { promisify } from "node:util";
 import type { TierFile } from "./guarded-file.ts";
 
 /**
- * Largest file to close synchronously. The last close of an unlinked file frees its memory, which
- * would block the event loop for too long with a larger file.
+ * Largest unlinked file to close synchronously. The last close frees its memory, which would block
+ * the event loop for too long with a larger file.
  */
 export const smallFileBytes = 1024 * 1024;
 
@@ -60,7 +60,8 @@ export class MemoryFile implements TierFile {
     const { fd } = this;
     if (fd < 0) return;
     this.fd = -1;
-    if (fstatSync(fd).size <= smallFileBytes) closeSync(fd);
+    const { nlink, size } = fstatSync(fd);
+    if (nlink > 0 || size <= smallFileBytes) closeSync(fd);
     else await promisify(close)(fd);
   }
 }

@@ -16,7 +16,7 @@ if is_stale "$stamp"; then
   mkdir -p dist
   touch dist/.building # sources that change meanwhile are newer than this
   rm -rf dist/programs
-  programs="cli/main master/main worker/main gateway/main fuse/main fuse/serve master/metastore/snapshot/reader master/metastore/snapshot/database-checker worker/storage/sidecar-reader"
+  programs="cli/main master/main worker/main gateway/main fuse/main fuse/serve master/metastore/snapshot/reader master/metastore/snapshot/database-checker worker/storage/sidecar-reader ufs/local/batch-steps"
   # Native packages and one rarely used package are not bundled.
   node_modules/.bin/esbuild $(printf 'src/%s.ts ' $programs) \
     --bundle --platform=node --target=node20 --format=cjs --out-extension:.js=.cjs --sourcemap \

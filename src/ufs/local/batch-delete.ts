@@ -12,9 +12,12 @@ import {
   ignoreMissingPath,
   createUnlinkedDirectory,
 } from "./removal.ts";
-import { splitPath } from "../paths.ts";
+import { replacedName, splitPath } from "../paths.ts";
 import type { FileDeleteResult, FileToRemove, OperationControl } from "../types.ts";
 import { syncPath } from "../../lib/os/file-io.ts";
+
+/** For fewer files in a directory, a call to a thread saves nothing. */
+const minFilesPerStep = 4;
 
 /** Deletes the files. `validate` checks a path and returns the prefix for its error messages. */
 export async function removeFiles(
@@ -42,6 +45,12 @@ interface Batch {
   readonly unlinkedDir: Anchor | undefined;
 }
 
+interface RemovalContext extends Omit<Batch, "files"> {
+  readonly control: OperationControl;
+  /** See `unlinkOrRetain`. */
+  readonly isDirect: boolean;
+}
+
 async function removeAll(
   changes: LocalChanges,
   { files, validate, unlinkedDir }: Batch,
@@ -58,8 +67,14 @@ async function removeAll(
   }
   for (const [directory, group] of directories) {
     const removal = changes.changing(directory, async (anchor) => {
-      for (const file of group) {
-        const error = await removeOne(anchor, file, { validate, unlinkedDir, control }, moved);
+      const previous = group.map(({ path }) =>
+        anchor.child(replacedName(splitPath(path).name)).toString("latin1"),
+      );
+      const absent =
+        group.length < minFilesPerStep ? [] : await changes.threads.run("areAbsent", previous);
+      for (const [i, file] of group.entries()) {
+        const context = { validate, unlinkedDir, control, isDirect: absent[i] === true };
+        const error = await removeOne(anchor, file, context, moved);
         if (error !== undefined) errors.set(file, error);
       }
       if (unlinkedDir !== undefined) await syncPath(unlinkedDir.self);
@@ -91,7 +106,7 @@ async function removeAll(
 async function removeOne(
   anchor: Anchor,
   { path, fingerprint, aside }: FileToRemove,
-  { validate, unlinkedDir, control }: Omit<Batch, "files"> & { readonly control: OperationControl },
+  { validate, unlinkedDir, control, isDirect }: RemovalContext,
   moved: Set<string>,
 ): Promise<WeirError | "changed" | undefined> {
   const { name } = splitPath(path);
@@ -102,7 +117,8 @@ async function removeOne(
   let operation = `Cannot delete "${path}"`;
   try {
     operation = validate(path);
-    const isRemoved = await unlinkOrRetain({ anchor, name, fingerprint, keep }, control, operation);
+    const file = { anchor, name, fingerprint, keep, isDirect };
+    const isRemoved = await unlinkOrRetain(file, control, operation);
     if (isRemoved && isKept) moved.add(path);
     return isRemoved || fingerprint === undefined ? undefined : "changed";
   } catch (thrown) {

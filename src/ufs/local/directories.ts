@@ -6,6 +6,7 @@ import { lstat, mkdir } from "node:fs/promises";
 import { syncPath } from "../../lib/os/file-io.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { type Anchor, openAnchor } from "./anchor.ts";
+import { BatchThreads } from "./batch-threads.ts";
 import { requirePermit } from "../errors.ts";
 import type { LocalChanges } from "./removal.ts";
 import { OwnedDirectories } from "./owned-directories.ts";
@@ -18,6 +19,7 @@ export class LocalDirectories {
   /** Absolute latin1 path that contains no symbolic links. */
   readonly #root: string;
   readonly #owned = new OwnedDirectories();
+  readonly #threads = new BatchThreads();
   /** Paths below the root that must be neither shown nor changed. */
   readonly #hidden: readonly string[];
 
@@ -120,6 +122,10 @@ export class LocalDirectories {
 
   /** Returns the directory operations that the delete functions need. */
   changes(operation: string): LocalChanges {
-    return { changing: (path, use) => this.changing(path, operation, use), operation };
+    return {
+      changing: (path, use) => this.changing(path, operation, use),
+      operation,
+      threads: this.#threads,
+    };
   }
 }

@@ -10,6 +10,7 @@ import { link, lstat, mkdir, rename, rmdir, unlink } from "node:fs/promises";
 import { WeirError } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { type Anchor, namesIn } from "./anchor.ts";
+import type { BatchThreads } from "./batch-threads.ts";
 import { requirePermit, ignoreCodes } from "../errors.ts";
 import { dropReplaced } from "./replaced.ts";
 import { statMatchesFingerprint } from "./stat.ts";
@@ -36,6 +37,7 @@ export interface LocalChanges {
   /** Opens the directory at `path` for changes to its entries, and runs `use` on it. */
   changing<T>(path: string, use: (anchor: Anchor) => Promise<T>): Promise<T>;
   readonly operation: string;
+  readonly threads: BatchThreads;
 }
 
 type FileRemoval = Extract<Removal, { of: "file" }> & OperationControl;
@@ -69,6 +71,8 @@ interface Named {
   readonly fingerprint: string | undefined;
   /** Moves the file to the directory of unlinked files. Returns false if that is impossible. */
   readonly keep: ((put: PutAway) => Promise<boolean>) | undefined;
+  /** The file has no retained previous version, and `keep` does no I/O before it moves the file. */
+  readonly isDirect?: boolean | undefined;
 }
 
 /**
@@ -76,7 +80,7 @@ interface Named {
  * Returns false without deleting it if it is a directory or has an unexpected fingerprint.
  */
 export async function unlinkOrRetain(
-  { anchor, name, fingerprint, keep }: Named,
+  { anchor, name, fingerprint, keep, isDirect = false }: Named,
   control: OperationControl,
   operation: string,
 ): Promise<boolean> {
@@ -84,15 +88,18 @@ export async function unlinkOrRetain(
   const stat = await lstat(host, { bigint: true });
   const isOther = fingerprint !== undefined && !statMatchesFingerprint(fingerprint, stat);
   if (stat.isDirectory() || isOther) return false;
+  let isStatFresh = isDirect;
   const isUnchanged = async () =>
+    isStatFresh ||
     fingerprint === undefined ||
     statMatchesFingerprint(fingerprint, await lstat(host, { bigint: true }));
   let isRemoved = false;
   requirePermit(control, operation);
-  await dropReplaced(anchor, name, undefined);
+  if (!isDirect) await dropReplaced(anchor, name, undefined);
   // Check again right before the unlink, because the file may have changed.
   const take = async (step: () => Promise<void>) => {
     isRemoved = await isUnchanged();
+    isStatFresh = false;
     requirePermit(control, operation);
     if (isRemoved) await step();
   };

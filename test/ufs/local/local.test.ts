@@ -15,6 +15,7 @@ import {
 import { execFileSync, spawnSync } from "node:child_process";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { Readable } from "node:stream";
 import { pathToFileURL } from "node:url";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { exchangePath, unlinkedPath, temporaryPrefix } from "../../../src/lib/reserved-names.ts";
@@ -60,6 +61,32 @@ describe("a local directory as UFS", () => {
     assert.deepEqual((await readdir(directory)).sort(), ["link", "new", "taken"]);
     assert.deepEqual(await readdir(outside), []);
     assert.equal(await readFile(join(directory, "taken"), "utf8"), "theirs");
+  });
+
+  it("creates and deletes large batches, leaving only a file that has changed", async () => {
+    const directory = await freshDirectory();
+    const ufs = await openAt(directory);
+    const attributes = { mode: 0o644, uid: 0, gid: 0, mtime: { sec: 1000, nsec: 0 } };
+    // The files include an empty one, holes, and names that are not UTF-8.
+    const files = Array.from({ length: 40 }, (_, i) => ({
+      path: `\xff${i}`,
+      attributes,
+      bytes: Buffer.alloc(500 * i, i % 10),
+    }));
+    const fingerprints = await ufs.createFiles!(files, { concurrency: 8 });
+    for (const [i, { path, bytes }] of files.entries()) {
+      assert.equal((await ufs.stat(path))!.fingerprint, fingerprints[i]);
+      assert.deepEqual(await readFile(Buffer.from(join(directory, path), "latin1")), bytes);
+    }
+    await put(ufs, "\xff1", "changed");
+    fingerprints[2] = await ufs.write("\xff2", Readable.from([]), {
+      size: 0,
+      keeps: fingerprints[2],
+    });
+    assert.equal((await readdir(directory)).length, files.length + 1);
+    const removals = files.map(({ path }, i) => ({ path, fingerprint: fingerprints[i] }));
+    assert.equal((await ufs.deleteFiles(removals, {}))[1]!.isChanged, true);
+    assert.deepEqual(await readdir(directory, "latin1"), ["\xff1"]);
   });
 
   it("deletes a directory with over 1,000 hidden files only if it has no others", async () => {

@@ -1,0 +1,108 @@
+/**
+ * Entry point of the threads in batch-threads.ts: the steps of a batch that use blocking calls.
+ *
+ * Invariant: no step changes a name that users can see. Such a change needs a permit immediately
+ * before it, which only the main thread can check.
+ */
+import * as fs from "node:fs";
+import { parentPort, workerData } from "node:worker_threads";
+import { assertRelease } from "../../lib/os/threads.ts";
+import type { NewFile } from "../types.ts";
+import { fileBits } from "./attributes.ts";
+import { fingerprintOf, secondsOf, statMatchesFingerprint } from "./stat.ts";
+
+// All paths are host paths in latin1.
+interface HiddenFile {
+  readonly hidden: string;
+  readonly attributes: NewFile["attributes"];
+  /** The bytes, or the size of a file that is all zeros. */
+  readonly content: Uint8Array | number;
+}
+
+interface WrittenFile {
+  readonly hidden: string;
+  readonly target: string;
+  /** The result of `writeHidden`, if the file was linked to `target`. */
+  readonly fingerprint: string | undefined;
+}
+
+const steps = {
+  /** Writes and syncs temporary files. Returns their fingerprints, or undefined for a failure. */
+  writeHidden(files: readonly HiddenFile[]): (string | undefined)[] {
+    const fds = files.map(({ hidden }) =>
+      orUndefined(() => fs.openSync(host(hidden), "wx", 0o600)),
+    );
+    // Write all files before the first sync, which then covers the metadata blocks they share.
+    const written = fds.map((fd, i) =>
+      fd === undefined ? undefined : orUndefined(() => fill(fd, files[i]!)),
+    );
+    return fds.map((fd, i) =>
+      fd !== undefined && orUndefined(() => syncAndClose(fd)) ? written[i] : undefined,
+    );
+  },
+
+  /** Removes the temporary names, and returns the final fingerprints of the linked files. */
+  unlinkHidden(files: readonly WrittenFile[]): (string | undefined)[] {
+    return files.map(({ hidden, target, fingerprint }) =>
+      orUndefined(() => {
+        fs.unlinkSync(host(hidden));
+        if (fingerprint === undefined) return undefined;
+        // Linking changed the ctime. If another program has already modified or removed the file,
+        // return the earlier fingerprint, so that the change is detected.
+        const now = fs.lstatSync(host(target), { bigint: true, throwIfNoEntry: false });
+        return now && statMatchesFingerprint(fingerprint, now) ? fingerprintOf(now) : fingerprint;
+      }),
+    );
+  },
+
+  /** Returns true for each path that certainly does not exist. */
+  areAbsent(paths: readonly string[]): (boolean | undefined)[] {
+    return paths.map((path) =>
+      orUndefined(() => fs.lstatSync(host(path), { throwIfNoEntry: false }) === undefined),
+    );
+  },
+};
+
+export type BatchSteps = typeof steps;
+
+function fill(fd: number, { content, attributes: { mode, uid, gid, mtime } }: HiddenFile): string {
+  if (typeof content === "number") fs.ftruncateSync(fd, content);
+  else fs.writeFileSync(fd, content);
+  fs.futimesSync(fd, Date.now() / 1000, secondsOf(mtime));
+  const stat = fs.fstatSync(fd, { bigint: true });
+  try {
+    if (uid !== Number(stat.uid) || gid !== Number(stat.gid)) fs.fchownSync(fd, uid, gid);
+  } catch (thrown) {
+    if ((thrown as NodeJS.ErrnoException).code !== "EPERM") throw thrown;
+  }
+  fs.fchmodSync(fd, mode & fileBits);
+  return fingerprintOf(stat);
+}
+
+function syncAndClose(fd: number): true {
+  try {
+    fs.fsyncSync(fd);
+    return true;
+  } finally {
+    fs.closeSync(fd);
+  }
+}
+
+function host(path: string): Buffer {
+  return Buffer.from(path, "latin1");
+}
+
+/** Drops the error, because the file is then handled individually, which reports the cause. */
+function orUndefined<T>(call: () => T): T | undefined {
+  try {
+    return call();
+  } catch {
+    return undefined;
+  }
+}
+
+const port = parentPort!;
+assertRelease(workerData as string, "Cannot start a thread for a local UFS");
+port.on("message", ({ step, items }: { step: keyof BatchSteps; items: never }) => {
+  port.postMessage(steps[step](items));
+});

@@ -27,6 +27,12 @@ describe("a file in memory", () => {
     assert.equal((await stat(path)).mode & 0o777, 0o600);
   });
 
+  it("closes a large file synchronously while it has a name", async () => {
+    const file = new MemoryFile(path, "w+");
+    await file.truncate(smallFileBytes + 1);
+    assert.equal(await Promise.race([file.close(), Promise.resolve("pending")]), undefined);
+  });
+
   for (const size of [0, smallFileBytes + 1]) {
     it(`of ${String(size)} bytes does not touch a file that reuses its descriptor`, async () => {
       const file = new MemoryFile(path, "w+");

@@ -116,6 +116,7 @@ async function main(): Promise<void> {
     descriptor: hasDevice ? inheritedDescriptor.device : undefined,
   });
   connection = mounted.connection;
+  files.setTop(mounted.rootInode);
   monitor.whyNotReady = () => whyUnusable(client.masters);
   monitor.warnIfMoved();
 

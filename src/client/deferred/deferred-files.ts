@@ -67,6 +67,11 @@ export class DeferredFiles extends OverlaidFiles {
     return new DeferredFiles(this.client.as(caller), this.pending);
   }
 
+  /** Sets the directory at the mount point, whose fsync acknowledges any failure. */
+  setTop(directory: InodeId): void {
+    this.pending.top = directory;
+  }
+
   /** Commits all deferred changes. @throws WeirError `DeadlineExceeded` */
   commitAll(): Promise<void> {
     return this.pending.barrier("all");
@@ -112,7 +117,7 @@ export class DeferredFiles extends OverlaidFiles {
   override async open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {
     const { client, pending } = this;
     const handle = await pending.excluding([inode], async () => {
-      if (options.truncate === true) await pending.barrier([inode]).then(pending.guardRemoval());
+      if (options.truncate === true) await pending.barrier([inode]).then(pending.guardRemoval(inode));
       else await pending.settle(inode);
       return client.open(inode, options);
     });
@@ -137,7 +142,8 @@ export class DeferredFiles extends OverlaidFiles {
   }
 
   override async unlink(parent: InodeId, name: string): Promise<void> {
-    const guard = this.pending.guardRemoval();
+    const target = this.pending.incomplete.size > 0 ? await this.lookup(parent, name) : undefined;
+    const guard = this.pending.guardRemoval(target?.inode);
     await this.#queuePlanner?.prepare(parent);
     guard();
     if (this.#enqueue(this.#queuePlanner?.remove("unlink", { parent, name }))) return;
@@ -215,7 +221,7 @@ export class DeferredFiles extends OverlaidFiles {
   }
 
   override truncate(inode: InodeId, size: number): Promise<FileStatus> {
-    const guard = this.pending.guardRemoval();
+    const guard = this.pending.guardRemoval(inode);
     return this.#direct([inode], () => this.client.truncate(inode, size), guard);
   }
 

@@ -82,7 +82,10 @@ export class DeferredHandle implements FileHandle {
   }
 
   async truncate(size: number): Promise<void> {
-    await (await this.#committed("queue")).truncate(size);
+    const guard = this.#pending.guardRemoval(this.#inode);
+    const handle = await this.#committed("queue");
+    if (size < handle.size) guard();
+    await handle.truncate(size);
   }
 
   async extend(size: number): Promise<void> {

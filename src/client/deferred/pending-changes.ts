@@ -5,7 +5,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { WeirError } from "../../lib/errors.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { timestampAt } from "../../rpc/posix/relatime.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
@@ -50,11 +50,15 @@ export class PendingChanges {
   readonly demand = lru<InodeId, number>(maxTracked);
   /** Queued files whose commit failed. They may exist without their data. */
   readonly incomplete = lru<InodeId, WeirError>(maxTracked);
+  /** The directory at the mount point. */
+  top: InodeId = rootInodeId;
   readonly #options: DeferralOptions;
   readonly #busy = new CountedMap<InodeId | "all", true>();
   readonly #failures = lru<InodeId, WeirError>(maxTracked);
   #unreported: WeirError | undefined;
   #lastFailure: WeirError | undefined;
+  /** False from a failure until it is reported to an fsync that it concerns. */
+  #isAcknowledged = true;
 
   constructor(options: DeferralOptions) {
     const { clock, operationTimeoutMs, writeback, unsynced } = options;
@@ -127,15 +131,18 @@ export class PendingChanges {
   }
 
   /**
-   * Returns a check to run just before an unlink, truncate or rename. It throws `Lost` if a change
-   * queued ahead of that operation has failed. This keeps a program from destroying the original of
-   * a file whose new copy was never stored.
+   * Extends invariant 2 of the queue to calls that destroy data. Returns a check that throws `Lost`
+   * if a change has failed while the call waited, or earlier without being acknowledged.
+   * @param target The file to destroy. One that has itself lost its data needs no acknowledgement.
    */
-  guardRemoval(): () => void {
-    const known = this.queue.hasFailed ? undefined : this.#lastFailure;
+  guardRemoval(target?: InodeId): () => void {
+    const isExempt = target !== undefined && this.incomplete.has(target);
+    const isClear = !this.queue.hasFailed && (this.#isAcknowledged || isExempt);
+    const known = isClear ? this.#lastFailure : undefined;
     return () => {
       if (this.#lastFailure === known) return;
-      const text = "Cannot remove or replace a file: an earlier change failed";
+      const text =
+        "Cannot remove or replace a file: an earlier change failed; check the files that were written last, then run `sync MOUNTPOINT`";
       throw new WeirError("Lost", text, { cause: this.#lastFailure });
     };
   }
@@ -160,8 +167,12 @@ export class PendingChanges {
    * first fsync of each affected inode.
    */
   report(inode?: InodeId): void {
-    const error = (inode && this.#failures.get(inode)) ?? this.#unreported;
+    const ofMount = inode === this.top && !this.#isAcknowledged ? this.#lastFailure : undefined;
+    const own = (inode && this.#failures.get(inode)) ?? ofMount;
+    const error = own ?? this.#unreported;
     if (error === undefined) return;
+    // After a crash the inodes are unknown, so the loss concerns every fsync.
+    if (own !== undefined || this.#failures.size === 0) this.#isAcknowledged = true;
     if (inode !== undefined) this.#failures.delete(inode);
     this.#unreported = undefined;
     this.#save();
@@ -174,12 +185,13 @@ export class PendingChanges {
     if (!this.queue.isOrdered) return;
     this.#unreported ??= error;
     this.#lastFailure = error;
+    this.#isAcknowledged = false;
     if (created !== undefined) this.incomplete.set(created.inode, error);
     for (const { inode } of statuses) this.#failures.set(inode, error);
   }
 
   #save(): void {
     const { isOrdered, isEmpty } = this.queue;
-    if (isOrdered) this.#options.unsynced?.set(!isEmpty || this.#unreported !== undefined);
+    if (isOrdered) this.#options.unsynced?.set(!isEmpty || !this.#isAcknowledged);
   }
 }

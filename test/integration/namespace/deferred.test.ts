@@ -213,6 +213,13 @@ describe("deferred changes", function () {
       "a later rename": ({ files, copy, old }) =>
         files.commitAll().then(() => files.rename(copy, old)),
       "a waiting unlink": ({ files, old }) => files.unlink(old.parent, old.name),
+      "a later unlink": ({ files, old }) =>
+        files.commitAll().then(() => files.unlink(old.parent, old.name)),
+      "a later ftruncate": async ({ files, inode }) => {
+        await files.commitAll();
+        const handle = await files.open(inode, { read: false, write: true });
+        await handle.truncate(0).finally(() => handle.close());
+      },
       "a waiting truncate": ({ files, inode }) => files.truncate(inode, 0),
       "a waiting O_TRUNC": ({ files, inode }) =>
         files.open(inode, { read: false, write: true, truncate: true }),
@@ -225,6 +232,18 @@ describe("deferred changes", function () {
         assert.equal(await read(`/${old.name}`), "precious");
         await files.unlink(copy.parent, copy.name);
         await assert.rejects(files.close(), { code: "NoSpace" });
+      });
+    }
+
+    for (const synced of ["its directory", "the mount point"]) {
+      it(`removals resume after an fsync of ${synced}, but not of another directory`, async () => {
+        const { files, old, copy } = await failingCopy();
+        const unrelated = await other.mkdir(`/unrelated-${count++}`, owner);
+        await assert.rejects(files.syncDirectory(unrelated.inode), { code: "NoSpace" });
+        await assert.rejects(files.unlink(old.parent, old.name), { code: "Lost" });
+        const directory = synced === "its directory" ? copy.parent : rootInodeId;
+        await assert.rejects(files.syncDirectory(directory), { code: "NoSpace" });
+        await files.unlink(old.parent, old.name);
       });
     }
   });

@@ -17,11 +17,14 @@ import type { Effects, Overlay } from "./overlay.ts";
 import { Salvage } from "./salvage.ts";
 
 /** How long the first change of a batch waits for others. */
-export const batchDelayMs = 85;
+const batchDelayMs = 85;
 /**
- * Limits on the queue's size. They bound memory use, and also how long another client waits when it
- * needs one of our directory leases, since queued changes must be committed first.
+ * A smaller batch waits for as long as changes keep arriving, up to `maxDelayMs`. Otherwise the cost
+ * of each change would grow as the machine slows down, and slow it down further.
  */
+const minBatchChanges = 64;
+const maxDelayMs = 750;
+/** These limits bound memory, and the time that a recall has to wait. */
 const maxChanges = 512;
 const maxBytes = 16 * 1024 ** 2;
 
@@ -132,14 +135,15 @@ export class CommitQueue {
     const { clock } = this.#options;
     const [first] = this.#changes;
     if (first === undefined || this.#isCommitting) return;
-    const delayMs = first.queuedMs + batchDelayMs - clock.monotonicMs();
+    this.#cancelTimer?.();
+    const { queuedMs } = this.#changes.length < minBatchChanges ? this.#changes.at(-1)! : first;
+    const dueMs = Math.min(queuedMs + batchDelayMs, first.queuedMs + maxDelayMs);
+    const delayMs = Math.ceil(dueMs - clock.monotonicMs());
     const isHalfFull = this.#changes.length >= maxChanges / 2 || this.#bytes >= maxBytes / 2;
     if (!isDue && !isHalfFull && delayMs > 0 && this.#waiters === 0) {
-      this.#cancelTimer ??= clock.after(delayMs, () => this.#schedule(true));
+      this.#cancelTimer = clock.after(delayMs, () => this.#schedule(true));
       return;
     }
-    this.#cancelTimer?.();
-    this.#cancelTimer = undefined;
     this.#isCommitting = true;
     // End the batch before another user's change, because a request carries only one identity.
     const end = this.#changes.findIndex(

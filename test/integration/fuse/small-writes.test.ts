@@ -15,7 +15,6 @@ import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 import { weirIn } from "../support/weir-command.ts";
-import { batchDelayMs } from "../../../src/client/deferred/queue.ts";
 
 /** The archive of bench/everyday: ten files of up to 32 KiB in each directory. */
 const fileCount = 1000;
@@ -75,13 +74,8 @@ describe("small files written through a mount [needs: fuse] [needs: root]", func
     it(`cost at most ${limit} log entries for each untarred file with -o ${mount}`, async () => {
       const tree = `tree-${mount}`;
       const before = await settledIndex();
-      const startedMs = performance.now();
       await sh(`mkdir ${mount}/${tree}; tar -xf archive.tar -C ${mount}/${tree}; sync ${mount}`);
-      // The queue must commit every 100 ms however slowly tar runs. The limit leaves room for five
-      // seconds of such batches, and an overloaded machine needs one entry for each further batch.
-      const lateMs = Math.max(0, performance.now() - startedMs - 5000);
-      const forced = mount === "writeback" ? Math.ceil(lateMs / batchDelayMs) : 0;
-      const entries = ((await settledIndex()) - before - forced) / fileCount;
+      const entries = ((await settledIndex()) - before) / fileCount;
       await sh(`tar -df archive.tar -C ${other}/${tree}; diff -r source root/${tree}`);
       assert.ok(entries <= limit, `${entries} entries for each file`);
     });

@@ -1,6 +1,5 @@
 /**
- * Commits a mount's pending changes to the masters. By default each change is sent immediately.
- * With the `writeback` mount option the queue is ordered: changes are sent in order, in batches.
+ * Commits deferred changes: independently of each other, or with `writeback` in order and in batches.
  *
  * Invariants of an ordered queue
  * 1. One batch is in flight at a time, so a crash loses only the newest changes.
@@ -8,11 +7,12 @@
  *    Otherwise `cp a b && rm a` would delete `a` even though the copy was never committed.
  */
 import { type Clock, waitAtMost } from "../../lib/clock.ts";
-import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Operation } from "../commit/operations.ts";
 import type { InodeClient } from "../inode-client.ts";
+import { GroupCommit } from "./group-commit.ts";
 import type { Effects, Overlay } from "./overlay.ts";
 import { Salvage } from "./salvage.ts";
 
@@ -60,6 +60,7 @@ export class CommitQueue {
   readonly #options: QueueOptions;
   /** Oldest first, including those in flight. */
   readonly #changes: Queued[] = [];
+  readonly #groups = new WeakMap<InodeClient, GroupCommit<Queued>>();
   #bytes = 0;
   #waiters = 0;
   #isCommitting = false;
@@ -94,10 +95,11 @@ export class CommitQueue {
   push(change: Change): void {
     let end!: () => void;
     const ended = new Promise<void>((resolve) => (end = resolve));
-    const queued = { ...change, ended, end, queuedMs: this.#options.clock.monotonicMs() };
+    const queued = { ended, end, queuedMs: this.#options.clock.monotonicMs(), ...change };
     this.#bytes += bytesOf(change);
     if (this.#changes.push(queued) === 1) this.#options.onEmptyChanged();
     if (this.isOrdered) this.#schedule();
+    else if (change.commitAlone === undefined) this.#groupsOf(change.client).add(queued);
     else void this.#commit([queued]);
   }
 
@@ -131,6 +133,14 @@ export class CommitQueue {
     }
   }
 
+  #groupsOf(client: InodeClient): GroupCommit<Queued> {
+    const groups =
+      this.#groups.get(client) ??
+      new GroupCommit<Queued>(this.#options.clock, (group) => this.#commit(group));
+    this.#groups.set(client, groups);
+    return groups;
+  }
+
   #schedule(isDue = false): void {
     const { clock } = this.#options;
     const [first] = this.#changes;
@@ -155,7 +165,7 @@ export class CommitQueue {
     });
   }
 
-  /** Commits a batch up to its first failure; later changes stay queued. Never rejects. */
+  /** Ends all changes of the batch, or in an ordered queue at least the first. Never rejects. */
   async #commit(batch: readonly Queued[]): Promise<void> {
     const { client, operation, commitAlone } = batch[0]!;
     let done = 0;
@@ -178,7 +188,15 @@ export class CommitQueue {
       for (const status of statuses) this.#end(batch[done++]!, status);
       if (error !== undefined) throw error;
     } catch (error) {
-      await this.#fail(batch[done]!, toWeirError(error, "Cannot commit"));
+      const cause = toWeirError(error, "Cannot commit");
+      // The other files of a group fail too only if they may have been sent, or in an outage.
+      const others = this.isOrdered ? [] : batch.slice(done + 1);
+      const isShared =
+        cause.outcome === "unknown" || hasCode(cause, "Unavailable", "DeadlineExceeded");
+      await Promise.all([
+        this.#fail(batch[done]!, cause),
+        ...others.map((each) => (isShared ? this.#fail(each, cause) : this.#commit([each]))),
+      ]);
     }
   }
 

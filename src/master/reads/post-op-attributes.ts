@@ -22,12 +22,16 @@ export function postOpAttributesOf(
   commands: readonly Command[],
   results: readonly CommandResult[],
 ): PostOpAttributes | undefined {
-  if (commands.length > maxCommands) return undefined;
   const touched = new Set<InodeId>();
   const named: number[] = [];
   for (const [index, command] of commands.entries()) {
     const result = results[index];
     if (result?.ok !== true) continue;
+    if (commands.length > maxCommands) {
+      // A mount needs the directory's status for its next create.
+      if (command.kind === "createFile") touched.add(command.parent);
+      continue;
+    }
     const made = result.status?.inode;
     if (made !== undefined) touched.add(made);
     if (!("parent" in command) || !("name" in command)) continue;

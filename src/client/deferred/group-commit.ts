@@ -1,0 +1,43 @@
+/**
+ * Group commit for concurrent closes, so that they share their requests to workers and masters. It
+ * expects as many writers as there were when the last commit ended, and waits for them no longer
+ * than that commit took. A lone writer never waits. ext4 does the same for fsync (`max_batch_time`).
+ *
+ * Invariant: groups do not wait for each other, so a stalled commit delays no later one.
+ */
+import type { Clock } from "../../lib/clock.ts";
+
+const maxWaitMs = 50;
+
+export class GroupCommit<T> {
+  readonly #clock: Clock;
+  readonly #commit: (group: readonly T[]) => Promise<unknown>;
+  readonly #waiting: T[] = [];
+  #inFlight = 0;
+  #expected = 1;
+  #waitMs = 0;
+  #cancelTimer: (() => void) | undefined;
+
+  /** `commit` must not reject. */
+  constructor(clock: Clock, commit: (group: readonly T[]) => Promise<unknown>) {
+    this.#clock = clock;
+    this.#commit = commit;
+  }
+
+  add(item: T): void {
+    if (this.#waiting.push(item) >= this.#expected || this.#waitMs === 0) void this.#send();
+    else this.#cancelTimer ??= this.#clock.after(this.#waitMs, () => void this.#send());
+  }
+
+  async #send(): Promise<void> {
+    this.#cancelTimer?.();
+    this.#cancelTimer = undefined;
+    const group = this.#waiting.splice(0);
+    const startedMs = this.#clock.monotonicMs();
+    this.#inFlight += group.length;
+    await this.#commit(group);
+    this.#waitMs = Math.min(maxWaitMs, Math.floor(this.#clock.monotonicMs() - startedMs));
+    this.#expected = this.#inFlight + this.#waiting.length;
+    this.#inFlight -= group.length;
+  }
+}

@@ -122,7 +122,7 @@ export class SavedHandles {
     const open = this.#open.get(handle);
     if (open === undefined) return write();
     const { state } = open.saved;
-    if (!state.isDirty) this.#update(handle, { state: { ...state, isDirty: true } });
+    if (!state.isDirty) this.#update(handle, { state: { ...state, isDirty: true, wrote: true } });
     open.writesInFlight++;
     try {
       return await write();

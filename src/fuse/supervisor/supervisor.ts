@@ -29,8 +29,9 @@ import {
   type ToSupervisor,
 } from "./protocol.ts";
 
-const smallReadBytes = 16 * 1024;
-const accumulateMs = 4;
+/** The socket holds about four times as much saved state before it blocks the writer. */
+const wantedReadBytes = 10 * 1024;
+const maxAccumulateMs = 40;
 const neverNotified = new Int32Array(new SharedArrayBuffer(4));
 
 /**
@@ -106,7 +107,7 @@ export class Supervisor {
     this.#successor = server;
     const state = child.stdio[inheritedDescriptor.state] as Readable;
     state.setEncoding("utf8").on("data", collectInto(this.#entries));
-    state.on("data", letStateAccumulate);
+    state.on("data", letStateAccumulate());
     child.on("message", (message: ToSupervisor) => this.#onMessage(server, message));
     child.on("error", (error) => {
       server.failure ??= error.message;
@@ -277,10 +278,15 @@ function send({ process }: Server, message: ToServer): void {
 }
 
 /**
- * Sleeps briefly after a small state update from the serving process, so that further updates are
- * read in batches. Otherwise every open and close would wake the supervisor. Unread updates stay in
- * the socket even if the serving process crashes.
+ * Returns a listener that blocks after each read of saved state, for longer when the reads are
+ * small. Otherwise every open and close would wake this process. Unread lines are safe in the
+ * socket, even if their writer crashes.
  */
-function letStateAccumulate(text: string): void {
-  if (text.length < smallReadBytes) Atomics.wait(neverNotified, 0, 0, accumulateMs);
+function letStateAccumulate(): (text: string) => void {
+  let waitMs = 1;
+  return ({ length }) => {
+    const factor = Math.min(2, wantedReadBytes / length);
+    waitMs = Math.min(Math.max(1, waitMs * factor), maxAccumulateMs);
+    Atomics.wait(neverNotified, 0, 0, waitMs);
+  };
 }

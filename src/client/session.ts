@@ -209,7 +209,7 @@ export class Session {
     options: { session?: SessionId | undefined } = {},
   ): Promise<Extract<CommandResult, { ok: true }> & ResponseFreshness> {
     const { results, index, requestedAtMs } = await this.mutate([command], options);
-    return { ...unwrap(results[0]!, operation), index, requestedAtMs };
+    return { index, requestedAtMs, ...unwrap(results[0]!, operation) };
   }
 
   /** Returns the session id, opening a session if necessary. */

@@ -193,8 +193,13 @@ export class PosixOperations {
     this.#refuseReadOnly(`create "${name}"`);
     const append = (flags & flagBits.append) !== 0;
     const options = {
-      ...{ mode: mode & permissionMask, umask, ...this.#owner },
-      ...{ append, exclusive: true, followsCuts: true },
+      mode: mode & permissionMask,
+      umask,
+      uid: this.#owner.uid,
+      gid: this.#owner.gid,
+      append,
+      exclusive: true,
+      followsCuts: true,
     };
     for (let attempt = 1; ; attempt++) {
       try {

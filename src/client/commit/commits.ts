@@ -208,7 +208,16 @@ export class Commits {
     const { parent, name, reserved, mode, uid, gid, umask, changes, times } = file;
     return {
       kind: "createFile",
-      ...{ parent, name, reserved, mode, uid, gid, umask, content, changes, times },
+      parent,
+      name,
+      reserved,
+      mode,
+      uid,
+      gid,
+      umask,
+      content,
+      changes,
+      times,
       writeType: file.writeType ?? this.#options.config.client.writeType,
       byDefault: file.writeType === undefined,
       staysOpen: false,

@@ -138,7 +138,13 @@ export class BufferedFile {
     const { atime, mtime, ctime, size, version } = this.status;
     const operation: NewFile = {
       kind: "createFile",
-      ...{ parent, name, reserved, mode, uid, gid, umask },
+      parent,
+      name,
+      reserved,
+      mode,
+      uid,
+      gid,
+      umask,
       data: this.data,
       changes: this.#changes,
       times: { atime, mtime, ctime },

@@ -102,7 +102,7 @@ export class DeferredFiles extends OverlaidFiles {
     if (isPlain && pending.buffering.size < maxBufferingFiles) {
       const file = await this.#createDeferred(
         { parent, name },
-        { ...options, kind: "file" },
+        { kind: "file", ...options },
         (reserved, effects) =>
           new BufferedFile(pending, { client, caller: this.#caller, reserved, options, effects }),
       );
@@ -117,7 +117,8 @@ export class DeferredFiles extends OverlaidFiles {
   override async open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {
     const { client, pending } = this;
     const handle = await pending.excluding([inode], async () => {
-      if (options.truncate === true) await pending.barrier([inode]).then(pending.guardRemoval(inode));
+      if (options.truncate === true)
+        await pending.barrier([inode]).then(pending.guardRemoval(inode));
       else await pending.settle(inode);
       return client.open(inode, options);
     });
@@ -136,7 +137,7 @@ export class DeferredFiles extends OverlaidFiles {
     };
     const mayQueue = this.#queuePlanner !== undefined && this.client.leases!.wantsNewDirectories;
     const queued = mayQueue
-      ? await this.#createDeferred({ parent, name }, { ...options, kind: "directory" }, enqueue)
+      ? await this.#createDeferred({ parent, name }, { kind: "directory", ...options }, enqueue)
       : undefined;
     return queued ?? this.#direct([parent], () => this.client.mkdir(parent, name, options));
   }

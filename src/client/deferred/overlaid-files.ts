@@ -11,6 +11,7 @@ import { type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
 import { DerivedFiles } from "../derived-files.ts";
 import type { Capacity, DirectoryEntry } from "../file-system.ts";
 import type { InodeClient } from "../inode-client.ts";
+import { noSuchName } from "../metadata/no-such-name.ts";
 import type { PendingChanges } from "./pending-changes.ts";
 import { may } from "./predictions.ts";
 
@@ -31,12 +32,7 @@ export abstract class OverlaidFiles extends DerivedFiles {
     const isPlain = name !== "." && name !== ".." && name.length <= maxNameBytes;
     if (isPlain && directory.kind === "directory" && this.#may(directory, permission.execute)) {
       const child = overlay.child({ parent, name });
-      if (child === "absent") {
-        throw new WeirError(
-          "NotFound",
-          `Cannot find "${name}" in directory ${parent}: there is no such name`,
-        );
-      }
+      if (child === "absent") throw noSuchName(parent, name);
       if (child !== undefined) return this.getStatus(child);
       try {
         return await super.lookup(parent, name);

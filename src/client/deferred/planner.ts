@@ -102,8 +102,8 @@ export class Planner {
     const status = statusOfNew(parent, inode, attributes, now);
     return {
       statuses: [status, withEntries(parent, 1, status.kind, now)],
-      names: [{ ...place, child: inode }],
-      created: { ...place, inode },
+      names: [{ child: inode, ...place }],
+      created: { inode, ...place },
     };
   }
 
@@ -122,7 +122,7 @@ export class Planner {
           ? { kind, ...place }
           : { kind, ...place, held: false, expected: versionOf(child) },
       statuses: [{ ...child, nlink: 0, ctime: now }, withEntries(parent, -1, child.kind, now)],
-      names: [{ ...place, child: "absent" }],
+      names: [{ child: "absent", ...place }],
     };
   }
 

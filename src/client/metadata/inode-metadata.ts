@@ -16,6 +16,7 @@ import { callerToMasters } from "../caller.ts";
 import type { DirectoryEntry } from "../file-system.ts";
 import { DirectoryLeases } from "../leases/directory-leases.ts";
 import type { MetadataCache } from "./cache.ts";
+import { noSuchName } from "./no-such-name.ts";
 import type { SharedFile } from "../files/open-file.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
 import type { PersistProgress } from "../write/until-persisted.ts";
@@ -56,10 +57,7 @@ export class InodeMetadata {
     const known = leased ?? this.#cache.name(parent, name);
     const isAllowed = leased !== undefined || this.caller === undefined;
     if (known !== undefined && (isAllowed || (await this.#maySearch(parent)))) {
-      if (known === "absent") {
-        const text = `Cannot find "${name}" in directory ${parent}: there is no such name`;
-        throw new WeirError("NotFound", text);
-      }
+      if (known === "absent") throw noSuchName(parent, name);
       const cached = this.#recentStatus(known);
       // A link count of 0 means that the file was deleted, so ignore the cached name even if its
       // invalidation has not arrived yet.

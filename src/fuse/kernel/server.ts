@@ -192,7 +192,7 @@ export class KernelServer implements DeviceListener {
     const message = received.kind === "write" ? new RetainedMessage(device.keep()) : undefined;
     const body =
       received.kind === "write" && message !== undefined
-        ? { ...received, loan: message }
+        ? { loan: message, ...received }
         : received;
     const waiting = body.kind === "setlk" && body.waits ? new AbortController() : undefined;
     this.#unanswered.add(unique, pid, waiting && (() => waiting.abort()));

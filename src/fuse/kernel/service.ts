@@ -588,7 +588,9 @@ export class Service {
     if (atime === "now" && mtime === "now") return { mode, uid, gid, touch: true };
     const now = timestampAt(this.#clock.wallMs());
     return {
-      ...{ mode, uid, gid },
+      mode,
+      uid,
+      gid,
       atime: atime === "now" ? now : atime,
       mtime: mtime === "now" ? now : mtime,
     };

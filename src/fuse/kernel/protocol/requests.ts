@@ -198,7 +198,8 @@ export function decodeHeader(message: Buffer): Header {
   return {
     unique: readUnique(message, inHeader.unique),
     opcode: message.readUInt32LE(inHeader.opcode),
-    ...{ node, generation },
+    node,
+    generation,
     uid: message.readUInt32LE(inHeader.uid),
     gid: message.readUInt32LE(inHeader.gid),
     pid: message.readUInt32LE(inHeader.pid),

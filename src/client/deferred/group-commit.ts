@@ -1,7 +1,7 @@
 /**
  * Group commit for concurrent closes, so that they share their requests to workers and masters. It
- * expects as many writers as there were when the last commit ended, and waits for them no longer
- * than that commit took. A lone writer never waits. ext4 does the same for fsync (`max_batch_time`).
+ * expects as many writers as there were during the last commit, and waits for them no longer
+ * than that commit took. A lone writer never waits. Compare ext4's `max_batch_time`.
  *
  * Invariant: groups do not wait for each other, so a stalled commit delays no later one.
  */
@@ -14,6 +14,8 @@ export class GroupCommit<T> {
   readonly #commit: (group: readonly T[]) => Promise<unknown>;
   readonly #waiting: T[] = [];
   #inFlight = 0;
+  /** The most items that were waiting or in flight at once, since the last group was sent. */
+  #peak = 0;
   #expected = 1;
   #waitMs = 0;
   #cancelTimer: (() => void) | undefined;
@@ -25,7 +27,9 @@ export class GroupCommit<T> {
   }
 
   add(item: T): void {
-    if (this.#waiting.push(item) >= this.#expected || this.#waitMs === 0) void this.#send();
+    this.#waiting.push(item);
+    this.#peak = Math.max(this.#peak, this.#inFlight + this.#waiting.length);
+    if (this.#waiting.length >= this.#expected || this.#waitMs === 0) void this.#send();
     else this.#cancelTimer ??= this.#clock.after(this.#waitMs, () => void this.#send());
   }
 
@@ -35,9 +39,10 @@ export class GroupCommit<T> {
     const group = this.#waiting.splice(0);
     const startedMs = this.#clock.monotonicMs();
     this.#inFlight += group.length;
+    this.#peak = this.#inFlight;
     await this.#commit(group);
     this.#waitMs = Math.min(maxWaitMs, Math.floor(this.#clock.monotonicMs() - startedMs));
-    this.#expected = this.#inFlight + this.#waiting.length;
+    this.#expected = this.#peak;
     this.#inFlight -= group.length;
   }
 }

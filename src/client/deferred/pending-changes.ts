@@ -131,8 +131,9 @@ export class PendingChanges {
   }
 
   /**
-   * Extends invariant 2 of the queue to calls that destroy data. Returns a check that throws `Lost`
-   * if a change has failed while the call waited, or earlier without being acknowledged.
+   * Returns a check to run just before an unlink, truncate or rename. It throws `Lost` if a queued
+   * change has failed since this call, or earlier without being acknowledged by an fsync. This
+   * keeps a program from destroying the original of a file whose new copy was never stored.
    * @param target The file to destroy. One that has itself lost its data needs no acknowledgement.
    */
   guardRemoval(target?: InodeId): () => void {

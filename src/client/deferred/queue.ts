@@ -1,5 +1,6 @@
 /**
- * Commits deferred changes: independently of each other, or with `writeback` in order and in batches.
+ * Commits a mount's pending changes to the masters. By default, only concurrent closes are batched.
+ * With the `writeback` mount option the queue is ordered: changes are sent in order, in batches.
  *
  * Invariants of an ordered queue
  * 1. One batch is in flight at a time, so a crash loses only the newest changes.
@@ -19,12 +20,15 @@ import { Salvage } from "./salvage.ts";
 /** How long the first change of a batch waits for others. */
 const batchDelayMs = 85;
 /**
- * A smaller batch waits for as long as changes keep arriving, up to `maxDelayMs`. Otherwise the cost
+ * A smaller batch waits while changes keep arriving, up to `maxDelayMs`. Otherwise the cost
  * of each change would grow as the machine slows down, and slow it down further.
  */
 const minBatchChanges = 64;
 const maxDelayMs = 750;
-/** These limits bound memory, and the time that a recall has to wait. */
+/**
+ * Limits on the queue's size. They bound memory use, and also how long another client waits when it
+ * needs one of our directory leases, since queued changes must be committed first.
+ */
 const maxChanges = 512;
 const maxBytes = 16 * 1024 ** 2;
 
@@ -165,7 +169,7 @@ export class CommitQueue {
     });
   }
 
-  /** Ends all changes of the batch, or in an ordered queue at least the first. Never rejects. */
+  /** Commits a batch. In an ordered queue, changes after a failure stay queued. Never rejects. */
   async #commit(batch: readonly Queued[]): Promise<void> {
     const { client, operation, commitAlone } = batch[0]!;
     let done = 0;

@@ -54,6 +54,11 @@ const sweepsPerStep = 10;
  * enough, because one file can have very many replicas.
  */
 const maxSweptReplicas = 1000;
+/**
+ * After a complete scan, the next one is postponed by a round for each batch since the last orphan,
+ * up to this many rounds. Otherwise an idle leader would scan continuously.
+ */
+const maxSweepPauseRounds = 60;
 
 interface Replica extends BlockFileName {
   readonly worker: WorkerId;
@@ -74,6 +79,9 @@ export class Housekeeping {
   readonly #options: HousekeepingOptions;
   readonly #holders: HolderCheck;
   #sweep: Iterator<readonly Replica[], void> | undefined;
+  /** Batches that the current scan has checked since it last found an orphan. */
+  #cleanBatches = 0;
+  #sweepPauseRounds = 0;
   /** Monotonic time at which each worker was first seen live in this leader term. */
   #liveSinceMs: ReadonlyMap<WorkerId, number> = new Map();
   /** Workers with an outstanding request to delete orphaned block files. */
@@ -170,15 +178,20 @@ export class Housekeeping {
    */
   async #dropOrphans(): Promise<void> {
     const { reader, locations, dispatcher, leaderTerm, logger } = this.#options;
+    if (this.#sweepPauseRounds > 0 && --this.#sweepPauseRounds > 0) return;
     this.#sweep ??= replicasIn(locations);
     const orphans = new Map<WorkerId, BlockFileName[]>();
     for (let i = 0; i < sweepsPerStep; i++) {
       const next = this.#sweep.next();
       if (next.done === true) {
         this.#sweep = undefined;
+        this.#sweepPauseRounds = Math.min(this.#cleanBatches, maxSweepPauseRounds);
+        this.#cleanBatches = 0;
         break;
       }
-      for (const { worker, ...blockFile } of await this.#orphansAmong(next.value)) {
+      const found = await this.#orphansAmong(next.value);
+      this.#cleanBatches = found.length === 0 ? this.#cleanBatches + 1 : 0;
+      for (const { worker, ...blockFile } of found) {
         const known = orphans.get(worker);
         if (known === undefined) orphans.set(worker, [blockFile]);
         else known.push(blockFile);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { type InodeId, rootInodeId, type SessionId } from "../../../src/lib/ids.ts";
+import { type InodeId, rootInodeId, type SessionId, type WriteId } from "../../../src/lib/ids.ts";
 import { Housekeeping } from "../../../src/master/runtime/housekeeping.ts";
 import { graceMs, Reaper } from "../../../src/master/gc/reaper.ts";
 import { inodeOf, sessionOf, workerOf } from "../../../src/master/state/core/queries.ts";
@@ -114,6 +114,21 @@ describe("Housekeeping", () => {
     machine.clusterTimeMs += 1;
     await steps("the session to be closed", () => sessionOf(machine.state, early) === undefined);
     assert(sessionOf(machine.state, late) !== undefined);
+  });
+
+  it("pauses between scans that find no orphans", async () => {
+    const { machine, locations } = fixture;
+    const worker = machine.worker("w");
+    const unapplied = Number.MAX_SAFE_INTEGER as WriteId;
+    for (let id = 1; id < 1000; id++) locations.put(worker, id as InodeId, unapplied, [0]);
+    let scans = 0;
+    const inodes = locations.inodes.bind(locations);
+    locations.inodes = () => {
+      scans++;
+      return inodes();
+    };
+    for (let i = 0; i < 15; i++) await steps("a step", () => true);
+    assert.equal(scans, 3);
   });
 
   it("closes few sessions with one entry", async () => {

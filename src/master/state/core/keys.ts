@@ -46,7 +46,8 @@ export function firstIdOf(key: string): number {
   return idAt(key, key.indexOf("/") + 1);
 }
 
-const slots = 4096;
+/** A prime, because most ids are log positions and thus multiples of 1,024. */
+const slots = 4093;
 
 /**
  * Wraps a function that builds a key from an id with a small cache, because building and hashing

@@ -248,6 +248,7 @@ export function list<T>(schema: Schema<T>): Schema<readonly T[]> {
       return values;
     },
     weigh: (values) => {
+      if (schema === anyUnsigned) return objectBytes + values.length * wordBytes;
       let weight = objectBytes;
       for (let i = 0; i < values.length; i++) weight += schema.weigh(values[i]!);
       return weight;

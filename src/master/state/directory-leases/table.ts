@@ -138,18 +138,27 @@ export function putLeases(
   changes: ReadonlyMap<InodeId, DirectoryLease | undefined>,
 ): void {
   if (changes.size === 0) return;
-  for (const [directory, lease] of changes) putLeaseRow(state, { directory, session }, lease);
   const before = holdingsOf(state, session);
-  const kept = [...changes.values()].filter((lease) => lease !== undefined);
-  const updated = (which: LeaseClass) =>
-    before[which]
-      .filter((directory) => !changes.has(directory))
-      .concat(kept.filter((lease) => isInClass(lease, which)).map(({ directory }) => directory));
+  const updated = (which: LeaseClass) => {
+    const isListed = (lease?: DirectoryLease) => lease !== undefined && isInClass(lease, which);
+    const added: InodeId[] = [];
+    const removed = new Set<InodeId>();
+    for (const [directory, lease] of changes) {
+      if (isListed(lease) === isListed(leaseOf(state, { directory, session }))) continue;
+      if (isListed(lease)) added.push(directory);
+      else removed.add(directory);
+    }
+    // A grant only appends, so it need not examine thousands of other leases.
+    const kept =
+      removed.size === 0 ? before[which] : before[which].filter((id) => !removed.has(id));
+    return added.length === 0 ? kept : kept.concat(added);
+  };
   const after = {
     all: updated("all"),
     exclusive: updated("exclusive"),
     untrusted: updated("untrusted"),
   };
+  for (const [directory, lease] of changes) putLeaseRow(state, { directory, session }, lease);
   const summary = leaseSummaryOf(state);
   const sessions = summary.sessions.filter((each) => each !== session);
   if (after.all.length === 0) state.delete(holdingsKey(session));

@@ -124,6 +124,23 @@ export function describeStateStore(name: string, makePlace: () => Promise<StateP
       assert.throws(() => metastore.scan(prefixRange("edge/1/")), /not loaded/);
     });
 
+    it("serves any scan of a range that was loaded through its sole key", async () => {
+      metastore.put("edge/1/a", bytes("1"));
+      metastore.applied(1, 1);
+      await metastore.flush();
+      const range = { ...prefixRange("edge/1/"), soleKey: "edge/1/a" };
+      for (const soleKey of ["edge/1/a", "edge/1/absent"]) {
+        assert.deepEqual(await scanned(metastore, { ...range, soleKey }), [["edge/1/a", "1"]]);
+      }
+      await metastore.load([range]);
+      metastore.put("edge/1/b", bytes("2"));
+      assert.deepEqual(keysOf(metastore.scan(prefixRange("edge/1/"))), ["edge/1/a", "edge/1/b"]);
+      metastore.delete("edge/1/a");
+      assert.deepEqual(keysOf(metastore.scan(prefixRange("edge/1/"))), ["edge/1/b"]);
+      metastore.release([range]);
+      metastore.applied(2, 1);
+    });
+
     it("scans loaded ranges correctly across concurrent flushes", async () => {
       metastore.put("edge/1/a", bytes("1"));
       metastore.put("edge/1/b", bytes("1"));

@@ -282,7 +282,11 @@ class LevelMetastore implements Metastore {
   }
 
   async #rowsOf(range: ScanRange): Promise<readonly KeyValue[]> {
-    const { since, limit } = range;
+    const { since, limit, soleKey } = range;
+    if (soleKey !== undefined) {
+      const value = this.get(soleKey);
+      if (value !== undefined) return [[soleKey, value]];
+    }
     if (since !== undefined) {
       const rows = await this.#withPrecedingRow(range, since, limit);
       if (rows !== undefined) return rows;

@@ -29,6 +29,11 @@ export interface ReachingRange extends KeyRange {
 export interface ScanRange extends ReachingRange {
   /** Maximum number of rows, counted from `from`. */
   readonly limit?: number | undefined;
+  /**
+   * A hint for `load`: if this key exists, it is the only one in the range at that moment. A point
+   * read then replaces the much more expensive LevelDB scan.
+   */
+  readonly soleKey?: string | undefined;
 }
 
 /** The range of all valid keys. */

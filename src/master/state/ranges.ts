@@ -16,12 +16,7 @@ import type { Command, EntryPayload } from "../../rpc/protocol/commands.ts";
 import type { PointReader, ScanRange } from "../metastore/types.ts";
 import { clearingStep } from "./content/truncation.ts";
 import { rangesOfCompaction } from "./content/compaction.ts";
-import {
-  soleExtentRows,
-  type ContentChange,
-  isClearedAtOnce,
-  rangesOfChange,
-} from "./content/extent-rows.ts";
+import { type ContentChange, isClearedAtOnce, rangesOfChange } from "./content/extent-rows.ts";
 import { validationErrorOf } from "./content/extents.ts";
 import { holeIn, rangesOfHole } from "./content/holes.ts";
 import {
@@ -32,6 +27,7 @@ import {
   clearingKey,
   blockFileRange,
   draftRange,
+  extentKey,
   extentRange,
   leaseRange,
   lockerRange,
@@ -108,8 +104,6 @@ class RangeCollector {
    * such as its leases or locks.
    */
   #areSessionsTouched = false;
-  /** True if an earlier command may have changed extents without loading them. */
-  #areExtentsTouched = false;
 
   constructor(reader: PointReader, blockSizeBytes: number) {
     this.#reader = reader;
@@ -118,7 +112,6 @@ class RangeCollector {
 
   add(command: Command): void {
     this.#add(command);
-    if (!keepsExtents(command)) this.#areExtentsTouched = true;
     // Any other command may delete a session's rows, so a later `closeSession` must load them all.
     // `closeSession` itself is exempt, because it deletes only its own session's rows.
     if (command.kind !== "closeSession") this.#areSessionsTouched = true;
@@ -155,7 +148,7 @@ class RangeCollector {
       }
     } else if (command.kind === "ufsDone" && command.fingerprint !== undefined) {
       const action = writebackOpOf(this.#reader, command.op)?.action;
-      if (action?.kind === "persist") this.#extents(action.inode, (file) => this.#uploaded(file));
+      if (action?.kind === "persist") this.#extents(action.inode, rangesOfAll);
     } else if (command.kind === "closeSession") {
       this.#session(command.session);
     } else if (command.kind === "updateMount") {
@@ -183,15 +176,6 @@ class RangeCollector {
     this.#extents(inode, () =>
       from === undefined ? [] : [clearingStep({ inode, generation, from })],
     );
-  }
-
-  /**
-   * Returns the ranges needed to record a finished upload. None are needed for the first upload of
-   * a file with a single extent, which is read by key (see `allExtentRows`).
-   */
-  #uploaded(file: Inode): readonly ScanRange[] {
-    const isPlain = !this.#areExtentsTouched && (file.source ?? file.pendingRestore) === undefined;
-    return isPlain && soleExtentRows(this.#reader, file) !== undefined ? none : rangesOfAll(file);
   }
 
   #extents(id: InodeId, partOf: (inode: Inode) => readonly ScanRange[]): void {
@@ -238,13 +222,9 @@ class RangeCollector {
  * delete in one command.
  */
 function rangesOfAll(inode: Inode): readonly ScanRange[] {
-  return isClearedAtOnce(inode) ? [extentRange(inode)] : [];
-}
-
-/** Returns true for common commands that are known not to change any other file's extents. */
-function keepsExtents(command: Command): boolean {
-  if (command.kind === "create") return command.fileKind === "directory";
-  return ["ufsDone", "ufsAttempt", "createFile", "unlink"].includes(command.kind);
+  if (!isClearedAtOnce(inode)) return [];
+  const { from, to } = extentRange(inode);
+  return [inode.extentCount === 1 ? { from, to, soleKey: extentKey(inode, 0) } : { from, to }];
 }
 
 function blockSizeOf(commands: readonly Command[], reader: PointReader): number {

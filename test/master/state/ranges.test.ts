@@ -49,6 +49,13 @@ describe("prefetching for an entry", () => {
     return rangesOf({ ...times, requests: [request([command])] }, machine.state);
   };
 
+  it("loads the range of an uploaded file even if a point read can fill it", () => {
+    machine.write("/a", 10, { holders: [worker], session });
+    const op = machine.pending().at(-1)!.id;
+    const [range] = rangesFor({ kind: "ufsDone", op, fingerprint: "f", error: undefined });
+    assert.ok(range?.soleKey !== undefined && machine.state.get(range.soleKey) !== undefined);
+  });
+
   it("loads nothing for a commit whose extents overlap", () => {
     const file = machine.write("/a", 250, { holders: [worker], session });
     const extents = Array.from({ length: 100 }, () => extentsOver(file.writeId, 0, 250)).flat();

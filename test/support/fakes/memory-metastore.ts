@@ -125,6 +125,10 @@ export class MemoryMetastore implements Metastore {
 
   async load(ranges: readonly ScanRange[]): Promise<void> {
     this.#loaded.push(...ranges.map((range) => ({ range, deleted: 0 })));
+    for (const range of ranges) {
+      if (range.soleKey === undefined || !this.#values.has(range.soleKey)) continue;
+      assert.equal(this.scan(range).length, 1, "the range has more rows than its sole key");
+    }
   }
 
   release(ranges: readonly ScanRange[]): void {

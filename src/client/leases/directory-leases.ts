@@ -96,6 +96,12 @@ export class DirectoryLeases {
     return listing.entries.get(name)?.inode ?? "absent";
   }
 
+  /** Waits briefly if a running prefetch will supply the missing attributes of this name. */
+  untilPrefetched(directory: InodeId, name: string): Promise<void> | undefined {
+    const entry = this.#holder.listings.of(directory)?.entries.get(name);
+    return entry?.state === "unknown" ? entry.untilPrefetched?.() : undefined;
+  }
+
   /**
    * Returns an inode's cached status, without this client's uncommitted changes. Some fields can
    * change without the directory lease being recalled, so they may be outdated.
@@ -153,6 +159,8 @@ export class DirectoryLeases {
    * `layouts`. Returns undefined if the open must go to the masters.
    */
   async open(inode: InodeId, layouts: Layouts): Promise<FileStatus | undefined> {
+    const prefetch = this.#holder.listings.covered(inode)?.untilPrefetched?.();
+    if (prefetch !== undefined) await prefetch;
     const opened = this.#open(inode, layouts);
     if (opened !== "missing") return opened;
     const { listings, demand } = this.#holder;

@@ -107,6 +107,8 @@ export class PageLoader {
     const { masters, session, cache, clock, config } = this.#options;
     const { table, listings, ownChanges, demand } = this.#holder;
     let listing = listings.of(directory);
+    // A large directory cannot be leased until it has been loaded from the UFS, which this starts.
+    const wasUnloaded = cache.status(directory)?.loaded === false;
     const holder = await session.ensure();
     const requestedAtMs = clock.monotonicMs();
     const page = await masters.call(
@@ -120,8 +122,9 @@ export class PageLoader {
       const isGranted = page.lease !== undefined && table.onGrant(page.lease, requestedAtMs);
       if (!isGranted || !this.isHeld(directory, request.lease)) {
         const isShared = isGranted && this.isHeld(directory, "shared");
+        const isBrief = listings.of(directory) !== undefined || wasUnloaded;
         if (isShared) demand.refuse(directory, request.lease);
-        else demand.refuse(directory, "shared", listings.of(directory) && renewAgainMs);
+        else demand.refuse(directory, "shared", isBrief ? renewAgainMs : undefined);
       }
       if (!isGranted) return false;
       listing = listings.of(directory) ?? listings.begin(page.status!, position);

@@ -7,7 +7,8 @@
  * Invariants
  * 1. Prefetched data is keyed by inode, write id and size, so it cannot be mistaken for another
  *    version. Opening a file still selects the version and checks permissions.
- * 2. A read never waits for a prefetch, and never fails because of one.
+ * 2. A read never fails because of a prefetch. It waits only for a load of its own file from the
+ *    UFS, and the readers of one part share a timeout of `maxWaitMs`.
  */
 import pMap from "p-map";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
@@ -34,6 +35,11 @@ import type { Logger } from "../../lib/logger.ts";
  */
 const loadsAtOnce = 2;
 const fetchesAtOnce = 8;
+/** Prefetching fewer files takes more requests than reading them on demand. */
+const minFiles = 4;
+const maxWaitMs = 2000;
+/** With a longer queue, a load is unlikely to end within `maxWaitMs`. */
+const maxAwaitedParts = 32;
 /** Queued work is dropped once no small file has been read for this long. */
 const abandonMs = 5000;
 /**
@@ -137,12 +143,38 @@ export class Prefetcher {
     return this.#isActive && !this.#scans.get(listing)!.wasRead(name);
   }
 
-  async #prefetch(listing: Listing, { after, names }: Part, mayCache: boolean): Promise<void> {
-    const { directory, entries } = listing;
-    const { loading, listings } = this.#options.leaseHolder;
-    const missing = await this.#gather(names.flatMap((name) => entries.get(name) ?? []));
+  async #prefetch(listing: Listing, part: Part, mayCache: boolean): Promise<void> {
+    const entries = part.names.flatMap((name) => listing.entries.get(name) ?? []);
+    if (entries.filter((entry) => this.#isWanted(entry)).length < minFiles) return;
+    const missing = (await this.#gather(entries)).filter((entry) => this.#isWanted(entry));
     if (missing.length === 0 || !mayCache) return;
-    if (!(await this.#loads.run(() => this.#load(directory, missing)))) return;
+    await this.#announce(missing, this.#loadAndGather(listing, part, missing));
+  }
+
+  /** Lets readers of these files wait for `work` instead of repeating it one file at a time. */
+  async #announce(entries: readonly Entry[], work: Promise<void>): Promise<void> {
+    let waiting: Promise<void> | undefined;
+    const wait = async () => {
+      if (this.runningParts > maxAwaitedParts) return;
+      await (waiting ??= new Promise((resolve) => {
+        const cancel = this.#options.clock.after(maxWaitMs, resolve);
+        void work.then(cancel, cancel).then(resolve);
+      }));
+    };
+    for (const entry of entries) entry.untilPrefetched = wait;
+    try {
+      await work;
+    } finally {
+      for (const entry of entries) entry.untilPrefetched = undefined;
+    }
+  }
+
+  async #loadAndGather(listing: Listing, { after, names }: Part, entries: Entry[]): Promise<void> {
+    const { directory } = listing;
+    const { loading, listings } = this.#options.leaseHolder;
+    if (!(await this.#loads.run(() => this.#load(directory, entries)))) return;
+    const missing = await this.#gather(entries);
+    if (missing.length === 0) return;
     // List the files again, to get their attributes and locations now that they are cached.
     while (loading.has(directory)) await loading.get(directory);
     if (!this.#isActive || listings.of(directory) !== listing) return;

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { DirectoryLeases } from "../../../src/client/leases/directory-leases.ts";
 import { LeaseHolder } from "../../../src/client/leases/holder.ts";
 import { type InodeId, positionOf, type SessionId } from "../../../src/lib/ids.ts";
@@ -11,21 +12,31 @@ import { ManualClock } from "../../support/manual-clock.ts";
 describe("a directory that its lease holder has created", () => {
   const [session, directory] = [1 as SessionId, 2 as InodeId];
   const unused = () => assert.fail("expected no request");
+  let clock: ManualClock;
+  let released: InodeId[];
   let holder: LeaseHolder;
   let leases: DirectoryLeases;
 
-  beforeEach(() => {
-    const clock = new ManualClock();
+  beforeEach(() => start(100_000));
+
+  function start(capacity: number): void {
+    clock = new ManualClock();
+    released = [];
+    const mutate = async ([command]: readonly ClientCommand[]) => {
+      assert.ok(command?.kind === "releaseDirectories");
+      released.push(...command.leases.flatMap((each) => (each.keepsShared ? [] : each.directory)));
+      return {} as never;
+    };
     const parts = {
       clock,
       masters: { call: unused },
-      session: { current: session, mutate: unused },
+      session: { current: session, mutate },
     };
-    holder = new LeaseHolder({ ...parts, capacity: 100_000 });
+    holder = new LeaseHolder({ ...parts, capacity });
     holder.onConfirmed(clock.monotonicMs());
     const config = { client: { prefetchBytes: 0 } };
     leases = new DirectoryLeases({ ...parts, config } as never, holder, undefined);
-  });
+  }
 
   /** Delivers the response to a create. The inode id is also its name and its log index. */
   function created(parent: number, status: FileStatus, leases: LeaseGrant[] = []): void {
@@ -38,9 +49,9 @@ describe("a directory that its lease holder has created", () => {
     );
   }
 
-  function mkdir(): void {
-    const grant = { directory, id: positionOf(directory, 0), index: 2, mode: "exclusive" };
-    created(1, { ...statusOfFile(directory), kind: "directory" }, [grant as LeaseGrant]);
+  function mkdir(inode = directory): void {
+    const grant = { directory: inode, id: positionOf(inode, 0), index: inode, mode: "exclusive" };
+    created(1, { ...statusOfFile(inode), kind: "directory" }, [grant as LeaseGrant]);
   }
 
   it("is not taken for empty if a create in it has overtaken the mkdir's response", () => {
@@ -48,6 +59,27 @@ describe("a directory that its lease holder has created", () => {
     mkdir();
     assert.notEqual(leases.child(directory, "3"), "absent");
   });
+
+  for (const [capacity, isEvicted] of [[21, true], [100, false]] as const) {
+    it(`is ${isEvicted ? "evicted from a full" : "kept in a roomy"} cache when idle`, async () => {
+      start(capacity);
+      const busy = 20 as InodeId;
+      for (const parent of [directory, busy]) {
+        mkdir(parent);
+        for (let i = 1; i <= 10; i++) created(parent, statusOfFile(parent + i));
+      }
+      for (let seconds = 0; seconds < 30; seconds++) {
+        assert.equal(leases.child(busy, "21"), 21);
+        clock.advance(1000);
+        holder.onConfirmed(clock.monotonicMs());
+        await nextTurn();
+      }
+      assert.deepEqual(released, isEvicted ? [directory] : []);
+      assert.equal(holder.listings.size, isEvicted ? 10 : 20);
+      assert.equal(leases.child(directory, "3"), isEvicted ? undefined : 3);
+      assert.equal(leases.status(3 as InodeId) === undefined, isEvicted);
+    });
+  }
 
   it("is rarely sorted when it is large and each new file is read back", async () => {
     mkdir();

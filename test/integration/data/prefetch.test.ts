@@ -76,14 +76,20 @@ describe("Prefetching of small files", function () {
     }
   }
 
-  /** Connects a reader that leases the directory, reads `first` and waits for the prefetch. */
-  async function begin(settings: Partial<Config["client"]> = {}, first = leading): Promise<void> {
+  /** Connects a reader that leases the directory. */
+  async function connect(settings: Partial<Config["client"]> = {}): Promise<void> {
     const config = { ...cluster.config, client: { ...cluster.config.client, ...settings } };
     reader = await WeirClient.connect({ config, logger, name: "reader", leases: true });
     const { inode } = await reader.stat(root);
-    const { leases, prefetcher } = reader.inodes;
+    const { leases } = reader.inodes;
     await eventually("a lease", async () => (await leases!.acquire(inode, "shared")) || undefined);
+  }
+
+  /** Connects a reader, reads `first` and waits for the prefetch. */
+  async function begin(settings: Partial<Config["client"]> = {}, first = leading): Promise<void> {
+    await connect(settings);
     await read(first);
+    const { prefetcher } = reader.inodes;
     await eventually("the prefetch", () => prefetcher!.runningParts === 0 || undefined);
   }
 
@@ -125,6 +131,23 @@ describe("Prefetching of small files", function () {
     assert.ok(prefetcher.has(layout));
     assert.equal(await prefetcher.read(layout, Buffer.alloc(10), 1000), undefined);
     assert.ok(!prefetcher.has(layout));
+  });
+
+  it("makes a reader wait for its batch, but not for one that is stuck", async () => {
+    let resume: ((passes: boolean) => void) | undefined;
+    tap.beforeCall = async ({ method, path }) =>
+      method !== "GET" || !path.endsWith(`${root}/f59`) || new Promise((go) => (resume = go));
+    await connect();
+    await read(leading);
+    await eventually("the last GET", () => resume);
+    try {
+      const { inode } = await reader.stat(root);
+      assert.ok(reader.inodes.leases!.untilPrefetched(inode, "f50") !== undefined);
+      await read(others.slice(0, -1));
+      assert.equal(reader.inodes.prefetcher!.runningParts, 1);
+    } finally {
+      resume!(true);
+    }
   });
 
   it("is not started by two files", async () => {

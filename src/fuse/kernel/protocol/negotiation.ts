@@ -12,7 +12,6 @@ const features =
   // ACL.
   initFlag.dontMask |
   initFlag.readdirplus |
-  initFlag.readdirplusAuto |
   initFlag.asyncDirect |
   initFlag.parallelDirectories |
   // Make the kernel enforce POSIX ACLs, so that its permission checks agree with the masters'.
@@ -31,6 +30,8 @@ const features =
  * - FUSE_WRITEBACK_CACHE would hide other clients' appends.
  * - FUSE_AUTO_INVAL_DATA would drop cached pages after this mount's own writes.
  * - FUSE_EXPORT_SUPPORT would require us to support lookups of "..".
+ * - FUSE_READDIRPLUS_AUTO would cost one LOOKUP per entry if a program lists a large directory
+ *   before it stats the entries.
  */
 
 /**

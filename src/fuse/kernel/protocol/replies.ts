@@ -166,7 +166,8 @@ export class DirectoryReply {
 
   /** Passing `lifetimes` selects READDIRPLUS, which includes attributes. */
   constructor(size: number, lifetimes: Lifetimes | undefined) {
-    this.#reply = allocateReply(size);
+    // The kernel offers far more space than most replies use, so `add` zeroes only its entry.
+    this.#reply = Buffer.allocUnsafe(outHeader.bytes + size);
     this.#lifetimes = lifetimes;
   }
 
@@ -187,6 +188,7 @@ export class DirectoryReply {
     const plusBytes = this.#lifetimes === undefined ? 0 : output.entry.bytes;
     const size = Math.ceil((plusBytes + output.dirent.bytes + name.length) / 8) * 8;
     if (this.#length + size > this.#reply.length) return false;
+    this.#reply.fill(0, this.#length, this.#length + size);
     if (this.#lifetimes !== undefined && status !== undefined) {
       writeEntry(this.#reply, this.#length, status, this.#lifetimes);
     }

@@ -151,7 +151,6 @@ export const initFlag = {
   dontMask: 1 << 6,
   flockLocks: 1 << 10,
   readdirplus: 1 << 13,
-  readdirplusAuto: 1 << 14,
   asyncDirect: 1 << 15,
   parallelDirectories: 1 << 18,
   posixAcl: 1 << 20,

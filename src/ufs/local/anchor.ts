@@ -14,7 +14,7 @@ import { WeirError } from "../../lib/errors.ts";
 const O_PATH = 0o10000000;
 const { constants } = fs;
 const directoryFlags = O_PATH | constants.O_DIRECTORY | constants.O_NOFOLLOW;
-const [openDescriptor, closeDescriptor] = [promisify(fs.open), promisify(fs.close)];
+const openDescriptor = promisify(fs.open);
 const hasDescriptorPaths = process.platform === "linux";
 
 export interface Anchor {
@@ -41,7 +41,8 @@ export async function openAnchor(root: string, path: string, operation: string):
   return {
     self: Buffer.from(self),
     child: (name) => Buffer.from(`${self}/${name}`, "latin1"),
-    close: () => closeDescriptor(fd),
+    // Closing an O_PATH descriptor does no I/O, so it needs no thread.
+    close: async () => fs.closeSync(fd),
   };
 }
 

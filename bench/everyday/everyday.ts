@@ -90,6 +90,7 @@ async function coldEpoch(directory: string): Promise<Figure[]> {
   const options = { endpoint, accessKey, secretKey };
   const Bucket = `weir-bench-everyday-${process.pid}`;
   const sdk = await clientOf(library, options, `s3://${Bucket}`);
+  await sdk.send(new library.CreateBucketCommand({ Bucket }));
   try {
     await uploadDataset(sdk, Bucket, join(directory, "dataset"));
     const flags: string[] = [];
@@ -113,13 +114,20 @@ async function coldEpoch(directory: string): Promise<Figure[]> {
     }
     return figures;
   } finally {
-    sdk.destroy();
+    await removeBucket(sdk, Bucket).finally(() => sdk.destroy());
   }
+}
+
+async function removeBucket(sdk: library.S3Client, Bucket: string): Promise<void> {
+  for await (const page of library.paginateListObjectsV2({ client: sdk }, { Bucket })) {
+    const Objects = page.Contents?.map(({ Key }) => ({ Key }));
+    if (Objects) await sdk.send(new library.DeleteObjectsCommand({ Bucket, Delete: { Objects } }));
+  }
+  await sdk.send(new library.DeleteBucketCommand({ Bucket }));
 }
 
 async function uploadDataset(sdk: library.S3Client, Bucket: string, scratch: string) {
   await runWorkload("dataset", scratch);
-  await sdk.send(new library.CreateBucketCommand({ Bucket }));
   const keys = (await readdir(scratch, { recursive: true })).filter((key) => key.endsWith(".jpg"));
   const put = async (Key: string) => {
     const Body = await readFile(join(scratch, Key));

@@ -146,6 +146,7 @@ describe("Prefetching of small files", function () {
       await read(others.slice(0, -1));
       assert.equal(reader.inodes.prefetcher!.runningParts, 1);
     } finally {
+      tap.beforeCall = () => Promise.resolve(true);
       resume!(true);
     }
   });

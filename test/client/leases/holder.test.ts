@@ -60,7 +60,10 @@ describe("a directory that its lease holder has created", () => {
     assert.notEqual(leases.child(directory, "3"), "absent");
   });
 
-  for (const [capacity, isEvicted] of [[21, true], [100, false]] as const) {
+  for (const [capacity, isEvicted] of [
+    [21, true],
+    [100, false],
+  ] as const) {
     it(`is ${isEvicted ? "evicted from a full" : "kept in a roomy"} cache when idle`, async () => {
       start(capacity);
       const busy = 20 as InodeId;

@@ -6,6 +6,7 @@
 import { randomUUID } from "node:crypto";
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
+import { setFlagsFromString } from "node:v8";
 import { WeirClient } from "../client/client.ts";
 import { DeferredFiles } from "../client/deferred/deferred-files.ts";
 import type { SessionTicket } from "../client/session.ts";
@@ -30,6 +31,9 @@ import { masterApi } from "../rpc/protocol/master-api.ts";
 const operation = "Cannot run the mount";
 
 async function main(): Promise<void> {
+  // By default V8 lets the heap reach four times its live size, which exceeds 1 GiB once the
+  // entries of 300,000 files are cached.
+  setFlagsFromString("--heap-growing-percent=80");
   const { values } = parseArgs({
     options: {
       config: { type: "string" },

@@ -50,7 +50,12 @@ describe("a directory that its lease holder has created", () => {
   }
 
   function mkdir(inode = directory): void {
-    const grant = { directory: inode, id: positionOf(inode, 0), index: inode, mode: "exclusive" };
+    const grant = {
+      directory: inode,
+      id: positionOf(inode, 0),
+      index: Number(inode),
+      mode: "exclusive",
+    };
     created(1, { ...statusOfFile(inode), kind: "directory" }, [grant as LeaseGrant]);
   }
 

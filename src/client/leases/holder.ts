@@ -76,7 +76,7 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
     });
   }
 
-  /** Returns whether it is useful to lease the directory and to cache `count` more names. */
+  /** Returns whether leases are usable now, with capacity for this one and `count` more names. */
   mayLoad(directory: InodeId | undefined, count: number): boolean {
     if (!this.#isLive || this.#inDoubt !== undefined) return false;
     if (this.listings.size + count > this.#options.capacity) return false;

@@ -86,8 +86,8 @@ export class Driver {
   /** Tracks the size of applied entries against `retainedBytes`. */
   readonly #weight: LogSize;
   /**
-   * Tracks the size of applied entries against the larger limit that applies while a follower is
-   * catching up from a snapshot.
+   * Tracks the size of applied entries against `heldFactor * retainedBytes`. Above that size, the
+   * log is compacted even if a follower that is installing a snapshot still needs the entries.
    */
   readonly #heldWeight: LogSize;
   #inbox: Message[] = [];

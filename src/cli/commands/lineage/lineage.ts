@@ -148,7 +148,7 @@ export function registerLineage(program: Command, context: CliContext): void {
   ])
     .option(
       "--cascade",
-      "Persist the job's outputs first. If an output was deleted or never produced, also remove the jobs that depend on it",
+      "Remove the job even if recovery still needs it: persist its outputs, and remove the jobs that read its deleted or unproduced outputs",
     )
     .action((id: string, options: CommonOptions & { readonly cascade?: true }) =>
       withClient(context, options, async (client, output) => {

@@ -682,7 +682,7 @@ export const lineage = struct({
    * Whether the job has run successfully, so that the sizes and hashes of its outputs are known.
    */
   committed: boolean,
-  /** Ended attempts, oldest first, at most 8. */
+  /** The history of the last eight finished attempts, oldest first. */
   attempts: list(lineageAttempt),
   failures: unsigned(),
 });

@@ -97,7 +97,7 @@ export { rangesOf } from "./ranges.ts";
 import { finishStaging, forgetStaging, startStaging } from "./writeback/staging.ts";
 import { addressedInodes, hiddenReason, isHidden } from "./access/visibility.ts";
 import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
-import { markContended, recallsFor } from "./directory-leases/claims.ts";
+import { endTreeContention, markContended, recallsFor } from "./directory-leases/claims.ts";
 import {
   acquireDirectories,
   endDirectoryLeases,
@@ -251,6 +251,7 @@ function executeUnlessLeased(
   const claims = tracker.finish(results);
   const recalls = recallsFor(scope.state, claims, request.session);
   if (recalls.length === 0) {
+    endTreeContention(scope.state, claims);
     savepoint.commit();
     return results;
   }

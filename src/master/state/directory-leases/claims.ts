@@ -104,14 +104,28 @@ function leasesBelow(
   });
 }
 
+const nameOf = ({ directory, isTree, against }: Claim) => `${directory} ${isTree} ${against}`;
+
 export function markContended({ state, clusterTimeMs }: Context, claims: readonly Claim[]): void {
-  const nameOf = ({ directory, isTree, against }: Claim) => `${directory} ${isTree} ${against}`;
   const untilMs = Math.min(clusterTimeMs + contendedMs, Number.MAX_SAFE_INTEGER);
   const added = new Map(claims.map((claim) => [nameOf(claim), { claim, untilMs }]));
   const kept = (state.read(contention, contentionKey) ?? []).filter(
     (each) => each.untilMs > clusterTimeMs && !added.has(nameOf(each.claim)),
   );
   state.write(contention, contentionKey, [...kept, ...added.values()].slice(-maxContended));
+}
+
+/**
+ * Allows exclusive leases again in the trees that a finished request had claimed. Otherwise one
+ * command such as `weir fs persist /` would slow down every writer for `contendedMs`.
+ */
+export function endTreeContention(state: Context["state"], claims: readonly Claim[]): void {
+  const ended = claims.filter(({ isTree, against }) => isTree && against === "exclusive");
+  if (ended.length === 0) return;
+  const names = new Set(ended.map(nameOf));
+  const recent = state.read(contention, contentionKey) ?? [];
+  const kept = recent.filter(({ claim }) => !names.has(nameOf(claim)));
+  if (kept.length < recent.length) state.write(contention, contentionKey, kept);
 }
 
 /**

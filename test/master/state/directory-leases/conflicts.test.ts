@@ -208,4 +208,13 @@ describe("directory leases in the state machine", () => {
     send({ kind: "resumeSession", keptDrafts: [] }, holder);
     assert.equal(held(), undefined);
   });
+
+  it("allow exclusive leases in a tree again once the blocked request has run", () => {
+    const lease = acquire("exclusive")!;
+    send(moveAncestor());
+    release(lease);
+    assert.equal(acquire("exclusive")?.isExclusive, false);
+    send(moveAncestor());
+    assert.equal(acquire("exclusive", {}, "/b/a/d")?.isExclusive, true);
+  });
 });

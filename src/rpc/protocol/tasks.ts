@@ -193,9 +193,17 @@ export const task = union({
     job,
     owner: jobOwner,
     /**
-     * The job's input files. If a layout covers only part of a file, the worker fetches the rest.
+     * The job's declared inputs. Only a file has a layout; if it is partial, the worker fetches the
+     * rest. The worker lists the files of a directory or glob with `jobInputs`.
      */
-    inputs: list(struct({ path: name, layout: fileLayout })),
+    inputs: list(
+      struct({
+        path: name,
+        layout: optional(fileLayout),
+        /** Default: "file". */
+        kind: appended(word("file", "directory", "glob")),
+      }),
+    ),
     outputs: list(lineageOutput),
     /**
      * Asks for the result of an attempt that an earlier leader started. Inputs are omitted. Fails

@@ -118,7 +118,7 @@ async function stageAll(
 ): Promise<void> {
   // Deduplicate by path. In a job with a mount point, an input that is listed twice has the same
   // path both times and must be written only once.
-  const left = new Map(places.map(({ path }, i) => [path, task.inputs[i]!.layout]));
+  const left = new Map(places.map(({ path }, i) => [path, task.inputs[i]!.layout!]));
   const lanes = Array.from({ length: stagingConcurrency }, async () => {
     for (const [path, layout] of left) {
       left.delete(path);

@@ -109,6 +109,8 @@ export interface JobOptions {
   readonly labels?: Readonly<Record<string, string>> | undefined;
   /** If false, outputs are persisted immediately and never recomputed. Default: true. */
   readonly deterministic?: boolean | undefined;
+  /** `lazy` leaves intermediate outputs unpersisted while recovery is fast. Default: `eager`. */
+  readonly checkpoint?: "eager" | "lazy" | undefined;
   /** Consecutive failed attempts before the job fails, 1 to 100. Default: `master.jobAttempts`. */
   readonly attempts?: number | undefined;
   /** CPU limit in thousandths of a core: 1500 is 1.5 cores. Default: no limit of its own. */

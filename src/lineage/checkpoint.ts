@@ -4,6 +4,9 @@
  * about to become unrecoverable, those needed to meet the limit, leaves of the graph, then widely
  * read outputs. Others are persisted only to free space.
  *
+ * That is the policy for lazy jobs. For eager jobs, spare bandwidth goes to all outputs, smallest
+ * first, because a job may be less deterministic than its author believes.
+ *
  * A new job starts only when its ancestors can be recomputed in half the limit (`mayRun`). If the
  * job itself takes less than the other half, its outputs meet the limit without a checkpoint.
  * Outputs of longer jobs, and ancestors of a deleted checkpoint, are persisted first.
@@ -178,6 +181,8 @@ export interface EdgeOptions extends Bound {
   readonly blocksEviction?: (id: LineageId) => boolean;
   /** Whether the outputs are old enough to persist. This skips short-lived files. */
   readonly isSettled: (id: LineageId) => boolean;
+  /** Whether to persist the settled outputs wherever they are in the graph. Default: false. */
+  readonly isEager?: (id: LineageId) => boolean;
 }
 
 /** The jobs that an `EdgeSurvey` chose to checkpoint, and the recovery times that it found. */
@@ -188,7 +193,8 @@ export interface EdgeChoice {
   readonly beyondBound: number;
   /**
    * Jobs to checkpoint, by priority: those about to become unrecoverable, those needed to meet the
-   * recovery time limit, those that block eviction, leaves of the graph, and widely read jobs.
+   * recovery time limit, those that block eviction, lazy jobs that are leaves or widely read, and
+   * eager jobs by size.
    */
   readonly next: readonly LineageId[];
   /** The first `needed` jobs of `next` must be checkpointed. The others are optional. */
@@ -208,6 +214,7 @@ export class EdgeSurvey {
   readonly #blockingEviction: LineageId[] = [];
   readonly #leaves: LineageId[] = [];
   readonly #hot: LineageId[] = [];
+  #eager: UnpersistedJob[] = [];
   /** Recovery times of the jobs that exceed the bound. */
   readonly #beyond = new Map<LineageId, number>();
   #longest: EdgeChoice["longest"];
@@ -265,7 +272,10 @@ export class EdgeSurvey {
     ) {
       this.#blockingEviction.push(job.id);
     }
-    if (job.bytes > 0 && isSettled(job.id)) {
+    if (!isSettled(job.id)) return visits;
+    if (this.#options.isEager?.(job.id) === true) {
+      if (this.#eager.push(job) >= 2 * maxChosen) this.#eager = smallest(this.#eager);
+    } else if (job.bytes > 0) {
       if (job.readers === 0 && this.#leaves.length < maxChosen) this.#leaves.push(job.id);
       if (job.readers > fewReaders && this.#hot.length < maxChosen) this.#hot.push(job.id);
     }
@@ -288,7 +298,8 @@ export class EdgeSurvey {
 
   #choice(): EdgeChoice {
     const needed = new Set([...this.#urgent, ...this.#forBound, ...this.#blockingEviction]);
-    const next = [...new Set([...needed, ...this.#leaves, ...this.#hot])];
+    const eager = smallest(this.#eager).map(({ id }) => id);
+    const next = [...new Set([...needed, ...this.#leaves, ...this.#hot, ...eager])];
     return {
       longest: this.#longest,
       beyondBound: this.#beyondBound,
@@ -296,4 +307,8 @@ export class EdgeSurvey {
       needed: needed.size,
     };
   }
+}
+
+function smallest(jobs: readonly UnpersistedJob[]): UnpersistedJob[] {
+  return jobs.toSorted((a, b) => a.bytes - b.bytes || a.id - b.id).slice(0, maxChosen);
 }

@@ -269,6 +269,7 @@ export class Checkpoints {
       isInTransit: (id) => all.get(id)?.isInTransit === true,
       isUrgent: (id) => hasFreeSlot(id) === true && this.#known.isUrgent(id),
       blocksEviction: (id) => isCrowded && hasFreeSlot(id) === true,
+      isEager: (id) => all.get(id)?.isEager === true,
       isSettled: (id) => {
         const madeAtMs = all.get(id)?.madeAtMs ?? 0;
         return hasFreeSlot(id) === true && madeAtMs + settleMs <= this.#options.clusterTimeMs();

@@ -27,6 +27,8 @@ export interface KnownJob extends UnpersistedJob {
   readonly mounts: readonly MountId[];
   /** True if recomputation is at risk, for example because an input was changed or removed. */
   readonly isUrgent: boolean;
+  /** False if the job was recorded with `checkpoint: lazy`. */
+  readonly isEager: boolean;
 }
 
 /** Describes a job, or returns undefined if all its outputs are persisted or no longer needed. */
@@ -74,7 +76,8 @@ export function unpersistedJobOf(reader: PointReader, id: LineageId): KnownJob |
   const parents = [...new Set(producers)];
   const inputs = record.inputs.map(({ inode, version }) => ({ inode, version }));
   const files = { inputs, deleted, mounts: [...mounts] };
-  return { id, parents, durationMs, madeAtMs, isUrgent, ...files, ...found };
+  const isEager = record.job.checkpoint !== "lazy";
+  return { id, parents, durationMs, madeAtMs, isUrgent, isEager, ...files, ...found };
 }
 
 /** Returns the job's outputs that can be persisted and are not yet queued for write-back. */

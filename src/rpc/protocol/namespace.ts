@@ -594,6 +594,11 @@ export const job = struct({
   labels: appended(textMap),
   /** If false, the outputs are persisted immediately and are never replaced by a rerun. */
   deterministic: appended(boolean),
+  /**
+   * `eager` (the default) eventually persists every output. `lazy` persists only the outputs that
+   * bound the recovery time, that no job reads, or that many jobs read.
+   */
+  checkpoint: appended(word("eager", "lazy")),
   /** Consecutive job failures before retries stop. Default: `master.jobAttempts`. */
   attempts: appended(unsigned()),
   /** CPU limit in thousandths of a core. Workers that cannot enforce it reject the job. */

@@ -18,11 +18,13 @@ const job: Job = { argv: ["make"], environment: {}, timeoutMs: 1000, captureStdo
 describe("checkpoints", () => {
   let fixture: LeaderFixture;
   let worker: WorkerId;
+  let checkpoint: Job["checkpoint"];
 
   beforeEach(() => {
     fixture = new LeaderFixture();
     worker = fixture.machine.worker("w");
     lostJobs = 0;
+    checkpoint = undefined;
   });
   afterEach(() => fixture.end());
 
@@ -73,7 +75,7 @@ describe("checkpoints", () => {
       return { path: input, inode, version };
     });
     const command = { kind: "recordLineage", inputs: from, outputs, job, uid: 0, gid: 0 } as const;
-    return machine.done(command).id as LineageId;
+    return machine.done({ ...command, job: { ...job, checkpoint } }).id as LineageId;
   }
 
   /** Records a nondeterministic job. */
@@ -85,11 +87,11 @@ describe("checkpoints", () => {
     return machine.done({ ...command, uid: 0, gid: 0 }).id as LineageId;
   }
 
-  function run(lineage: LineageId, path: string, durationMs = 3000): void {
+  function run(lineage: LineageId, path: string, durationMs = 3000, size = 100): void {
     const { machine } = fixture;
     const epoch = machine.done({ kind: "startAttempt", lineage, worker }).writeId!;
     const inode: InodeId = machine.at(path).id;
-    const outputs = [{ inode, size: 100, hash: "h", extents: extentsOver(epoch, 0, 100) }];
+    const outputs = [{ inode, size, hash: "h", extents: extentsOver(epoch, 0, size) }];
     machine.done({ kind: "commitAttempt", lineage, epoch, worker, outputs, durationMs });
   }
 
@@ -123,7 +125,22 @@ describe("checkpoints", () => {
     assert.equal(mayRun, true);
   });
 
-  it("persist settled leaves and stop tracking them", async () => {
+  it("eventually persist every output, smallest first", async () => {
+    run(record("/a"), "/a", 10, 100);
+    run(record("/b", "/a"), "/b", 10, 4);
+    run(record("/c", "/b"), "/c", 10, 50);
+    fixture.machine.clusterTimeMs += 40_000;
+    lead({ bytesPerSecond: 1 });
+    await pass(2000);
+    assert.deepEqual(persistence("/a", "/b", "/c"), ["none", "pending", "none"]);
+    await pass(10_000);
+    assert.deepEqual(persistence("/a", "/b", "/c"), ["none", "pending", "pending"]);
+    await pass(60_000);
+    assert.deepEqual(persistence("/a"), ["pending"]);
+  });
+
+  it("persist only the settled leaves of lazy jobs, and stop tracking them", async () => {
+    checkpoint = "lazy";
     const checkpoints = lead();
     make("/a");
     const last = make("/b", "/a");

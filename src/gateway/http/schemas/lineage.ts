@@ -12,6 +12,22 @@ import {
   totalBytes,
 } from "./fields.ts";
 
+export const jobReference = z.string().min(1).max(255).describe("The id or name of a job");
+export const jobParams = z.object({ id: jobReference });
+
+const codePath = z.string().max(4096).regex(/^\//).describe("Its path on the author's machine");
+export const codeFiles = z.array(z.object({ path: codePath, sha256: z.string() }));
+export const codeUploads = z
+  .array(
+    z.strictObject({
+      path: codePath,
+      content: z.base64(),
+      mode: z.int().min(0).max(0o777).optional(),
+    }),
+  )
+  .max(10_000)
+  .default([]);
+
 const settings = {
   argv: z.array(z.string()).describe("{in}, {out}, {in:N} and {out:N} stand for the files"),
   timeoutMs: count,

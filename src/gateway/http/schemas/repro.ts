@@ -1,0 +1,61 @@
+/** Schemas for finding stale jobs and bringing them up to date. */
+import * as z from "zod";
+import { apiPath } from "./common.ts";
+import { count, shownPath } from "./fields.ts";
+import { codeFiles, codeUploads, jobReference } from "./lineage.ts";
+
+/** `GET /lineage/status`: all jobs, or those that a path or job depends on */
+export const statusQuery = z.strictObject({
+  path: apiPath.optional(),
+  job: jobReference.optional(),
+});
+
+/** Body of `POST /lineage/status` and `POST /lineage/repro` */
+export const reproRequest = statusQuery.extend({
+  job: z.union([jobReference, z.int().min(1)]).optional(),
+  code: codeUploads.describe("Edited code files. Files that are not listed count as unchanged."),
+});
+export type ReproRequest = z.infer<typeof reproRequest>;
+
+const reason = z.object({
+  kind: z.enum(["new", "input", "code", "parameter", "output", "upstream"]),
+  message: z.string(),
+  path: z.string().optional().describe("The file that changed"),
+  job: count.optional().describe("The stale upstream job"),
+});
+
+const summary = {
+  id: count,
+  name: z.string().optional(),
+  path: shownPath.describe("Its first output"),
+  reasons: z.array(reason),
+};
+
+export const lineageStatus = z.object({
+  jobs: z
+    .array(
+      z.object({
+        ...summary,
+        stale: z.boolean(),
+        own: z.boolean().describe("False for another user's job, which `repro` does not run"),
+        parents: z.array(count).describe("The jobs that produce its inputs"),
+        code: codeFiles,
+      }),
+    )
+    .describe("In dependency order"),
+});
+export type LineageStatus = z.infer<typeof lineageStatus>;
+
+/** `POST /lineage/repro?waitMs=` */
+export const reproResult = z.object({
+  finished: z.boolean().describe("False if `waitMs` ran out; repeat the request to continue"),
+  steps: z.array(
+    z.object({
+      ...summary,
+      result: z
+        .enum(["ran", "unchanged", "skipped"])
+        .describe("`skipped`: the job is stale, but belongs to another user"),
+    }),
+  ),
+});
+export type ReproResult = z.infer<typeof reproResult>;

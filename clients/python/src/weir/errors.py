@@ -1,0 +1,69 @@
+"""Exceptions that are both a `WeirError` and the built-in exception that Python code expects."""
+
+import errno
+from functools import cache
+from typing import Any, Literal
+
+Outcome = Literal["notApplied", "unknown"]
+
+_ERRNO = {
+    "NotFound": errno.ENOENT,
+    "AlreadyExists": errno.EEXIST,
+    "NotDirectory": errno.ENOTDIR,
+    "IsDirectory": errno.EISDIR,
+    "NotEmpty": errno.ENOTEMPTY,
+    "PermissionDenied": errno.EACCES,
+    "Unauthenticated": errno.EACCES,
+    "NotPermitted": errno.EPERM,
+    "ReadOnly": errno.EROFS,
+    "InvalidArgument": errno.EINVAL,
+    "ConfigInvalid": errno.EINVAL,
+    "NameTooLong": errno.ENAMETOOLONG,
+    "TooManyLinks": errno.EMLINK,
+    "CrossMount": errno.EXDEV,
+    "NoSpace": errno.ENOSPC,
+    "DiskFull": errno.ENOSPC,
+    "QuotaExceeded": errno.EDQUOT,
+    "TooLarge": errno.E2BIG,
+    "FileTooLarge": errno.EFBIG,
+    "Busy": errno.EBUSY,
+    "LeaseConflict": errno.EBUSY,
+    "Conflict": errno.ESTALE,
+    "Stale": errno.ESTALE,
+    "VersionConflict": errno.ESTALE,
+    "NotSupported": errno.ENOTSUP,
+    "DeadlineExceeded": errno.ETIMEDOUT,
+    "Unavailable": errno.ECONNABORTED,
+}
+
+
+class WeirError(OSError):
+    """A failed operation.
+
+    `WeirError("NotFound", ...)` is also a `FileNotFoundError`, and so on for each errno that has
+    a built-in exception. An unreachable cluster raises a `ConnectionError`.
+
+    Attributes:
+        code: Weir's error code, such as "NotFound" or "JobFailed".
+        outcome: "unknown" if a change may have taken effect, otherwise "notApplied".
+    """
+
+    def __new__(cls, code: str, message: str, outcome: Outcome = "notApplied") -> "WeirError":
+        return OSError.__new__(_class_for(_ERRNO.get(code, errno.EIO)))
+
+    def __init__(self, code: str, message: str, outcome: Outcome = "notApplied") -> None:
+        super().__init__(_ERRNO.get(code, errno.EIO), message)
+        self.code = code
+        self.outcome = outcome
+
+    def __str__(self) -> str:
+        return str(self.strerror)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return WeirError, (self.code, self.strerror, self.outcome), self.__dict__
+
+
+@cache
+def _class_for(number: int) -> type[WeirError]:
+    builtin = type(OSError(number, ""))
+    return WeirError if builtin is OSError else type(builtin.__name__, (WeirError, builtin), {})

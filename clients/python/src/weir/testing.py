@@ -1,0 +1,107 @@
+"""A real, temporary cluster for tests and examples."""
+
+import os
+import shlex
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Self
+
+import yaml
+
+from weir.client import Client
+from weir.errors import WeirError
+
+_TIMEOUT_S = 120
+
+
+class EphemeralCluster:
+    """Runs `weir start --ephemeral` on free ports. Use it as a context manager.
+
+    The CLI is $WEIR_TEST_CLI (a command line), or else `weir` on the PATH.
+
+    Args:
+        fuse: Also mount the cluster, at `mount_point`.
+        settings: The contents of weir.yaml, such as `{"worker": {"blockSizeBytes": 2**20}}`.
+
+    Attributes:
+        home: The temporary directory in which the cluster runs.
+        config: The generated configuration file.
+        endpoint: The gateway's URL.
+        token: An admin's token.
+        client: A REST client with that token.
+        environment: The variables that select this cluster, for Python and the CLI.
+    """
+
+    def __init__(self, *, fuse: bool = False, settings: Mapping[str, Any] | None = None) -> None:
+        self.command = shlex.split(os.environ.get("WEIR_TEST_CLI") or "weir")
+        if shutil.which(self.command[0]) is None:
+            raise WeirError(
+                "ConfigInvalid",
+                f'Cannot start a cluster: "{self.command[0]}" is not on the PATH. Hint: set '
+                'WEIR_TEST_CLI="node REPOSITORY/dist/programs/cli/main.js"',
+            )
+        self.home = Path(tempfile.mkdtemp(prefix="weir-")).resolve()
+        self.config = self.home / ".weir" / "ephemeral" / "weir.yaml"
+        self.mount_point = self.home / "mnt" if fuse else None
+        (self.home / "weir.yaml").write_text(yaml.safe_dump(dict(settings or {})))
+        flags = ["--ephemeral", "--ports=auto", *([] if fuse else ["--no-fuse"])]
+        with open(self.home / "start.log", "wb") as log:
+            self._process = self.spawn("start", *flags, stdout=log, stderr=log)
+        try:
+            self.token = self._wait_for_token()
+            self.client = Client(token=self.token, config=self.config)
+            self.endpoint = self.client.settings.endpoints[0]
+        except BaseException:
+            self.stop()
+            raise
+        self.environment = {
+            "WEIR_CONFIG": str(self.config),
+            "WEIR_ENDPOINT": self.endpoint,
+            "WEIR_TOKEN": self.token,
+        }
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    def spawn(self, *arguments: str, **options: Any) -> "subprocess.Popen[str]":
+        """Starts `weir ARGUMENTS` as the cluster's owner. `options` are those of `Popen`."""
+        # Inherited WEIR_ variables could point at the data of a real cluster.
+        env = {name: value for name, value in os.environ.items() if not name.startswith("WEIR_")}
+        options = {"cwd": self.home, "env": env, "stdin": subprocess.DEVNULL, **options}
+        return subprocess.Popen([*self.command, *arguments], text=True, **options)
+
+    def cli(self, *arguments: str) -> str:
+        """Runs `weir ARGUMENTS` and returns its output. Raises `CalledProcessError`."""
+        with self.spawn(*arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+            output, errors = process.communicate()
+        if process.returncode != 0:
+            error = subprocess.CalledProcessError(process.returncode, process.args, output, errors)
+            error.add_note(errors)
+            raise error
+        return output
+
+    def stop(self) -> None:
+        """Stops the cluster and deletes its state."""
+        self._process.terminate()
+        self._process.wait(_TIMEOUT_S)
+        # Deleting through a leftover mount would delete files in the mounted UFS.
+        if self.home.exists() and not os.path.ismount(self.home / "mnt"):
+            shutil.rmtree(self.home)
+
+    def _wait_for_token(self) -> str:
+        """Waits for the owner's token, which `weir start` writes once the cluster is ready."""
+        file = self.config.with_name("owner-token")
+        deadline = time.monotonic() + _TIMEOUT_S
+        while not file.exists():
+            if self._process.poll() is not None or time.monotonic() > deadline:
+                log = (self.home / "start.log").read_text()
+                raise WeirError("Unavailable", f"Cannot start a cluster:\n{log}")
+            time.sleep(0.05)
+        return file.read_text()

@@ -1,0 +1,6 @@
+import pytest
+
+
+@pytest.fixture(scope="session")
+def weir_cluster_options():
+    return {"fuse": True}

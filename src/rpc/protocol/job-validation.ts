@@ -1,5 +1,9 @@
 /** Validates a job before it is recorded. Pure, because the state machine also calls it. */
+import { validateCode } from "./job-code.ts";
 import type { Job } from "./namespace.ts";
+
+/** PATH of jobs that do not set their own. */
+export const defaultJobPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 const maxLabels = 64;
 const maxAttempts = 100;
@@ -16,6 +20,7 @@ export function validateJob({
   shell,
   directory,
   mount,
+  code,
   labels,
   attempts,
   cpuMillis = minCpuMillis,
@@ -42,6 +47,8 @@ export function validateJob({
   if (memoryBytes < minMemoryBytes) {
     return `the job's memory limit is ${memoryBytes} bytes, expected 1 MiB or more`;
   }
+  const codeError = code && validateCode(code);
+  if (codeError !== undefined) return codeError;
   const keys = Object.keys(labels ?? {});
   if (keys.length > maxLabels)
     return `the job has ${keys.length} labels, expected at most ${maxLabels}`;

@@ -20,6 +20,7 @@ import {
 } from "../../lib/codec/schema.ts";
 import { modeChange } from "../posix/mode-change.ts";
 import { lineageId, inodeId, mountId, workerId, writeId } from "./ids.ts";
+import { jobCode } from "./job-code.ts";
 import { blockToken } from "../../security/block-tokens.ts";
 
 /** Linux's NAME_MAX. */
@@ -634,6 +635,8 @@ export const job = struct({
       ),
     }),
   ),
+  /** The working directory and the recorded version of the job's scripts. */
+  code: appended(jobCode),
 });
 export type Job = Infer<typeof job>;
 

@@ -75,6 +75,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   ttlClock: viewers,
   clusterMembers: viewers,
   lineageOf: viewers,
+  inputChanges: viewers,
   lineages: viewers,
   lineageGraph: viewers,
   jobStatuses: viewers,

@@ -45,6 +45,7 @@ import {
   type StateEvent,
   type TransactionalState,
 } from "./core/context.ts";
+import { dropInputs, expandInputs } from "./lineage/input-commands.ts";
 import { deleteDataPolicy, runDataPolicy, setDataPolicy } from "./policies/data-policies.ts";
 import { Depths } from "./namespace/depths.ts";
 import { clockKey } from "./core/keys.ts";
@@ -424,6 +425,8 @@ const leaderHandlers = {
   ufsConflict,
   ufsFailed,
   filesRemoved,
+  expandInputs,
+  dropInputs,
   startAttempt,
   commitAttempt,
   failAttempt,

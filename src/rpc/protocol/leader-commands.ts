@@ -16,6 +16,7 @@ import {
 import { objectVersion, ufsObstacle } from "./conflicts.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
 import { extent, fileKind, medium, timestamp } from "./namespace.ts";
+import { inputFile } from "./lineage-inputs.ts";
 import { storedToken } from "./users.ts";
 import { leaseMode, leaseRecall } from "./directory-leases.ts";
 
@@ -239,6 +240,18 @@ export const leaderCommands = {
   },
 
   // Lineage
+  /**
+   * Appends a page of files to a job's input manifest. Without `manifest`, replaces the manifest
+   * with a new one. Result: the manifest's `id`.
+   */
+  expandInputs: {
+    lineage: lineageId,
+    manifest: optional(unsigned()),
+    files: list(inputFile),
+    isLast: boolean,
+  },
+  /** Deletes one page of an input manifest that no job uses. */
+  dropInputs: { manifest: unsigned() },
   /**
    * Starts an attempt to run a job, unless one is running. The result's `writeId` identifies the
    * attempt and is passed as `epoch` to `commitAttempt` or `failAttempt`.

@@ -32,6 +32,7 @@ import { commandResult } from "./command-result.ts";
 import { leaseGrant, leaseMode, leaseRecall } from "./directory-leases.ts";
 import { fsckItem } from "./fsck-items.ts";
 import { blockFileId, inodeId as inode, sessionId as session, writeId } from "./ids.ts";
+import { inputChanges } from "./lineage-inputs.ts";
 import { jobStatus, lossImpact, recoveryInfo } from "./lineage-status.ts";
 import { fileLock } from "../posix/locks.ts";
 import { problem } from "./problems.ts";
@@ -607,6 +608,15 @@ export const masterApi = {
     "lineageOf",
     struct({ lineage: unsigned<LineageId>(), caller: optionalCaller }),
     struct({ appliedIndex, lineage: lineageInfo }),
+  ),
+  /**
+   * Compares the files that a job read with those that its inputs select now, by hash where it is
+   * known. Runs no jobs. Only the leader answers.
+   */
+  inputChanges: method(
+    "inputChanges",
+    struct({ lineage: unsigned<LineageId>(), caller: optionalCaller }),
+    inputChanges,
   ),
   lineages: method(
     "lineages",

@@ -662,7 +662,14 @@ export function ownsJob(user: Caller, owner: JobOwner): boolean {
 }
 
 /** A job's input file, with the version that it had when the job was recorded. */
-export const lineageInput = struct({ path: name, inode: inodeId, version: unsigned() });
+export const lineageInput = struct({
+  path: name,
+  /** For a directory or glob: the nearest directory that existed when the job was recorded. */
+  inode: inodeId,
+  version: unsigned(),
+  /** Absent for a file. A glob that matches a directory selects all files below it. */
+  kind: appended(word("directory", "glob")),
+});
 export type LineageInput = Infer<typeof lineageInput>;
 
 export const lineageOutput = struct({

@@ -465,6 +465,20 @@ export function workerUuidKey(uuid: string): string {
   return `uuid/${Buffer.from(uuid, "utf8").toString("latin1")}`;
 }
 
+/** Key of a page of a job's input manifest. Pages are numbered from 1. */
+export function inputPageKey(manifest: number, page: number): string {
+  return `inputpage/${id(manifest)}/${id(page)}`;
+}
+/** Key of the number of jobs that use an input manifest. */
+export function inputUsersKey(manifest: number): string {
+  return `inputusers/${id(manifest)}`;
+}
+/** Key of the number of pages that remain of an unused input manifest. */
+export function inputGarbageKey(manifest: number): string {
+  return `inputgc/${id(manifest)}`;
+}
+export const inputGarbageRange = prefixRange("inputgc/");
+
 export function lineageKey(lineage: LineageId): string {
   return `lineage/${id(lineage)}`;
 }

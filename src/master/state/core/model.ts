@@ -685,6 +685,18 @@ export const lineage = struct({
   /** The history of the last eight finished attempts, oldest first. */
   attempts: list(lineageAttempt),
   failures: unsigned(),
+  /** Describes the manifest of the files that directory and glob inputs select. */
+  expansion: appended(
+    struct({
+      /** The log position at which the manifest was begun. */
+      manifest: unsigned(),
+      pages: unsigned(),
+      files: unsigned(),
+      /** The jobs that produced the files. */
+      producers: list(unsigned<LineageId>()),
+      isComplete: boolean,
+    }),
+  ),
 });
 export type Lineage = Infer<typeof lineage>;
 

@@ -1,0 +1,238 @@
+/**
+ * Validates a job's inputs, records the files that they select, and counts each file's readers.
+ *
+ * Invariants
+ * 1. An inode's `readers` is the number of lineage records and manifest pages that list it.
+ * 2. A manifest is complete before an attempt starts, and does not change once the job has
+ *    committed.
+ * 3. Every input is persisted or is the output of an earlier job, so the graph is acyclic.
+ * 4. A manifest has either a reference count or, once no job uses it, a garbage row.
+ */
+import { compileGlob } from "../../../lib/glob.ts";
+import type { LineageId } from "../../../lib/ids.ts";
+import { permission } from "../../../rpc/posix/access.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import { inputPageFiles, splitGlob } from "../../../rpc/protocol/lineage-inputs.ts";
+import type { Caller, LineageInput } from "../../../rpc/protocol/namespace.ts";
+import { retireInode } from "../content/block-files.ts";
+import { type Context, patchInternal, refuse, requireInode } from "../core/context.ts";
+import { inputGarbageKey, inputPageKey, inputUsersKey, lineageKey } from "../core/keys.ts";
+import { count, type Lineage, lineage as lineageSchema } from "../core/model.ts";
+import { inodeOf, lineageOf, linksOf, may, mayReach } from "../core/queries.ts";
+import { fileInputsOf, hasTreeInputs, inputPage } from "./inputs.ts";
+
+/** Maximum number of jobs whose outputs one manifest lists. Their ids are in the record. */
+const maxProducers = 10_000;
+
+/** Validates the inputs of a new job, which the caller must be able to read, and retains them. */
+export function bindInputs(context: Context, inputs: readonly LineageInput[]): void {
+  for (const input of inputs) {
+    if (input.kind === undefined) {
+      requireAccess(context, input, permission.read, context.caller);
+      requireReproducible(context, input);
+    } else requireTree(context, input, context.caller);
+  }
+  countReader(context, fileInputsOf({ inputs }), 1);
+}
+
+/** Retains the inputs of `record` for a new job that copies its `inputs` and `expansion`. */
+export function shareInputs(context: Context, record: Lineage): void {
+  countReader(context, fileInputsOf(record), 1);
+  countUser(context, record.expansion, 1);
+}
+
+/** Releases the inputs of a deleted job. The leader releases a long manifest in further steps. */
+export function releaseInputs(context: Context, record: Lineage): void {
+  countReader(context, fileInputsOf(record), -1);
+  countUser(context, record.expansion, -1);
+}
+
+/** Replaces the inputs of an invalidated job. Returns the fields to store in its record. */
+export function rebindInputs(
+  context: Context,
+  id: LineageId,
+  record: Lineage,
+  inputs: readonly LineageInput[],
+): Pick<Lineage, "inputs" | "expansion"> {
+  if (inputs.length !== record.inputs.length) {
+    refuse(
+      "InvalidArgument",
+      `got ${inputs.length} inputs, but the job was recorded with ${record.inputs.length}`,
+    );
+  }
+  // Even when an admin sends the command, check the permissions of the job's owner, because the job
+  // will expose the new inputs to that user.
+  const reader = context.caller ?? callerOf(record);
+  const known = new Set(fileInputsOf(record).map(({ inode }) => inode));
+  const rebound = inputs.map((input) => {
+    if (input.kind === undefined) requireAccess(context, input, permission.read, reader);
+    else requireTree(context, input, reader);
+    const { lineageId, version } = requireInode(context, input.inode);
+    // A deleted input that the job already had is acceptable if another job can recompute it.
+    const isRecomputable = lineageId !== undefined && known.has(input.inode);
+    if (input.kind === undefined && !isRecomputable) requireReproducible(context, input);
+    requireEarlier(context, id, input);
+    // Take the version from the inode, because the client cannot look up a deleted input.
+    return { ...input, version };
+  });
+  countReader(context, fileInputsOf({ inputs }), 1);
+  releaseInputs(context, record);
+  return { inputs: rebound, expansion: undefined };
+}
+
+/** Returns the user whose permissions apply to a job's inputs, or undefined for an admin's job. */
+export function callerOf({ owner }: Pick<Lineage, "owner">): Caller | undefined {
+  return owner.isAdmin ? undefined : owner;
+}
+
+/** Fails with `Stale` unless all of the job's input files are known. */
+export function requireExpanded(record: Lineage): void {
+  if (hasTreeInputs(record) && record.expansion?.isComplete !== true) {
+    refuse("Stale", "the job's input directories have not been listed");
+  }
+}
+
+/** Appends a page to a job's input manifest, or begins a new manifest. Returns its `id`. */
+export function expandInputs(context: Context, command: CommandOf<"expandInputs">): CommandResult {
+  const { state } = context;
+  const { lineage: id, files, isLast } = command;
+  const record = lineageOf(state, id) ?? refuse("NotFound", `no lineage ${id} is recorded`);
+  if (record.committed || record.running !== undefined) refuse("Stale", "the job has started");
+  const isFirst = command.manifest === undefined;
+  const manifest: number = command.manifest ?? context.position;
+  const before = isFirst ? undefined : record.expansion;
+  if (!isFirst && (before?.manifest !== manifest || before.isComplete)) {
+    refuse("Stale", "the job's inputs were replaced while they were listed");
+  }
+  if (files.length > inputPageFiles) {
+    refuse("InvalidArgument", `a page has at most ${inputPageFiles} files`);
+  }
+  const producers = new Set(before?.producers);
+  for (const file of files) {
+    requireAccess(context, file, permission.read, callerOf(record));
+    requireReproducible(context, file);
+    requireEarlier(context, id, file);
+    const producer = inodeOf(state, file.inode)?.lineageId;
+    if (producer !== undefined) producers.add(producer);
+  }
+  if (producers.size > maxProducers) {
+    refuse("TooLarge", `the inputs are outputs of more than ${maxProducers} jobs`);
+  }
+  const expansion = {
+    manifest,
+    pages: (before?.pages ?? 0) + 1,
+    files: (before?.files ?? 0) + files.length,
+    producers: [...producers],
+    isComplete: isLast,
+  };
+  state.write(inputPage, inputPageKey(manifest, expansion.pages), files);
+  countReader(context, files, 1);
+  if (isFirst) {
+    countUser(context, expansion, 1);
+    countUser(context, record.expansion, -1);
+  }
+  state.write(lineageSchema, lineageKey(id), { ...record, expansion });
+  if (isLast) context.notes.events.push({ kind: "lineageChanged", lineage: id });
+  return { ok: true, id: manifest };
+}
+
+/** Deletes one page of a manifest that no job uses. */
+export function dropInputs(context: Context, { manifest }: CommandOf<"dropInputs">): CommandResult {
+  const pages = context.state.read(count, inputGarbageKey(manifest));
+  if (pages !== undefined) dropLastPage(context, { manifest, pages });
+  return { ok: true };
+}
+
+function countUser(context: Context, expansion: Lineage["expansion"], delta: 1 | -1): void {
+  if (expansion === undefined) return;
+  const key = inputUsersKey(expansion.manifest);
+  const users = (context.state.read(count, key) ?? 0) + delta;
+  if (users > 0) {
+    context.state.write(count, key, users);
+    return;
+  }
+  context.state.delete(key);
+  dropLastPage(context, expansion);
+}
+
+function dropLastPage(context: Context, { manifest, pages }: { manifest: number; pages: number }) {
+  const { state } = context;
+  countReader(context, state.read(inputPage, inputPageKey(manifest, pages)) ?? [], -1);
+  state.delete(inputPageKey(manifest, pages));
+  if (pages > 1) state.write(count, inputGarbageKey(manifest), pages - 1);
+  else state.delete(inputGarbageKey(manifest));
+}
+
+function countReader(context: Context, files: readonly LineageInput[], delta: 1 | -1): void {
+  for (const id of new Set(files.map(({ inode }) => inode))) {
+    const readers = (inodeOf(context.state, id)?.readers ?? 0) + delta;
+    if (readers < 0) continue;
+    patchInternal(context, id, { readers: readers === 0 ? undefined : readers });
+    if (readers === 0) retireInode(context, id);
+  }
+}
+
+/**
+ * Fails with `PermissionDenied` unless the caller has the `wanted` permissions on the inode and can
+ * reach it through at least one of its paths. The path check is skipped for an unlinked inode.
+ */
+export function requireAccess(
+  context: Context,
+  { inode, path }: Pick<LineageInput, "inode" | "path">,
+  wanted: number,
+  caller = context.caller,
+): void {
+  const { state } = context;
+  if (caller === undefined) return;
+  const links = linksOf(state, inode);
+  const hasPath = links.length === 0 || links.some((link) => mayReach(state, link, caller));
+  if (hasPath && may(state, caller, requireInode(context, inode), wanted)) return;
+  refuse("PermissionDenied", `user ${caller.uid} may not access "${path}"`);
+}
+
+/** Validates a directory or glob input. Its files are checked when the leader lists them. */
+function requireTree(context: Context, input: LineageInput, caller: Caller | undefined): void {
+  const { path } = input;
+  requireAccess(context, input, permission.read | permission.execute, caller);
+  if (requireInode(context, input.inode).kind !== "directory") {
+    refuse("NotDirectory", `input "${path}" is not a directory`);
+  }
+  if (!path.startsWith("/") || path.split("/").some((name) => name === "." || name === "..")) {
+    refuse("InvalidArgument", `input "${path}" must be an absolute path without "." or ".."`);
+  }
+  try {
+    if (input.kind === "glob") compileGlob(splitGlob(path).pattern);
+  } catch {
+    refuse("InvalidArgument", `input "${path}" is not a valid glob`);
+  }
+}
+
+/**
+ * Fails unless the input file still has the given version and would survive a cache loss, because
+ * it is in the UFS or a job can recompute it.
+ */
+function requireReproducible(context: Context, input: LineageInput): void {
+  const inode = requireInode(context, input.inode);
+  if (inode.kind !== "file") refuse("InvalidArgument", `input "${input.path}" is a ${inode.kind}`);
+  if (inode.nlink === 0) refuse("NotFound", `input "${input.path}" was removed`);
+  if (inode.version !== input.version) {
+    refuse(
+      "VersionConflict",
+      `input "${input.path}" has version ${inode.version}, expected ${input.version}`,
+    );
+  }
+  if (inode.persistence !== "persisted" && inode.lineageId === undefined) {
+    refuse(
+      "InvalidArgument",
+      `input "${input.path}" is neither persisted nor derived by a job; persist it first`,
+    );
+  }
+}
+
+/** Fails if the input is the output of a later job, which could create a cycle. */
+function requireEarlier(context: Context, id: LineageId, { inode, path }: LineageInput): void {
+  const producer = inodeOf(context.state, inode)?.lineageId;
+  if (producer === undefined || producer < id) return;
+  refuse("InvalidArgument", `input "${path}" is produced by a later job: record this job again`);
+}

@@ -1,0 +1,64 @@
+/**
+ * Queries on the files that a job reads. A file input is stored in the lineage record. The files
+ * that directory and glob inputs select are stored in the pages of an input manifest.
+ */
+import { list } from "../../../lib/codec/schema.ts";
+import type { LineageId } from "../../../lib/ids.ts";
+import { type InputFile, inputFile } from "../../../rpc/protocol/lineage-inputs.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { inputPageKey } from "../core/keys.ts";
+import type { Lineage } from "../core/model.ts";
+import { inodeOf, lineageOf } from "../core/queries.ts";
+
+/** `inputpage/<manifest>/<page>` */
+export const inputPage = list(inputFile);
+
+type Inputs = Pick<Lineage, "inputs" | "expansion">;
+
+/** Returns whether the job has directory or glob inputs. */
+export function hasTreeInputs({ inputs }: Inputs): boolean {
+  return inputs.some(({ kind }) => kind !== undefined);
+}
+
+/** Returns the inputs that were declared as single files. */
+export function fileInputsOf({ inputs }: Inputs): InputFile[] {
+  return inputs.flatMap(({ kind, path, inode, version }, input) =>
+    kind === undefined ? { input, path, inode, version } : [],
+  );
+}
+
+export function inputFileCount(record: Inputs): number {
+  return fileInputsOf(record).length + (record.expansion?.files ?? 0);
+}
+
+export function inputPageCount({ expansion }: Inputs): number {
+  return 1 + (expansion?.pages ?? 0);
+}
+
+/**
+ * Returns a page of the job's input files, which may be empty. Page 0 has the file inputs. A file
+ * that several inputs select is listed once for each.
+ */
+export function inputPageOf(
+  reader: PointReader,
+  record: Inputs,
+  page: number,
+): readonly InputFile[] {
+  if (page === 0) return fileInputsOf(record);
+  const { expansion } = record;
+  return (expansion && reader.read(inputPage, inputPageKey(expansion.manifest, page))) ?? [];
+}
+
+/** Yields all input files, reading one page at a time. */
+export function* inputFilesOf(reader: PointReader, record: Inputs): Generator<InputFile> {
+  for (let page = 0; page < inputPageCount(record); page++) {
+    yield* inputPageOf(reader, record, page);
+  }
+}
+
+/** Returns the jobs that produce the job's inputs, in ascending order. Reads no manifest pages. */
+export function producersOf(reader: PointReader, { inputs, expansion }: Inputs): LineageId[] {
+  const declared = inputs.flatMap(({ inode }) => inodeOf(reader, inode)?.lineageId ?? []);
+  const all = new Set([...declared, ...(expansion?.producers ?? [])]);
+  return [...all].filter((id) => lineageOf(reader, id) !== undefined).sort((a, b) => a - b);
+}

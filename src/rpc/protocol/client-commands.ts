@@ -365,10 +365,10 @@ export const clientCommands = {
   lowerHeight: { directory: inode, below: list(inode) },
 
   // Lineage
-  /** Records a job and atomically creates its missing outputs as empty files that it owns. */
+  /** Records a job and atomically creates empty placeholders for its outputs. */
   recordLineage: {
     inputs: list(lineageInput),
-    outputs: list(struct({ path: name, parent: inode, name })),
+    outputs: list(struct({ path: name, parent: inode, name, kind: appended(word("directory")) })),
     job,
     /**
      * The uid and gid that own the output files if the caller is an admin. For any other caller
@@ -376,6 +376,10 @@ export const clientCommands = {
      */
     uid: unsigned(),
     gid: unsigned(),
+    /** Default: the name of the replaced version. */
+    name: appended(text),
+    /** The version to update. Its outputs stay in place until the new version first commits. */
+    replaces: appended(lineageId),
   },
   /** Deletes a recorded job. Fails with `NotEmpty` if it is still needed to recompute a file. */
   deleteLineage: { lineage: lineageId },

@@ -12,6 +12,7 @@ import {
   text,
   textMap,
   unsigned,
+  word,
 } from "../../lib/codec/schema.ts";
 import { objectVersion, ufsObstacle } from "./conflicts.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
@@ -62,6 +63,9 @@ export const attemptOutput = struct({
    */
   staged: appended(text),
 });
+
+/** Directory outputs that contained only their job's files as of log index `index`. */
+const checkedTrees = appended(list(struct({ root: inode, index: unsigned() })));
 
 /** Maximum number of failures that one step reports individually. */
 export const maxFailures = 8;
@@ -257,6 +261,29 @@ export const leaderCommands = {
    * attempt and is passed as `epoch` to `commitAttempt` or `failAttempt`.
    */
   startAttempt: { lineage: lineageId, worker: workerId },
+  /**
+   * Creates hidden inodes for the entries of a declared output, starting at manifest index `from`.
+   * Paths are relative, and parents come first. For a file, `entries` is ignored. Idempotent.
+   */
+  stageOutputs: {
+    lineage: lineageId,
+    epoch: writeId,
+    output: unsigned(),
+    from: unsigned(),
+    entries: list(struct({ path: name, kind: word("file", "directory") })),
+  },
+  /** Sets the content of staged files, or restores files of a published directory. Idempotent. */
+  fillOutputs: {
+    lineage: lineageId,
+    epoch: writeId,
+    files: list(attemptOutput),
+    wanted: appended(unsigned()),
+  },
+  /** Publishes the differing outputs of rerun `epoch` in place of the recorded ones. */
+  acceptOutputs: { lineage: lineageId, epoch: writeId, checked: checkedTrees },
+  /** Does a bounded part of the background work on a directory output. */
+  stepOutputs: { root: inode },
+  /** Ends an attempt successfully. `outputs` has one element per declared output. */
   commitAttempt: {
     lineage: lineageId,
     epoch: writeId,
@@ -270,6 +297,7 @@ export const leaderCommands = {
     wanted: appended(unsigned()),
     /** The tail of the job's output, if it printed any. */
     log: appended(text),
+    checked: checkedTrees,
   },
   failAttempt: {
     lineage: lineageId,

@@ -678,8 +678,35 @@ export const lineageOutput = struct({
   /** Size in bytes and hex SHA-256 from the first committed attempt. Reruns must match. */
   size: optional(unsigned()),
   hash: optional(text),
+  /**
+   * Absent for a file. A directory's size and hash cover all its files, and its `inode` is an empty
+   * placeholder until the first attempt commits.
+   */
+  kind: appended(word("directory")),
+  /** Number of files in a computed directory. */
+  files: appended(unsigned()),
 });
 export type LineageOutput = Infer<typeof lineageOutput>;
+
+/** Unpublished outputs of attempt `epoch`, each with the index of the declared output. */
+export const stagedResult = struct({
+  epoch: writeId,
+  outputs: list(struct({ index: unsigned(), output: lineageOutput })),
+});
+export type StagedResult = Infer<typeof stagedResult>;
+
+/** The fields that relate a lineage to other versions of its job. */
+export const lineageVersionFields = {
+  /** Unique among the owner's jobs. */
+  name: appended(text),
+  /** The previous and the next version. The next one may be pending, and either may be gone. */
+  replaces: appended(lineageId),
+  replacedBy: appended(lineageId),
+  /** Another version has taken over. The record remains only while files depend on it. */
+  isSuperseded: appended(boolean),
+  /** The outputs of the last rerun that differed from the recorded ones. */
+  diverged: appended(stagedResult),
+};
 
 /** `recorded`: never ran; `done`: outputs are committed; `failed`: retries have stopped. */
 export const lineageState = word("recorded", "running", "done", "failed");
@@ -712,6 +739,9 @@ export const lineageInfo = struct({
   attempts: list(lineageAttempt),
   /** Failed attempts since the last success. The lineage fails at the attempt limit. */
   failures: unsigned(),
+  /** Whether the job has run successfully. */
+  committed: appended(boolean),
+  ...lineageVersionFields,
 });
 export type LineageInfo = Infer<typeof lineageInfo>;
 

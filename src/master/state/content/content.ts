@@ -181,9 +181,9 @@ export function keepForJobs(
  * Returns the inode fields that detach a file from the job that produced it. Job outputs are
  * MUST_CACHE only because they can be recomputed, so the write type is reset to the default.
  */
-export function withoutLineage(file: Inode): Pick<Inode, "lineageId" | "writeType"> {
+export function withoutLineage(file: Inode): Pick<Inode, "lineageId" | "part" | "writeType"> {
   const writeType = file.lineageId === undefined ? file.writeType : undefined;
-  return { lineageId: undefined, writeType };
+  return { lineageId: undefined, part: undefined, writeType };
 }
 
 /** Returns the UFS object that recorded jobs can still read after the file changes. */

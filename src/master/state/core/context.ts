@@ -20,6 +20,7 @@ import type { Request } from "../../../rpc/protocol/commands.ts";
 import type { Caller, FileKind, Timestamp } from "../../../rpc/protocol/namespace.ts";
 import type { PathPolicy } from "../../../rpc/protocol/path-policy.ts";
 import type { StateWriter } from "../../metastore/types.ts";
+import { trackPart } from "../lineage/output-rows.ts";
 import type { Depths } from "../namespace/depths.ts";
 import { immutableHint, isMarkedImmutable } from "../policies/immutable.ts";
 import {
@@ -261,6 +262,7 @@ export function patchKnown(context: Context, current: Inode, patch: Partial<Inod
   const changed = inode.with(current, patch);
   context.state.write(inode, inodeKey(changed.id), changed);
   context.notes.changes.inode(changed.id);
+  if (current.part !== undefined) trackPart(context, current, changed);
   if (
     changed.size !== current.size ||
     changed.persistence !== current.persistence ||
@@ -305,8 +307,10 @@ export function patchInternal(
     >
   >,
 ): void {
-  const changed = inode.with(inodeOf(context.state, id)!, patch);
+  const current = inodeOf(context.state, id)!;
+  const changed = inode.with(current, patch);
   context.state.write(inode, inodeKey(id), changed);
+  if (current.part !== undefined) trackPart(context, current, changed);
 }
 
 /** Updates the cluster-wide count of each kind of path policy after an inode's policy changed. */

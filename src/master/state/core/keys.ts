@@ -491,6 +491,30 @@ export function lineageRange(after: LineageId | undefined): KeyRange {
   return { from, to: prefixRange("lineage/").to };
 }
 
+export function jobVersionsKey(origin: LineageId): string {
+  return `jobVersions/${id(origin)}`;
+}
+/** Key that maps a job's name to its first version. No ordinary user records jobs as uid 0. */
+export function jobNameKey(owner: { uid: number; isAdmin: boolean }, name: string): string {
+  return `jobName/${id(owner.isAdmin ? 0 : owner.uid)}/${Buffer.from(name).toString("latin1")}`;
+}
+/** Marks a superseded lineage, which is deleted once no file depends on it. */
+export function supersededKey(lineage: LineageId): string {
+  return `superseded/${id(lineage)}`;
+}
+export const supersededRange = prefixRange("superseded/");
+
+export function outputTreeKey(root: InodeId): string {
+  return `outputTree/${id(root)}`;
+}
+export function outputEntryKey(root: InodeId, index: number): string {
+  return `outputEntry/${id(root)}/${id(index)}`;
+}
+export function outputWorkKey(root: InodeId): string {
+  return `outputWork/${id(root)}`;
+}
+export const outputWorkRange = prefixRange("outputWork/");
+
 export function writebackOpKey(mount: MountId, op: WritebackOpId): string {
   return `ufsop/${id(mount)}/${id(op)}`;
 }

@@ -40,11 +40,13 @@ import {
   lineageInput,
   lineageOutput,
   lineageState,
+  lineageVersionFields,
   medium,
   migration,
   mountLayer,
   persistence,
   stagedObject,
+  stagedResult,
   timestamp,
   treeFailure,
   treeOpState,
@@ -361,6 +363,10 @@ export const inode = struct({
    * namespace, and the directory that it is meant for.
    */
   unpublished: appended(struct({ session: sessionId, parent: unsigned<InodeId>() })),
+  /** The directory output to which the inode belongs, and its manifest index (none for a root). */
+  part: appended(struct({ root: inodeId, index: optional(unsigned()) })),
+  /** For a replaced directory output in the trash: the hidden UFS path to which it was moved. */
+  trashPath: appended(name),
 });
 export type Inode = Infer<typeof inode>;
 
@@ -697,6 +703,15 @@ export const lineage = struct({
       isComplete: boolean,
     }),
   ),
+  ...lineageVersionFields,
+  /** The job's first version, if this is a later one. */
+  origin: appended(unsigned<LineageId>()),
+  /** The directory entry that was declared for each output. */
+  places: appended(links),
+  /** A directory without a parent that holds the unpublished outputs, while there are any. */
+  hidden: appended(inodeId),
+  /** The outputs that the running attempt has staged so far. */
+  staged: appended(stagedResult),
 });
 export type Lineage = Infer<typeof lineage>;
 

@@ -371,6 +371,10 @@ export function ufsPathOfLink(reader: PointReader, link: Link): string | undefin
     const directory = inodeOf(reader, at);
     if (directory === undefined || at === trashInodeId) return undefined;
     if (directory.mountPoint) break;
+    if (directory.trashPath !== undefined) {
+      if (mountOf(reader, directory.mountId) === undefined) return undefined;
+      return [directory.trashPath, ...parts.reverse()].join("/");
+    }
     const up = primaryLinkOf(reader, at);
     if (up === undefined) return undefined;
     parts.push(up.name);
@@ -566,7 +570,9 @@ export function lineageInfoOf(id: LineageId, lineage: Lineage): LineageInfo {
           { ...running, durationMs: undefined, exitCode: undefined, error: undefined },
         ].slice(-8);
   const { inputs, outputs, job, owner, state, failures } = lineage;
-  return { id, inputs, outputs, job, owner, state, attempts, failures };
+  const { committed, name, replaces, replacedBy, isSuperseded, diverged } = lineage;
+  const version = { committed, name, replaces, replacedBy, isSuperseded, diverged };
+  return { id, inputs, outputs, job, owner, state, attempts, failures, ...version };
 }
 
 /**
@@ -591,8 +597,15 @@ export function hasFormer(
 }
 
 /** Returns whether the file is an output of a deterministic job. */
-export function canBeRecomputed(reader: PointReader, { lineageId }: Inode): boolean {
-  return lineageId !== undefined && lineageOf(reader, lineageId)?.job.deterministic !== false;
+export function canBeRecomputed(reader: PointReader, file: Inode): boolean {
+  const record = file.lineageId && lineageOf(reader, file.lineageId);
+  return record !== undefined && record.job.deterministic !== false && isProducedBy(record, file);
+}
+
+/** Returns whether the inode belongs to the job's recorded outputs, as opposed to staged ones. */
+export function isProducedBy({ outputs }: Lineage, { id, part, lineageId }: Inode): boolean {
+  const root = part?.root ?? id;
+  return lineageId !== undefined && outputs.some(({ inode }) => inode === root);
 }
 
 /** Returns whether a job output has no content, because it was never computed or was reclaimed. */

@@ -89,6 +89,15 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     return jobStatuses(inspection, ids, { viewer, limit: Math.min(limit, maxNodes) });
   });
 
+  server.handle(masterApi.inputChanges, async ({ lineage, caller }, { signal, principal }) => {
+    const viewer = viewerOf(principal, caller);
+    const { inputs } = await confirmedLeader(parts, signal);
+    infoOf(lineage, viewer);
+    const found = await inputs.changes(lineage, caller, signal);
+    const producers = found.producers.filter((id) => maySee(viewer, lineageOf(metastore, id)));
+    return { ...found, producers };
+  });
+
   server.handle(masterApi.recoveries, async ({ caller }, { signal, principal }) => {
     const { recovery } = await confirmedLeader(parts, signal);
     return { recoveries: recovery.history.list(viewerOf(principal, caller)) };

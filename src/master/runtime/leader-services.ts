@@ -20,6 +20,7 @@ import { reclaimEarly } from "../gc/early-reclaim.ts";
 import { fencedOps } from "../writeback/fence.ts";
 import { BlockFileCollector } from "../gc/block-file-gc.ts";
 import { Housekeeping } from "./housekeeping.ts";
+import { InputExpander } from "../lineage/inputs/expander.ts";
 import { isCapable, type JobHost } from "../lineage/job-scheduler.ts";
 import { Layouts } from "../reads/layouts.ts";
 import type { Leadership, LeaderTerm } from "./leadership.ts";
@@ -88,6 +89,7 @@ export class LeaderServices {
   readonly leases: LeaseRecalls;
   readonly layouts: Layouts;
   readonly checkpoints: Checkpoints;
+  readonly inputs: InputExpander;
   readonly recovery: RecoveryService;
   readonly writeback: WritebackQueue;
   readonly #writebackDelay: WritebackDelay;
@@ -148,6 +150,11 @@ export class LeaderServices {
       syncName: (directory, name, signal) => this.loader.syncName(directory, name, signal),
     });
     this.revalidation = new Revalidation({ ...shared, loader: this.loader, config: config.master });
+    this.inputs = new InputExpander({
+      ...shared,
+      ...{ loader: this.loader, attributes: this.attributes, leases: this.leases },
+      syncIntervalMs: config.master.syncIntervalMs,
+    });
     const layouts = new Layouts({
       ...shared,
       pendingRenames: (file) => moves.renamesOf(file.mountId),
@@ -192,6 +199,7 @@ export class LeaderServices {
           ({ id }) =>
             isCapable(registry.jobAbilities(id), needs) && registry.silentMs(id) < returnTimeoutMs,
         ),
+      expandInputs: (lineage, upstream) => this.inputs.expand(lineage, upstream),
       untilMayRun: (lineage) => this.checkpoints.untilMayRun(lineage),
       mayGetSpace: () => this.checkpoints.mayFreeSpace(),
       writeReplicasFor: (lineage, durationMs) =>

@@ -19,6 +19,8 @@ import {
   extentKey,
   inodeAtEnd,
   inodeKey,
+  inputGarbageKey,
+  inputPageKey,
   holderIndexKey,
   leaseRange,
   lockerRange,
@@ -31,7 +33,8 @@ import {
   wholeInode,
   writeIdOfBlockFile,
 } from "./core/keys.ts";
-import { clearing, type Link } from "./core/model.ts";
+import { clearing, count, type Link } from "./core/model.ts";
+import { inputPage } from "./lineage/inputs.ts";
 import { maxLeasesSeen } from "./mounts/commands.ts";
 import { blockFileOf, edgeOf, inodeOf } from "./core/queries.ts";
 import { blockFilesToReap } from "./namespace/reap-commands.ts";
@@ -77,6 +80,8 @@ export class PrefetchPlan {
     } else if (command.kind === "moveExtents") {
       const from = new Set(command.extents.map(({ writeId }) => writeId));
       for (const writeId of from) this.#blockFiles.push({ inode: command.inode, writeId });
+    } else if (command.kind === "expandInputs") {
+      for (const { inode } of command.files) this.#inodes.add(inode);
     } else if (command.kind === "touchAtimes") {
       for (const { inode } of command.reads) this.#inodes.add(inode);
     } else if (command.kind === "loadPage") {
@@ -165,6 +170,10 @@ export class PrefetchPlan {
           this.#blockFiles.push({ inode, writeId: writeIdOfBlockFile(rowKey) });
         }
       }
+    } else if (command.kind === "dropInputs") {
+      const last = state.read(count, inputGarbageKey(command.manifest)) ?? 0;
+      const files = state.read(inputPage, inputPageKey(command.manifest, last)) ?? [];
+      for (const { inode } of files) this.#inodes.add(inode);
     } else if (command.kind === "clearExtents") {
       const { inode, generation } = command;
       const from = state.read(clearing, clearingKey(inode, generation))?.from;

@@ -469,10 +469,6 @@ export function workerUuidKey(uuid: string): string {
 export function inputPageKey(manifest: number, page: number): string {
   return `inputpage/${id(manifest)}/${id(page)}`;
 }
-/** Key of the number of jobs that use an input manifest. */
-export function inputUsersKey(manifest: number): string {
-  return `inputusers/${id(manifest)}`;
-}
 /** Key of the number of pages that remain of an unused input manifest. */
 export function inputGarbageKey(manifest: number): string {
   return `inputgc/${id(manifest)}`;

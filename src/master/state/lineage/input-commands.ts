@@ -6,7 +6,7 @@
  * 2. A manifest is complete before an attempt starts, and does not change once the job has
  *    committed.
  * 3. Every input is persisted or is the output of an earlier job, so the graph is acyclic.
- * 4. A manifest has either a reference count or, once no job uses it, a garbage row.
+ * 4. A manifest belongs to one job, or has a garbage row until its last page is deleted.
  */
 import { compileGlob } from "../../../lib/glob.ts";
 import type { LineageId } from "../../../lib/ids.ts";
@@ -17,7 +17,7 @@ import { inputPageFiles, splitGlob } from "../../../rpc/protocol/lineage-inputs.
 import type { Caller, LineageInput } from "../../../rpc/protocol/namespace.ts";
 import { retireInode } from "../content/block-files.ts";
 import { type Context, patchInternal, refuse, requireInode } from "../core/context.ts";
-import { inputGarbageKey, inputPageKey, inputUsersKey, lineageKey } from "../core/keys.ts";
+import { inputGarbageKey, inputPageKey, lineageKey } from "../core/keys.ts";
 import { count, type Lineage, lineage as lineageSchema } from "../core/model.ts";
 import { inodeOf, lineageOf, linksOf, may, mayReach } from "../core/queries.ts";
 import { fileInputsOf, hasTreeInputs, inputPage } from "./inputs.ts";
@@ -36,16 +36,10 @@ export function bindInputs(context: Context, inputs: readonly LineageInput[]): v
   countReader(context, fileInputsOf({ inputs }), 1);
 }
 
-/** Retains the inputs of `record` for a new job that copies its `inputs` and `expansion`. */
-export function shareInputs(context: Context, record: Lineage): void {
-  countReader(context, fileInputsOf(record), 1);
-  countUser(context, record.expansion, 1);
-}
-
 /** Releases the inputs of a deleted job. The leader releases a long manifest in further steps. */
 export function releaseInputs(context: Context, record: Lineage): void {
   countReader(context, fileInputsOf(record), -1);
-  countUser(context, record.expansion, -1);
+  if (record.expansion !== undefined) dropLastPage(context, record.expansion);
 }
 
 /** Replaces the inputs of an invalidated job. Returns the fields to store in its record. */
@@ -128,10 +122,7 @@ export function expandInputs(context: Context, command: CommandOf<"expandInputs"
   };
   state.write(inputPage, inputPageKey(manifest, expansion.pages), files);
   countReader(context, files, 1);
-  if (isFirst) {
-    countUser(context, expansion, 1);
-    countUser(context, record.expansion, -1);
-  }
+  if (isFirst && record.expansion !== undefined) dropLastPage(context, record.expansion);
   state.write(lineageSchema, lineageKey(id), { ...record, expansion });
   if (isLast) context.notes.events.push({ kind: "lineageChanged", lineage: id });
   return { ok: true, id: manifest };
@@ -144,18 +135,7 @@ export function dropInputs(context: Context, { manifest }: CommandOf<"dropInputs
   return { ok: true };
 }
 
-function countUser(context: Context, expansion: Lineage["expansion"], delta: 1 | -1): void {
-  if (expansion === undefined) return;
-  const key = inputUsersKey(expansion.manifest);
-  const users = (context.state.read(count, key) ?? 0) + delta;
-  if (users > 0) {
-    context.state.write(count, key, users);
-    return;
-  }
-  context.state.delete(key);
-  dropLastPage(context, expansion);
-}
-
+/** Deletes a manifest's last page, and marks the other pages as garbage. */
 function dropLastPage(context: Context, { manifest, pages }: { manifest: number; pages: number }) {
   const { state } = context;
   countReader(context, state.read(inputPage, inputPageKey(manifest, pages)) ?? [], -1);

@@ -1,0 +1,209 @@
+/**
+ * Records the files that a job's directory and glob inputs select, before its first attempt, and
+ * deletes manifests that are no longer used. Lives for one leader term. A manifest that a previous
+ * leader left incomplete is replaced by the job's next run.
+ */
+import { sleepOn } from "../../../lib/clock.ts";
+import { batchesOf } from "../../../lib/collections/batches.ts";
+import { hasCode, knownCode, undefinedOn, WeirError } from "../../../lib/errors.ts";
+import type { InodeId, LineageId } from "../../../lib/ids.ts";
+import { permission } from "../../../rpc/posix/access.ts";
+import type { Command } from "../../../rpc/protocol/commands.ts";
+import {
+  type InputChanges,
+  type InputFile,
+  inputPageFiles,
+} from "../../../rpc/protocol/lineage-inputs.ts";
+import type { Caller } from "../../../rpc/protocol/namespace.ts";
+import { type LeaderContext, repeatWhileLeading } from "../../runtime/leader-loop.ts";
+import type { LeaderTerm } from "../../runtime/leadership.ts";
+import { TimeSlice } from "../../runtime/time-slice.ts";
+import { firstIdOf, inputGarbageRange } from "../../state/core/keys.ts";
+import type { Inode, Lineage } from "../../state/core/model.ts";
+import { inodeOf, lineageOf, may, writebackErrorOf } from "../../state/core/queries.ts";
+import { callerOf } from "../../state/lineage/input-commands.ts";
+import { hasTreeInputs } from "../../state/lineage/inputs.ts";
+import { inputChangesOf } from "./changes.ts";
+import { inputError, listInputs } from "./listing.ts";
+import { NamespaceView, type NamespaceViewOptions } from "./namespace-view.ts";
+
+const sliceMs = 10;
+const sweepEveryMs = 500;
+const pollMs = 20;
+/** Inputs that change while they are recorded are listed again, this many times. */
+const maxRetries = 5;
+const retryPauseMs = 200;
+/** A job fails if it has waited this long for one input file to be persisted. */
+const persistTimeoutMs = 600_000;
+
+export interface InputExpanderOptions
+  extends Omit<LeaderContext, "leaderTerm">,
+    Omit<NamespaceViewOptions, "rest"> {
+  readonly leaderTerm: Pick<LeaderTerm, "signal">;
+}
+
+export interface Upstream {
+  /** Runs a job that has not run yet. */
+  readonly run: (producer: LineageId) => Promise<unknown>;
+  /** Recomputes those of the files that are lost. */
+  readonly restore: (inodes: readonly InodeId[]) => Promise<unknown>;
+}
+
+export class InputExpander {
+  readonly #options: InputExpanderOptions & NamespaceViewOptions;
+
+  constructor(options: InputExpanderOptions) {
+    const time = new TimeSlice(options.clock, sliceMs);
+    this.#options = { ...options, rest: (signal) => time.rest(signal) };
+    void repeatWhileLeading(options, {
+      operation: "Cannot delete unused input manifests",
+      pauseMs: sweepEveryMs,
+      step: () => this.sweep(),
+    });
+  }
+
+  /**
+   * Runs the producers of a job's directory and glob inputs, persists the other selected files, and
+   * records the manifest. Does nothing if the job has already run or is running.
+   * @throws WeirError as `listInputs` and `upstream`; `NotFound` if an input selects nothing;
+   *   `VersionConflict` if an input keeps changing; `Unavailable` if one cannot be persisted
+   */
+  async expand(id: LineageId, upstream: Upstream): Promise<void> {
+    const { reader, leaderTerm } = this.#options;
+    for (let retries = 0; ; retries++) {
+      const record = lineageOf(reader, id);
+      if (record?.committed !== false || record.running !== undefined) return;
+      if (!hasTreeInputs(record)) return;
+      const view = new NamespaceView(this.#options, callerOf(record), leaderTerm.signal);
+      const files = await this.#listComputed(view, id, record, upstream);
+      try {
+        await this.#persist(view, id, files);
+        await this.#record(view, id, files);
+      } catch (error) {
+        const hasChanged = hasCode(error, "VersionConflict", "NotFound", "Stale", "Busy");
+        if (!hasChanged || retries === maxRetries) throw error;
+        await this.#pause(retryPauseMs);
+        continue;
+      }
+      if (files.length > 0) await upstream.restore(files.map(({ inode }) => inode));
+      return;
+    }
+  }
+
+  /** Describes how a job's inputs have changed, as seen by `caller` or else by the job's owner. */
+  changes(id: LineageId, caller: Caller | undefined, signal: AbortSignal): Promise<InputChanges> {
+    const record = lineageOf(this.#options.reader, id)!;
+    const view = new NamespaceView(this.#options, caller ?? callerOf(record), signal);
+    return inputChangesOf(view, id, record);
+  }
+
+  /** Deletes the unused manifests, which releases the files that they list. */
+  async sweep(): Promise<void> {
+    const { reader, propose, leaderTerm } = this.#options;
+    for (const [key] of await reader.iterate(inputGarbageRange, 1000)) {
+      while (reader.get(key) !== undefined) {
+        const command = { kind: "dropInputs", manifest: firstIdOf(key) } as const;
+        if (!(await propose([command], leaderTerm.signal))[0]!.ok) break;
+      }
+    }
+  }
+
+  async #listComputed(view: NamespaceView, id: LineageId, record: Lineage, upstream: Upstream) {
+    for (let retries = 0; ; retries++) {
+      const { files, producers, unrun, absent } = await listInputs(view, id, record);
+      for (const [producer, { path }] of producers) {
+        // Waiting only for earlier jobs rules out deadlocks.
+        if (producer > id) {
+          const reason = "a later job produces it. Hint: update this job with weir lineage repro";
+          throw inputError("InvalidArgument", path, reason);
+        }
+        if (unrun.has(producer) && retries === maxRetries) {
+          throw inputError("VersionConflict", path, "its job keeps being invalidated");
+        }
+      }
+      if (unrun.size > 0) await Promise.all([...unrun].map((each) => upstream.run(each)));
+      else if (absent.length === 0) return files;
+      else throw inputError("NotFound", absent[0]!, "no file or directory matches it");
+    }
+  }
+
+  /** Persists the files that no job produces, so that recovery can read them. */
+  async #persist(view: NamespaceView, id: LineageId, files: readonly InputFile[]): Promise<void> {
+    const { reader, caller } = view;
+    const awaited: InputFile[] = [];
+    for (const page of batchesOf(files, inputPageFiles)) {
+      await view.rest();
+      await view.loadAttributes(page.map(({ inode }) => inode));
+      const commands: Command[] = [];
+      for (const file of page) {
+        const inode = this.#unchanged(file);
+        if (!may(reader, caller, inode, permission.read)) {
+          throw inputError("PermissionDenied", file.path, `user ${caller!.uid} may not read it`);
+        }
+        if (inode.lineageId !== undefined || inode.persistence === "persisted") continue;
+        const mayPersist = inode.uid === caller?.uid || may(reader, caller, inode, permission.write);
+        if (mayPersist || inode.persistence === "pending") {
+          commands.push({ kind: "persist", inode: inode.id });
+          awaited.push(file);
+        } else throw inputError("PermissionDenied", file.path, "its owner must persist it first");
+      }
+      if (commands.length > 0) await this.#propose(id, commands);
+    }
+    for (const file of awaited) {
+      await view.rest();
+      await this.#untilPersisted(file);
+    }
+  }
+
+  async #untilPersisted(file: InputFile): Promise<void> {
+    const { reader, clock } = this.#options;
+    const endMs = clock.monotonicMs() + persistTimeoutMs;
+    for (;;) {
+      const inode = this.#unchanged(file);
+      if (inode.persistence === "persisted") return;
+      const error = writebackErrorOf(reader, inode);
+      if (error !== undefined || inode.persistence !== "pending" || clock.monotonicMs() > endMs) {
+        const reason = error ?? "its write-back has not finished";
+        throw inputError("Unavailable", file.path, `it could not be persisted: ${reason}`);
+      }
+      await this.#pause(pollMs);
+    }
+  }
+
+  #unchanged({ inode, version, path }: InputFile): Inode {
+    const file = inodeOf(this.#options.reader, inode);
+    if (file?.version === version && file.nlink > 0 && file.draft === undefined) return file;
+    throw inputError("VersionConflict", path, "it is being written; retry when it is complete");
+  }
+
+  async #record(view: NamespaceView, lineage: LineageId, all: readonly InputFile[]): Promise<void> {
+    let manifest: number | undefined;
+    for (let from = 0; from === 0 || from < all.length; from += inputPageFiles) {
+      await view.rest();
+      const files = all.slice(from, from + inputPageFiles);
+      const page = { lineage, manifest, files, isLast: from + files.length === all.length };
+      manifest = await this.#propose(lineage, [{ kind: "expandInputs", ...page }]);
+    }
+  }
+
+  /** Proposes commands, waiting while the leader is busy. Returns the last result's `id`. */
+  async #propose(lineage: LineageId, commands: readonly Command[]): Promise<number | undefined> {
+    const { propose, leaderTerm } = this.#options;
+    for (;;) {
+      const results = await propose(commands, leaderTerm.signal).catch(undefinedOn("Busy"));
+      const result = results?.find(({ ok }) => !ok) ?? results?.at(-1);
+      if (result === undefined) await this.#pause(retryPauseMs);
+      else if (result.ok) return result.id;
+      else {
+        const operation = `Cannot record the inputs of lineage ${lineage}`;
+        throw new WeirError(knownCode(result.code), `${operation}: ${result.detail}`);
+      }
+    }
+  }
+
+  async #pause(delayMs: number): Promise<void> {
+    const { clock, leaderTerm } = this.#options;
+    await sleepOn(clock, delayMs, leaderTerm.signal);
+    leaderTerm.signal.throwIfAborted();
+  }
+}

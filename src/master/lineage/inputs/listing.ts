@@ -1,0 +1,222 @@
+/**
+ * Lists the files that a job's directory and glob inputs select now.
+ *
+ * Invariants
+ * 1. Symbolic links are followed with the caller's permissions. An unreadable directory is an
+ *    error, because a job that silently skipped it would compute a wrong result.
+ * 2. Outputs of the job and of its downstream jobs are skipped, so that a job may write into the
+ *    directory that it reads.
+ * 3. A listing never has only a part of a directory that was replaced meanwhile.
+ */
+import { posix } from "node:path";
+import { type ErrorCode, WeirError } from "../../../lib/errors.ts";
+import { compileGlob, compileGlobAbove } from "../../../lib/glob.ts";
+import type { InodeId, LineageId } from "../../../lib/ids.ts";
+import { quoted } from "../../../lib/truncate-text.ts";
+import { permission } from "../../../rpc/posix/access.ts";
+import { type InputFile, maxInputFiles, splitGlob } from "../../../rpc/protocol/lineage-inputs.ts";
+import type { LineageInput } from "../../../rpc/protocol/namespace.ts";
+import { namesBelow } from "../../reads/listings.ts";
+import { inodeKey } from "../../state/core/keys.ts";
+import type { Inode, Lineage } from "../../state/core/model.ts";
+import { inodeOf, isReachable, isUncomputed, lineageOf, may } from "../../state/core/queries.ts";
+import { producersOf } from "../../state/lineage/inputs.ts";
+import type { NamespaceView } from "./namespace-view.ts";
+
+const pageLimit = 500;
+/** Maximum number of directory entries examined for one job, whether they match or not. */
+const maxEntries = 10 * maxInputFiles;
+/** Linux's PATH_MAX. A job could not open a longer path. */
+const maxPathBytes = 4096;
+const maxManifestBytes = 32 * 2 ** 20;
+const maxListings = 5;
+
+export interface InputListing {
+  readonly files: InputFile[];
+  /** The jobs that produce the inputs, each with one of its outputs. */
+  readonly producers: Map<LineageId, Pick<InputFile, "input" | "path">>;
+  /** The producers that have not run. Their outputs are missing from `files`. */
+  readonly unrun: Set<LineageId>;
+  /** The declared directories that do not exist, and the globs that match nothing. */
+  readonly absent: string[];
+}
+
+interface Selection {
+  readonly input: number;
+  readonly matches: (path: string) => boolean;
+  readonly mayMatchBelow: (path: string) => boolean;
+}
+
+/**
+ * Lists a job's directory and glob inputs in name order.
+ * @throws WeirError `PermissionDenied`, `TooLarge`, `NameTooLong`, `Busy` or the UFS's error
+ */
+export async function listInputs(
+  view: NamespaceView,
+  id: LineageId,
+  record: Lineage,
+): Promise<InputListing> {
+  for (let listings = 0; listings < maxListings; listings++) {
+    const walk = new InputWalk(view, record.origin ?? id);
+    for (const [index, input] of record.inputs.entries()) {
+      if (input.kind !== undefined) await walk.add(index, input);
+    }
+    if (await walk.isIntact()) return walk.listing;
+  }
+  const reason = "its input directories keep being replaced; retry later";
+  throw new WeirError("Busy", `Cannot list the inputs of lineage ${id}: ${reason}`);
+}
+
+export function inputError(code: ErrorCode, path: string, reason: string): WeirError {
+  return new WeirError(code, `Cannot use the input ${quoted(path)}: ${reason}`);
+}
+
+class InputWalk {
+  readonly listing: InputListing = {
+    files: [],
+    producers: new Map(),
+    unrun: new Set(),
+    absent: [],
+  };
+  readonly #view: NamespaceView;
+  /** The first version of the job. */
+  readonly #origin: LineageId;
+  readonly #downstream = new Map<LineageId, boolean>();
+  readonly #visited = new Set<InodeId>();
+  /** The directories being listed. A symbolic link to one of them would loop. */
+  readonly #open = new Set<InodeId>();
+  #entries = 0;
+  #bytes = 0;
+
+  constructor(view: NamespaceView, origin: LineageId) {
+    this.#view = view;
+    this.#origin = origin;
+  }
+
+  async add(input: number, { kind, path }: LineageInput): Promise<void> {
+    const { files, absent } = this.listing;
+    const { base, pattern } = kind === "glob" ? splitGlob(path) : { base: path, pattern: "**" };
+    const prefix = posix.join(base, "/");
+    const [matches, above] = [compileGlob(pattern, { isOfPaths: true }), compileGlobAbove(pattern)];
+    const depth = pattern.includes("**") ? Infinity : (prefix + pattern).split("/").length;
+    const selection: Selection = {
+      input,
+      matches: (each) => matches(each.slice(prefix.length)),
+      mayMatchBelow: (each) => each.split("/").length < depth && above(each.slice(prefix.length)),
+    };
+    const before = files.length;
+    let at = base;
+    let top = await this.#resolve(at);
+    // A missing directory may belong to the output of a job that has yet to run.
+    while (top === undefined) top = await this.#resolve((at = posix.dirname(at)));
+    const exists = at === base && top.kind === "directory";
+    if (exists) await this.#visit(top, base, selection, kind === "directory");
+    else await this.#admit(top, at, selection);
+    if (!exists || (kind === "glob" && files.length === before)) absent.push(path);
+  }
+
+  /** Returns whether every listed directory is still in the namespace. */
+  async isIntact(): Promise<boolean> {
+    for (const directory of this.#visited) {
+      await this.#view.rest();
+      if (!isReachable(this.#view.reader, directory)) return false;
+    }
+    return true;
+  }
+
+  async #resolve(path: string): Promise<Inode | undefined> {
+    const found = await this.#view.resolve(path);
+    if (found.found) return found.inode;
+    if (found.code === "PermissionDenied") throw this.#denied(path);
+    return undefined;
+  }
+
+  async #visit(node: Inode, path: string, selection: Selection, isMatch: boolean): Promise<void> {
+    if (node.kind !== "directory" && !(node.kind === "file" && isMatch)) return;
+    if (this.#open.has(node.id) || !(await this.#admit(node, path, selection))) return;
+    if (path.length >= maxPathBytes) {
+      throw inputError("NameTooLong", path, `a path must be shorter than ${maxPathBytes} bytes`);
+    }
+    if (node.kind === "file") {
+      this.#addFile({ input: selection.input, path, inode: node.id, version: node.version });
+      return;
+    }
+    this.#open.add(node.id);
+    for await (const { name, child } of this.#entriesOf(node.id, path)) {
+      const below = posix.join(path, name);
+      const isSelected = isMatch || selection.matches(below);
+      if (!isSelected && !selection.mayMatchBelow(below)) continue;
+      const entry = inodeOf(this.#view.reader, child);
+      // Look the name up again if its inode is gone, because it may have been replaced.
+      const isDirect = entry !== undefined && entry.kind !== "symlink";
+      const target = isDirect ? entry : await this.#resolve(below);
+      if (target !== undefined) await this.#visit(target, below, selection, isSelected);
+    }
+    this.#open.delete(node.id);
+  }
+
+  async *#entriesOf(directory: InodeId, path: string) {
+    const view = this.#view;
+    const { reader, caller } = view;
+    await view.loadAttributes([directory]);
+    const inode = inodeOf(reader, directory);
+    if (inode === undefined) return;
+    if (!may(reader, caller, inode, permission.read | permission.execute)) throw this.#denied(path);
+    await view.sync(directory);
+    for (let after: string | undefined; ; ) {
+      const page = await namesBelow(reader, directory, pageLimit, after);
+      this.#entries += page.length;
+      if (this.#entries > maxEntries) {
+        const reason = `the job's input directories have more than ${maxEntries} entries`;
+        throw inputError("TooLarge", path, reason);
+      }
+      await reader.readAhead(page.map(({ child }) => inodeKey(child)));
+      for (const entry of page) {
+        await view.rest();
+        yield entry;
+      }
+      if (page.length < pageLimit) return;
+      after = page.at(-1)!.name;
+    }
+  }
+
+  #addFile(file: InputFile): void {
+    this.#bytes += file.path.length;
+    if (this.listing.files.push(file) <= maxInputFiles && this.#bytes <= maxManifestBytes) return;
+    const limit = `${maxInputFiles} files, with ${maxManifestBytes / 2 ** 20} MiB of paths`;
+    throw inputError("TooLarge", file.path, `a job reads at most ${limit}; split the job`);
+  }
+
+  /** Notes the inode's producer, and returns whether its content can be listed. */
+  async #admit(node: Inode, path: string, { input }: Selection): Promise<boolean> {
+    const { reader } = this.#view;
+    const { lineageId } = node;
+    const isOutput = lineageId !== undefined && lineageOf(reader, lineageId) !== undefined;
+    if (isOutput && (await this.#isDownstream(lineageId))) return false;
+    if (node.kind === "directory") this.#visited.add(node.id);
+    if (!isOutput) return true;
+    this.listing.producers.set(lineageId, { input, path });
+    if (!isUncomputed(reader, node)) return true;
+    this.listing.unrun.add(lineageId);
+    return false;
+  }
+
+  /** Returns whether a lineage is a version of the job, or depends on one. */
+  async #isDownstream(id: LineageId): Promise<boolean> {
+    const { reader } = this.#view;
+    const known = id < this.#origin ? false : this.#downstream.get(id);
+    if (known !== undefined) return known;
+    this.#downstream.set(id, false);
+    await this.#view.rest();
+    const record = lineageOf(reader, id);
+    if (record === undefined) return false;
+    let result = (record.origin ?? id) === this.#origin;
+    for (const parent of producersOf(reader, record)) result ||= await this.#isDownstream(parent);
+    this.#downstream.set(id, result);
+    return result;
+  }
+
+  #denied(path: string): WeirError {
+    return inputError("PermissionDenied", path, `user ${this.#view.caller?.uid ?? 0} may not read it`);
+  }
+}

@@ -1,0 +1,85 @@
+/**
+ * Lets the leader read the namespace as a client would see it: with metadata loaded and synced from
+ * the UFS, and with the deferred changes of directory lease holders committed.
+ */
+import type { InodeId } from "../../../lib/ids.ts";
+import type { Caller } from "../../../rpc/protocol/namespace.ts";
+import type { LeaseRecalls } from "../../leases/recalls.ts";
+import type { StateReader } from "../../metastore/types.ts";
+import { abortable } from "../../runtime/signals.ts";
+import { type Found, inodeOf } from "../../state/core/queries.ts";
+import { readClaims, recallsFor } from "../../state/directory-leases/claims.ts";
+import { hasPendingAttributes } from "../../state/mounts/pending-attributes.ts";
+import { freshSinceMs } from "../../state/mounts/sync-interval.ts";
+import { pathSteps } from "../../state/namespace/path-walk.ts";
+import type { AttributeLoader } from "../../ufs-sync/attribute-loader.ts";
+import type { DirectoryLoader } from "../../ufs-sync/directory-loader.ts";
+
+export interface NamespaceViewOptions {
+  readonly reader: StateReader;
+  readonly loader: Pick<DirectoryLoader, "load" | "loadName" | "freshen">;
+  readonly attributes: Pick<AttributeLoader, "load">;
+  readonly leases: Pick<LeaseRecalls, "recall">;
+  readonly syncIntervalMs: number;
+  readonly clusterTimeMs: () => number;
+  /** Yields to the event loop if the time budget is spent. Rejects if `signal` has aborted. */
+  readonly rest: (signal: AbortSignal) => Promise<void>;
+}
+
+export class NamespaceView {
+  readonly reader: StateReader;
+  readonly caller: Caller | undefined;
+  readonly #options: NamespaceViewOptions;
+  readonly #signal: AbortSignal;
+
+  constructor(options: NamespaceViewOptions, caller: Caller | undefined, signal: AbortSignal) {
+    this.reader = options.reader;
+    this.caller = caller;
+    this.#options = options;
+    this.#signal = signal;
+  }
+
+  rest(): Promise<void> {
+    return this.#options.rest(this.#signal);
+  }
+
+  /** Resolves a path with the caller's permissions, following symbolic links. */
+  async resolve(path: string): Promise<Found> {
+    const steps = pathSteps(this.reader, path, { caller: this.caller, follow: true });
+    for (;;) {
+      const { done, value } = steps.next();
+      if (done === true) return value;
+      await this.loadAttributes([value.directory]);
+      if (value.name !== "." && value.name !== "..") await this.sync(value.directory, value.name);
+    }
+  }
+
+  /** Brings a directory, or only its entry `name`, up to date. */
+  async sync(directory: InodeId, name?: string): Promise<void> {
+    const { reader, loader, leases, syncIntervalMs, clusterTimeMs } = this.#options;
+    const signal = this.#signal;
+    await this.rest();
+    const recalls = recallsFor(reader, readClaims(reader, [directory]), undefined);
+    if (recalls.length > 0) {
+      await abortable(leases.recall(recalls, true), signal, "Cannot recall a directory lease");
+    }
+    const inode = inodeOf(reader, directory);
+    if (inode?.kind !== "directory") return;
+    if (!inode.loaded) {
+      if (name === undefined) await loader.load(directory, signal);
+      else await loader.loadName(directory, name, signal);
+      return;
+    }
+    const nowMs = clusterTimeMs();
+    const sinceMs = freshSinceMs(reader, inode, syncIntervalMs, nowMs);
+    if ((inode.syncedAtMs ?? inode.createdAtMs ?? -1) >= sinceMs) return;
+    await loader.freshen(directory, { name, maxAgeMs: nowMs - sinceMs }, signal);
+  }
+
+  /** Fetches the owners and modes that permission checks need. An admin needs none. */
+  async loadAttributes(inodes: readonly InodeId[]): Promise<void> {
+    if (this.caller === undefined) return;
+    const pending = inodes.filter((inode) => hasPendingAttributes(this.reader, inode));
+    if (pending.length > 0) await this.#options.attributes.load(pending, this.#signal);
+  }
+}

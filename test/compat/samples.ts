@@ -126,6 +126,11 @@ export const commands: Readonly<Record<Command["kind"], Command>> = Object.fromE
         ],
       },
       { kind: "ufsDone", op: 3, fingerprint: "etag", error: undefined },
+      {
+        ...{ kind: "expandInputs", lineage: 4, manifest: 9216, isLast: true },
+        files: [{ input: 0, path: name, inode: 5, version: 2 }],
+      },
+      { kind: "dropInputs", manifest: 9216 },
       { kind: "startAttempt", lineage: 4, worker: 2 },
       {
         ...{ kind: "commitAttempt", lineage: 4, epoch: 9217, worker: 2, durationMs: 12 },

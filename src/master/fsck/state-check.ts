@@ -65,6 +65,8 @@ const keyPrefixes = [
   "extents/",
   "garbage/",
   "inode/",
+  "inputgc/",
+  "inputpage/",
   "kept/",
   "lease/",
   "lineage/",
@@ -225,6 +227,9 @@ export class StateCheck {
   }
 
   *#others(): Generator<CheckPass, void> {
+    const inputs = new InputRows(this.#context);
+    yield passOver(inputTables, (table, key, value) => inputs.row(table, key, value));
+    inputs.end();
     yield passOver(sessionTables, (table, key, value) => this.#sessions.row(table, key, value));
     this.#sessions.end();
     yield passOver(["kept/", "short/"], (table, key) => {

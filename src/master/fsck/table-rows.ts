@@ -182,16 +182,13 @@ export class TableRows {
 
   /** Records a row of lineage/, ufsop/, tombstone/ or arrival/ for cross-checking. */
   queue(table: number, key: string, value: Uint8Array): void {
-    const { known, relation } = this.#context;
+    const { known } = this.#context;
     if (table === 0) {
       const id = lineageOfKey(key);
       this.#see("Lineage", id);
       const lineage = recordOf(this.#context, model.lineage, key, value);
       if (lineage === undefined) return;
       known.add(facts.lineage(id));
-      for (const inode of new Set(lineage.inputs.map((input) => input.inode))) {
-        relation.add(facts.reader(inode), 1);
-      }
     } else if (table === 1) {
       const op = recordOf(this.#context, model.writebackOp, key, value);
       if (op !== undefined) this.#operation(key, op);

@@ -219,6 +219,18 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     kind: "resetLineage",
     lineage: present.lineage(({ state }) => state === "failed").id,
   }),
+  expandInputs: (present) => {
+    const { id, of } = present.lineage(({ committed, running }) => !committed && !running);
+    const inode = present.file();
+    const file = { input: 0, path: "/input", inode, version: present.versionOf(inode) };
+    const manifest = present.once(4) ? undefined : of?.expansion?.manifest;
+    const files = present.once(2) ? [] : [file];
+    return { kind: "expandInputs", lineage: id, manifest, files, isLast: present.once(4) };
+  },
+  dropInputs: (present) => ({
+    kind: "dropInputs",
+    manifest: present.id(present.marked("inputgc/")),
+  }),
   refuseCommand: () => ({ kind: "refuseCommand", code: "Unavailable", detail: "no store" }),
   expireUfsMetadata: () => ({ kind: "expireUfsMetadata" }),
   fenceLease: (present) => {

@@ -1,0 +1,59 @@
+/** Checks input manifests against their jobs, and counts the readers of each file. Pure. */
+import type { InodeId } from "../../lib/ids.ts";
+import { firstIdOf } from "../state/core/keys.ts";
+import { count, lineage } from "../state/core/model.ts";
+import { fileInputsOf, inputPage } from "../state/lineage/inputs.ts";
+import { type CheckContext, facts, recordOf } from "./check-context.ts";
+
+export const inputTables = ["lineage/", "inputgc/", "inputpage/"] as const;
+
+export class InputRows {
+  readonly #context: CheckContext;
+  /** For each manifest, the number of stored pages minus the number of expected ones. */
+  readonly #excess = new Map<number, number>();
+
+  constructor(context: CheckContext) {
+    this.#context = context;
+  }
+
+  /** `table` is an index into `inputTables`. */
+  row(table: number, key: string, value: Uint8Array): void {
+    const context = this.#context;
+    if (table === 0) {
+      // An earlier pass has reported the records that cannot be decoded.
+      const record = recordOf({ ...context, report: () => undefined }, lineage, key, value);
+      if (record === undefined) return;
+      this.#addReader(fileInputsOf(record));
+      const { expansion } = record;
+      if (expansion !== undefined) this.#addPages(expansion.manifest, -expansion.pages);
+    } else if (table === 1) {
+      this.#addPages(firstIdOf(key), -(recordOf(context, count, key, value) ?? 0));
+    } else {
+      this.#addPages(firstIdOf(key), 1);
+      this.#addReader(recordOf(context, inputPage, key, value) ?? []);
+    }
+  }
+
+  end(): void {
+    for (const [manifest, excess] of this.#excess) {
+      if (excess === 0) continue;
+      this.#context.report({
+        check: "lineages",
+        inode: undefined,
+        subject: `input manifest ${manifest}`,
+        is: `has ${Math.abs(excess)} pages too ${excess > 0 ? "many" : "few"}`,
+        wanted: "the pages that its job records",
+      });
+    }
+  }
+
+  #addPages(manifest: number, pages: number): void {
+    this.#excess.set(manifest, (this.#excess.get(manifest) ?? 0) + pages);
+  }
+
+  #addReader(files: readonly { readonly inode: InodeId }[]): void {
+    for (const inode of new Set(files.map((file) => file.inode))) {
+      this.#context.relation.add(facts.reader(inode), 1);
+    }
+  }
+}

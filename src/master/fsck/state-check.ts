@@ -15,6 +15,7 @@ import { DirectoryTree } from "./directory-tree.ts";
 import { FactSet } from "./fact-set.ts";
 import type { Found } from "./finding.ts";
 import { type Holders, InodeRows, inodeTables } from "./inode-rows.ts";
+import { InputRows, inputTables } from "./input-rows.ts";
 import { describeDifferences } from "./differences.ts";
 import { Relation } from "./relation.ts";
 import { SessionRows, sessionTables } from "./session-rows.ts";

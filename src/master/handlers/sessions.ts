@@ -100,6 +100,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
       isKnownOwner(parts, call.principal, request.session) &&
       parts.leading()?.revalidation.namesFor(request.commands).length === 0 &&
       !endsWriteback(request) &&
+      !deletesJob(request) &&
       directoriesOf(parts, request.commands).length === 0 &&
       pendingAttributesOf(metastore, request.commands).length === 0 &&
       !queriesUfs(parts, request);
@@ -132,6 +133,10 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
 function queriesUfs({ metastore }: MasterParts, { caller, commands }: Request): boolean {
   if (caller === undefined && commands.some(changesUfs)) return true;
   return commands.some((command) => lengthenedDirectories(metastore, command, caller).length > 0);
+}
+
+function deletesJob({ commands }: Request): boolean {
+  return commands.some(({ kind }) => kind === "deleteLineage");
 }
 
 /** Encrypts the mount credentials in a request, if a cluster secret is configured. */
@@ -186,7 +191,9 @@ async function mutateWhenReady(
   const leaderTerm = await leadership.whenLeading(signal);
   if (!(await ownsSession(parts, call, received.session))) throw expired(received.session);
   if (isDecided(metastore, received)) return await proposer.submit(received, signal);
-  const { revalidation } = await parts.leader(signal);
+  const { revalidation, inputs } = await parts.leader(signal);
+  // Until its manifest is gone, a job that was just deleted still counts as a reader of its inputs.
+  if (deletesJob(received)) await inputs.sweep();
   const names = revalidation.namesFor(received.commands);
   await Promise.all(names.map((name) => revalidation.check(name, signal)));
   if (endsWriteback(received)) await finishDelayedUploads(parts, signal);

@@ -1,5 +1,5 @@
 /** Set-up and clean-up steps shared by all job runners. */
-import { chmod, chown, type FileHandle, lstat, mkdir, open, readdir } from "node:fs/promises";
+import { chmod, chown, type FileHandle, lchown, lstat, mkdir, open, readdir } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { WeirError } from "../lib/errors.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
@@ -7,7 +7,7 @@ import type { JobStart } from "./confinement.ts";
 import { hostPath, mountTreeOf, seenPath } from "./mount-tree.ts";
 import { commandOf, fileVariables } from "./placeholders.ts";
 import { removeTrees } from "./remove-trees.ts";
-import type { JobUser, JobAttempt, JobOutcome } from "./runner.ts";
+import type { JobUser, JobAttempt, JobFile, JobOutcome } from "./runner.ts";
 
 /** PATH of jobs that do not set their own. */
 const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -20,7 +20,11 @@ export function startOf(attempt: JobAttempt): JobStart & { readonly searchPath: 
   const { job } = attempt;
   const mount = mountTreeOf(attempt);
   const files = {
-    in: attempt.inputs.map(({ path }) => seenPath(path, mount)),
+    in: attempt.inputs.map(({ path, glob }) => join(seenPath(path, mount), glob?.pattern ?? "")),
+    matches: attempt.inputs.map(({ path, glob }) => {
+      const base = seenPath(path, mount);
+      return glob?.matches.map((match) => join(base, match));
+    }),
     out: attempt.outputs.map(({ path }) => seenPath(path, mount)),
   };
   // Fixed defaults make results reproducible on any machine. The job can override them.
@@ -49,19 +53,23 @@ export async function prepareDirectory(
   const mount = mountTreeOf(attempt);
   await mkdir(hostPath(startsIn, mount), { recursive: true });
   if (user === undefined) return;
-  const paths =
-    mount === undefined
-      ? ownPaths(attempt, startsIn)
-      : [...(await listRootLast(mount.tree)), attempt.directory];
+  const declared = [...attempt.inputs, ...attempt.outputs].filter((each) => each.isDirectory);
+  const trees = mount === undefined ? declared.map(({ path }) => path) : [mount.tree];
+  for (const tree of trees) await chownTree(Buffer.from(tree), user);
+  const paths = mount === undefined ? ownPaths(attempt, startsIn) : [attempt.directory];
   for (const path of paths) await chown(path, user.uid, user.gid);
 }
 
 /**
- * Lists a directory tree in chown order. The root comes last, so that the new owner cannot enter
- * the tree until all of it has been processed.
+ * Changes the owner of a directory tree. The root comes last, so that the new owner cannot enter
+ * the tree until all of it has been processed. Paths are bytes, because names need not be UTF-8.
  */
-async function listRootLast(tree: string): Promise<string[]> {
-  return [...(await readdir(tree, { recursive: true })), ""].map((path) => join(tree, path));
+async function chownTree(tree: Buffer, user: JobUser): Promise<void> {
+  for (const entry of await readdir(tree, { encoding: "latin1", withFileTypes: true })) {
+    const path = Buffer.concat([tree, Buffer.from(`/${entry.name}`, "latin1")]);
+    await (entry.isDirectory() ? chownTree(path, user) : lchown(path, user.uid, user.gid));
+  }
+  await chown(tree, user.uid, user.gid);
 }
 
 /**
@@ -92,14 +100,15 @@ export async function reclaimTree(attempt: JobAttempt): Promise<void> {
 
 /**
  * Returns the file that captures standard output, or undefined if it is not captured.
- * @throws WeirError `InvalidArgument` if the job has no output file
+ * @throws WeirError `InvalidArgument` unless the job's first output is a file
  */
 export function capturePath({ job, outputs: [first] }: JobAttempt): string | undefined {
   if (!job.captureStdout) return undefined;
-  if (first !== undefined) return first.path;
+  if (first !== undefined && first.isDirectory !== true) return first.path;
+  const reason = first === undefined ? "the job has no output" : "its first output is a directory";
   throw new WeirError(
     "InvalidArgument",
-    `Cannot run "${programOf(job)}": its standard output is to be captured, but the job has no output`,
+    `Cannot run "${programOf(job)}": its standard output is to be captured, but ${reason}`,
   );
 }
 
@@ -123,7 +132,7 @@ export async function conclude(attempt: JobAttempt, outcome: JobOutcome): Promis
     return outcome;
   }
   const program = programOf(attempt.job);
-  for (const { path } of attempt.outputs) await requireOutput(path, program, outcome.stderrTail);
+  for (const output of attempt.outputs) await requireOutput(output, program, outcome.stderrTail);
   return outcome;
 }
 
@@ -155,15 +164,17 @@ export function ownPaths(
   return [...paths].sort((one, other) => other.length - one.length);
 }
 
-async function requireOutput(output: string, program: string, stderrTail: string): Promise<void> {
-  const stat = await lstat(output).catch(() => undefined);
-  if (stat?.isFile() === true) return;
+async function requireOutput({ path, isDirectory = false }: JobFile, program: string, stderrTail: string): Promise<void> {
+  const stat = await lstat(path).catch(() => undefined);
+  if (isDirectory ? stat?.isDirectory() : stat?.isFile()) return;
+  const expected = isDirectory ? "a directory" : "a regular file";
+  const hint = stat?.isDirectory() ? '; declare a directory output with a final "/"' : "";
   const problem =
-    stat === undefined ? "did not write" : "created something other than a regular file at";
+    stat === undefined ? "did not write" : `created something other than ${expected} at`;
   const detail = stderrTail === "" ? "" : `; its standard error ended with: ${stderrTail.trim()}`;
   throw new WeirError(
     "JobFailed",
-    `Cannot use the outputs of "${program}": it exited with 0 and ${problem} "${output}"${detail}`,
+    `Cannot use the outputs of "${program}": it exited with 0 and ${problem} "${path}"${hint}${detail}`,
   );
 }
 

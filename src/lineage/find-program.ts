@@ -3,7 +3,7 @@ import { realpath, stat } from "node:fs/promises";
 import { isAbsolute, join, resolve } from "node:path";
 import { WeirError } from "../lib/errors.ts";
 import { type FoundProgram, isInView, type JobView } from "./confinement.ts";
-import { hostPath, type MountTree } from "./mount-tree.ts";
+import { hostPath, type MountTree, pathBelow } from "./mount-tree.ts";
 import type { JobFile } from "./runner.ts";
 
 export interface ProgramSearch {
@@ -35,7 +35,7 @@ export async function findProgram(program: string, search: ProgramSearch): Promi
   let isPresent = false;
   for (const path of placesOf(program, search)) {
     const onHost = hostPath(path, search.mount);
-    const isInput = onHost !== path || inputs.some((input) => input.path === path);
+    const isInput = onHost !== path || inputs.some((input) => pathBelow(input.path, path) !== undefined);
     if (view !== undefined && !isInput && !isInView(path, view)) continue;
     const found = await stat(onHost).catch(() => undefined);
     if (found?.isFile() !== true) continue;

@@ -51,7 +51,7 @@ export interface ProcessOptions {
  * Resolves when the process has ended and its group is gone; rejects with the system's error when
  * it cannot be started.
  */
-export function runProcess(
+export async function runProcess(
   { command: [program, ...args], directory, environment }: ProcessStart,
   options: ProcessOptions,
 ): Promise<{ exitCode: number; stdoutTail: string; stderrTail: string }> {

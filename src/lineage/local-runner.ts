@@ -27,6 +27,8 @@ import type { JobAttempt, JobOutcome, JobRunner } from "./runner.ts";
 import { rerunOptions } from "./trace/strace-log.ts";
 import { findStrace } from "./trace/traced-run.ts";
 
+const tooLongHint = "; its arguments are too long, so pass a directory instead of its files";
+
 export interface LocalRunnerOptions {
   /** Delay between SIGTERM and SIGKILL. */
   readonly killGraceMs?: number;
@@ -69,7 +71,8 @@ export class LocalRunner implements JobRunner {
         signal,
       }).catch((cause: unknown) => {
         const reason = cause instanceof Error ? cause.message : String(cause);
-        throw new WeirError("JobFailed", `Cannot run "${program}": ${reason}`, { cause });
+        const hint = (cause as NodeJS.ErrnoException).code === "E2BIG" ? tooLongHint : "";
+        throw new WeirError("JobFailed", `Cannot run "${program}": ${reason}${hint}`, { cause });
       });
       const limitHit = ended.exitCode === 0 ? undefined : await group?.limitHit();
       const stderrTail = ended.stderrTail + (limitHit === undefined ? "" : `\n${limitHit}\n`);

@@ -3,6 +3,9 @@
  * or output N, counted from 0. An argument that is exactly `{in}` or `{out}` becomes one argument
  * per file. Within a longer argument, as in `--file={in}`, there must be exactly one such file.
  * Other braces are literal, and there is no escape syntax.
+ *
+ * The path of a glob input is a pattern. Where a placeholder is a whole argument, the pattern is
+ * replaced by its matches, as in a shell.
  */
 import { WeirError } from "../lib/errors.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
@@ -10,6 +13,8 @@ import type { Job } from "../rpc/protocol/namespace.ts";
 /** Host paths of a job's files. */
 export interface JobPaths {
   readonly in: readonly string[];
+  /** The matches of each input that is a glob. */
+  readonly matches?: readonly (readonly string[] | undefined)[];
   readonly out: readonly string[];
 }
 
@@ -33,7 +38,9 @@ export function commandOf(
 
 function expandArguments(argv: readonly string[], files: JobPaths): string[] {
   return argv.flatMap((argument) => {
-    if (argument === "{in}") return [...files.in];
+    if (argument === "{in}") return files.in.flatMap((path, i) => files.matches?.[i] ?? path);
+    const matches = files.matches?.find((_, i) => argument === `{in:${i}}`);
+    if (matches !== undefined) return matches;
     if (argument === "{out}") return [...files.out];
     return argument.replace(
       /\{(in|out)(?::(\d{1,9}))?\}/g,

@@ -4,10 +4,15 @@
  */
 import type { Job } from "../rpc/protocol/namespace.ts";
 
-/** A file of the machine that runs the job. */
+/** A declared input or output on the machine that runs the job. */
 export interface JobFile {
-  /** Absolute host path. */
+  /** Absolute host path. For a glob, the directory above its first wildcard. */
   readonly path: string;
+  readonly isDirectory?: boolean;
+  /** The files of a directory or glob input, relative to `path`. */
+  readonly files?: readonly string[];
+  /** A glob input's pattern and its sorted matches, relative to `path`. */
+  readonly glob?: { readonly pattern: string; readonly matches: readonly string[] } | undefined;
 }
 
 export interface JobAttempt {
@@ -15,7 +20,7 @@ export interface JobAttempt {
   /** The user to run the job as. Default: the runner's user. */
   readonly user?: JobUser | undefined;
   readonly inputs: readonly JobFile[];
-  /** Files that the job must create. Their directories already exist. */
+  /** Files that the job must create and directories that it fills. Their parents already exist. */
   readonly outputs: readonly JobFile[];
   /**
    * Absolute path of the attempt's existing directory, searchable by all users. It contains the

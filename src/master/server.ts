@@ -39,6 +39,7 @@ import { serveCluster } from "./handlers/cluster.ts";
 import { serveNatsLogins } from "./handlers/nats.ts";
 import { serveProblems } from "./handlers/problems.ts";
 import { serveWriteback } from "./handlers/writeback.ts";
+import { serveJobFiles } from "./handlers/job-files.ts";
 import { serveLineage } from "./handlers/lineage.ts";
 import { serveNamespace } from "./handlers/namespace.ts";
 import { servePrefetch } from "./handlers/prefetch.ts";
@@ -340,6 +341,7 @@ async function start(
   servePrefetch(server, parts);
   serveSync(server, parts);
   serveWorkers(server, parts);
+  serveJobFiles(server, parts);
   serveLineage(server, parts);
   serveCluster(server, parts);
   serveNatsLogins(server, parts);

@@ -253,6 +253,7 @@ export async function startWorker(
     jobMountPoint,
     scratchDir,
     sweeper,
+    masters,
     stageOutput: outputStager(masters, mounts),
     readFile: (layout, signal, lost) => readWholeFile(layout, sources, signal, lost),
     existsInNamespace: (path, owner) => existsInNamespace(masters, path, owner),

@@ -36,6 +36,8 @@ export interface Rerun {
   readonly staged: ReadonlySet<string>;
   /** The job's outputs and the directories that it creates. */
   readonly made: ReadonlySet<string>;
+  /** Directory inputs and outputs, each with a final slash. The job sees all of their files. */
+  readonly trees: readonly string[];
   readonly existsInNamespace: (path: string) => Promise<boolean>;
 }
 
@@ -51,19 +53,20 @@ export function differsFromRecord(action: string): WeirError {
  * @throws WeirError `JobFailed` if the job might have produced other output had it seen all files
  */
 export async function verifyRerun(rerun: Rerun): Promise<void> {
-  const { mount, inputs, staged, made } = rerun;
+  const { mount, inputs, staged, made, trees } = rerun;
   const listed = new Set(mount.trace?.listed);
   const placeholders = new Set(mount.trace?.placeholders);
   const missing = new Set<string>();
   for await (const { kind, path } of eventsOnMount(rerun)) {
     if (placeholders.has(path)) throw differsFromRecord(`used "${path}", which is not an input`);
-    if (kind === "list" && staged.has(path) && !listed.has(path)) {
+    const isInTree = () => trees.some((tree) => `${path}/`.startsWith(tree));
+    if (kind === "list" && staged.has(path) && !listed.has(path) && !isInTree()) {
       throw differsFromRecord(`listed "${path}", which the recorded run did not`);
     }
     if ((kind === "remove" || kind === "rename") && inputs.has(path)) {
       throw differsFromRecord(`removed or replaced its input "${path}"`);
     }
-    if (kind === "fail" && !staged.has(path) && !made.has(path)) missing.add(path);
+    if (kind === "fail" && !staged.has(path) && !made.has(path) && !isInTree()) missing.add(path);
   }
   for (const path of missing) {
     if (!(await rerun.existsInNamespace(path))) continue;

@@ -10,7 +10,6 @@ import {
   name,
   optional,
   struct,
-  text,
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
@@ -26,29 +25,43 @@ const outputEntry = struct({
   /** Relative to the declared output. Empty if that output is this file. */
   path: name,
   kind: word("file", "directory"),
-  size: unsigned(),
-  /** Empty for a directory. */
-  hash: text,
 });
 export type OutputEntry = Infer<typeof outputEntry>;
 
+const outputPage = {
+  /** The index of the declared output. */
+  output: unsigned(),
+  /** This is a rerun, and the output as a whole differs from the recorded one. */
+  differs: boolean,
+  /** The index of the first entry among all entries of the output, which are sorted by path. */
+  from: unsigned(),
+  entries: list(outputEntry),
+};
+export type OutputPage = Infer<ReturnType<typeof struct<typeof outputPage>>>;
+
+/** A file that the declared input with index `input` selects, by its absolute path. */
+const inputLayout = struct({ input: unsigned(), path: name, layout: fileLayout });
+export type InputLayout = Infer<typeof inputLayout>;
+
+export type StoredFile = Infer<typeof attemptOutput>;
+
 export const jobFileMethods = {
-  /** Lists the recorded files of a directory or glob input, by relative path. */
+  /** Lists the recorded files of the directory and glob inputs. Pages count from 1. */
   jobInputs: method(
     "jobInputs",
-    struct({ ...attempt, input: unsigned(), after: optional(name) }),
-    struct({ files: list(struct({ path: name, layout: fileLayout })), last: boolean }),
+    struct({ ...attempt, page: unsigned() }),
+    struct({ files: list(inputLayout), last: boolean }),
   ),
   /** Returns the inode under which to store each entry, or nothing if it need not be stored. */
   beginOutputs: method(
     "beginOutputs",
-    struct({ ...attempt, output: unsigned(), differs: boolean, entries: list(outputEntry) }),
+    struct({ ...attempt, ...outputPage }),
     struct({ inodes: list(optional(inodeId)) }),
   ),
-  /** Reports that the worker now holds these files. */
+  /** Reports that the worker now holds these files. `durationMs` is the job's run time. */
   finishOutputs: method(
     "finishOutputs",
-    struct({ ...attempt, files: list(attemptOutput) }),
+    struct({ ...attempt, files: list(attemptOutput), durationMs: unsigned() }),
     struct({}),
   ),
 };

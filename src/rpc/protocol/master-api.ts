@@ -34,6 +34,7 @@ import { fsckItem } from "./fsck-items.ts";
 import { blockFileId, inodeId as inode, sessionId as session, writeId } from "./ids.ts";
 import { inputChanges } from "./lineage-inputs.ts";
 import { jobStatus, lossImpact, recoveryInfo } from "./lineage-status.ts";
+import { jobFileMethods } from "./job-files.ts";
 import { fileLock } from "../posix/locks.ts";
 import { problem } from "./problems.ts";
 import { method, streamMethod } from "../transport/method.ts";
@@ -922,6 +923,7 @@ export const masterApi = {
     struct({ worker: unsigned<WorkerId>(), results: list(taskResult) }),
     nothing,
   ),
+  ...jobFileMethods,
   /** Registers a hidden UFS path to which a worker will upload a job output. Returns the mount. */
   stageOutput: method(
     "stageOutput",

@@ -200,8 +200,8 @@ export const task = union({
       struct({
         path: name,
         layout: optional(fileLayout),
-        /** Default: "file". */
-        kind: appended(word("file", "directory", "glob")),
+        /** Absent for a file. */
+        kind: appended(word("directory", "glob")),
       }),
     ),
     outputs: list(lineageOutput),
@@ -330,7 +330,10 @@ export const taskResult = union({
     durationMs: unsigned(),
     /** The tail of standard error, for display. */
     stderrTail: text,
-    /** The outputs, which this worker now holds. Present if the exit code is 0. */
+    /**
+     * One result per declared output, if the exit code is 0. An output that was reported with
+     * `finishOutputs` has no extents here.
+     */
     outputs: optional(list(attemptOutput)),
     /** The tail of standard output, unless it is captured as a job output. */
     stdoutTail: appended(text),

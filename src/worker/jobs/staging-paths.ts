@@ -1,17 +1,39 @@
 /** Lays out a job's scratch directory: one directory per file, or a tree that mirrors the mount. */
 import { chmod, mkdir, realpath, writeFile } from "node:fs/promises";
-import { basename, dirname, join, relative } from "node:path";
+import { basename, dirname, join, relative, resolve } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import { mountTreeOf } from "../../lineage/mount-tree.ts";
 import type { JobAttempt, JobFile } from "../../lineage/runner.ts";
+import { splitGlob } from "../../rpc/protocol/lineage-inputs.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
 import { validTextOf } from "../../ufs/paths.ts";
+
+/** A declared input or output. */
+interface Declared {
+  readonly path: string;
+  /** Absent for a file. */
+  readonly kind?: "directory" | "glob" | undefined;
+}
+
+/** Returns the normalized Weir path of a file or directory, or of the directory above a glob. */
+export function baseOf({ path, kind }: Declared): string {
+  return resolve("/", kind === "glob" ? splitGlob(path).base : path);
+}
+
+function placeAt(path: string, { kind }: Declared): JobFile {
+  return kind === undefined ? { path } : { path, isDirectory: true };
+}
+
+/** Returns the deepest directory of a place that must exist before the job starts. */
+function directoryOf({ path, isDirectory }: JobFile): string {
+  return isDirectory === true ? path : dirname(path);
+}
 
 /** A job and the Weir paths of its files. */
 interface RecordedFiles {
   readonly job: Job;
-  readonly inputs: readonly { readonly path: string }[];
-  readonly outputs: readonly { readonly path: string }[];
+  readonly inputs: readonly Declared[];
+  readonly outputs: readonly Declared[];
 }
 
 type JobFiles = Pick<JobAttempt, "inputs" | "outputs">;
@@ -51,27 +73,28 @@ async function inSeparateDirectories(
 ): Promise<JobFile[]> {
   await createTraversable(side);
   const places: JobFile[] = [];
-  for (const [place, { path }] of files.entries()) {
-    const below = join(side, String(place));
-    await mkdir(below, { mode: 0o700 });
+  for (const [index, declared] of files.entries()) {
     // Normalize the name, because the client chooses it. A name such as ".." would give the job
     // ownership of the parent directories.
-    const name = validTextOf(basename(join("/", path))) || "file";
-    places.push({ path: join(below, name) });
+    const name = validTextOf(basename(baseOf(declared))) || "file";
+    const place = placeAt(join(side, String(index), name), declared);
+    await mkdir(directoryOf(place), { recursive: true, mode: 0o700 });
+    places.push(place);
   }
   return places;
 }
 
 async function inTree(tree: string, recorded: RecordedFiles): Promise<JobFiles> {
   // Resolving against "/" first keeps ".." from escaping the tree.
-  const within = (path: string) => join(tree, join("/", path));
-  const placeOf = ({ path }: { readonly path: string }) => {
+  const within = (path: string) => resolve(tree + join("/", path));
+  const placeOf = (declared: Declared) => {
+    const path = baseOf(declared);
     const text = validTextOf(path);
-    if (text) return { path: within(text) };
+    if (text) return placeAt(within(text), declared);
     throw new WeirError("InvalidArgument", `Cannot stage "${path}": it is not valid UTF-8`);
   };
   const [inputs, outputs] = [recorded.inputs.map(placeOf), recorded.outputs.map(placeOf)];
-  const above = (files: readonly JobFile[]) => files.map(({ path }) => dirname(path));
+  const above = (files: readonly JobFile[]) => files.map(directoryOf);
   const others = recorded.job.mount?.directories?.map(within) ?? above(outputs);
   for (const path of new Set([within(recorded.job.directory ?? ""), ...above(inputs), ...others])) {
     await mkdir(path, { recursive: true, mode: 0o700 });

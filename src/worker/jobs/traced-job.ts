@@ -13,13 +13,9 @@ import { differsFromRecord, verifyRerun } from "../../lineage/trace/rerun.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { JobOwner } from "../../rpc/protocol/namespace.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import { inputTime } from "./stage-inputs.ts";
 import { requireNoLinks } from "./staging-paths.ts";
 
-/**
- * Fixed mtime for all job inputs. Programs such as gzip and tar copy it into their output, which
- * must be reproducible.
- */
-export const inputTime = new Date("2000-01-01T00:00:00Z");
 const resolveTimeoutMs = 30_000;
 
 export interface JobTreeOptions {
@@ -40,7 +36,10 @@ export async function runInTree(
   const { runner, hasChecksums } = options;
   const mount = attempt.job.mount!;
   const { tree } = mountTreeOf(attempt)!;
-  const pathsOf = (files: readonly JobFile[]) => files.map(({ path }) => path.slice(tree.length));
+  const pathsOf = (places: readonly JobFile[]) =>
+    places.flatMap(({ path, files = [""] }) =>
+      files.map((file) => join(path, file).slice(tree.length)),
+    );
   const staged = new Set(["/"]);
   for await (const { path } of entriesOf(tree)) staged.add(path);
   const isRerun = mount.trace?.placeholders !== undefined && !hasChecksums;
@@ -53,11 +52,16 @@ export async function runInTree(
   if (isRerun) {
     const [inputs, startsIn] = [new Set(pathsOf(attempt.inputs)), startOf(attempt).directory];
     const exists = (path: string) => options.existsInNamespace(path, options.owner);
-    await verifyRerun({ existsInNamespace: exists, mount, log, startsIn, inputs, staged, made });
+    const declared = [...attempt.inputs, ...attempt.outputs];
+    const trees = declared.flatMap(({ path, isDirectory, glob }) =>
+      isDirectory === true && glob === undefined ? `${path.slice(tree.length)}/` : [],
+    );
+    const files = { inputs, staged, made, trees };
+    await verifyRerun({ existsInNamespace: exists, mount, log, startsIn, ...files });
   }
   if (outcome.exitCode !== 0) return outcome;
   await requireNoLinks(attempt);
-  for await (const { path, isDirectory } of entriesOf(tree)) {
+  for await (const { path, isDirectory } of entriesOf(tree, new Set(pathsOf(attempt.outputs)))) {
     if (staged.has(path) || made.has(path) || (isDirectory && !isRerun)) continue;
     throw differsFromRecord(`also made "${path}", which is not a recorded output`);
   }
@@ -92,9 +96,10 @@ export async function existsInNamespace(
   }
 }
 
-/** Yields all entries of a tree by their paths in the namespace. Links are not followed. */
+/** Yields the entries of a tree by their Weir paths, without entering links or `skipped`. */
 async function* entriesOf(
   tree: string,
+  skipped?: ReadonlySet<string>,
   directory = "",
 ): AsyncGenerator<{ path: string; isDirectory: boolean }> {
   const entries = await readdir(tree + directory, { withFileTypes: true }).catch(() => {
@@ -103,6 +108,6 @@ async function* entriesOf(
   for (const entry of entries) {
     const path = `${directory}/${entry.name}`;
     yield { path, isDirectory: entry.isDirectory() };
-    if (entry.isDirectory()) yield* entriesOf(tree, path);
+    if (entry.isDirectory() && skipped?.has(path) !== true) yield* entriesOf(tree, skipped, path);
   }
 }

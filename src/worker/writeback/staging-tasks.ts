@@ -11,7 +11,7 @@ import type { UnderFileSystem } from "../../ufs/types.ts";
 import type { Attempt } from "../tasks/task-table.ts";
 import type { UfsMounts } from "../tasks/ufs-mounts.ts";
 import type { FileSources } from "./executor.ts";
-import type { StageOutput } from "../jobs/attempt.ts";
+import type { StageOutput } from "../jobs/output-store.ts";
 
 /** Only the worker's own user may read a staging object. */
 const attributes = { mode: 0o600 };

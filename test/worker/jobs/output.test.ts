@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { symlink, writeFile } from "node:fs/promises";
+import { mkdir, rename, symlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { promisify } from "node:util";
-import { openOutput } from "../../../src/worker/jobs/attempt.ts";
+import { OutputDirectory, openOutput } from "../../../src/worker/jobs/output-files.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 
 describe("a job's output", () => {
@@ -11,7 +11,7 @@ describe("a job's output", () => {
     withTempDir(async (directory) => {
       const at = (name: string) => join(directory, name);
       await writeFile(at("file"), "made");
-      const file = await openOutput(at("file"), undefined);
+      const { file } = await openOutput(at("file"), undefined);
       assert.equal((await file.readFile()).toString(), "made");
       await file.close();
       await symlink("file", at("link"));
@@ -21,4 +21,39 @@ describe("a job's output", () => {
       const other = { uid: process.getuid!() + 1, gid: 0 };
       await assert.rejects(openOutput(at("file"), other), /belongs to uid/);
     }));
+});
+
+describe("a directory output", () => {
+  const { signal } = new AbortController();
+  const withOutput = (use: (output: OutputDirectory, path: string) => Promise<void>) =>
+    withTempDir(async (directory) => {
+      const path = join(directory, "parts");
+      await mkdir(join(path, "sub"), { recursive: true });
+      for (const name of ["sub/a", "sub/b"]) await writeFile(join(path, name), name);
+      await use(await OutputDirectory.at(path, undefined, "/parts"), path);
+    });
+
+  it("is refused if it contains a link or a special file", () =>
+    withOutput(async (output, path) => {
+      await promisify(execFile)("mkfifo", [join(path, "sub/fifo")]);
+      await assert.rejects(output.list(signal), /"\/parts\/sub\/fifo": it is a special file/);
+      await symlink("/etc", join(path, "link"));
+      await assert.rejects(output.list(signal), /"\/parts\/link": it is a symbolic link/);
+    }));
+
+  it("is refused if it has too many files", () =>
+    withOutput(async (output) => {
+      assert.equal((await output.list(signal, 2)).length, 3);
+      await assert.rejects(output.list(signal, 1), { code: "JobFailed", message: /more than 1/ });
+    }));
+
+  for (const swapped of ["", "/sub", "/sub/a"]) {
+    it(`follows no link that replaces /parts${swapped} after the listing`, () =>
+      withOutput(async (output, path) => {
+        await (await output.open("sub/a")).file.close();
+        await rename(path + swapped, `${path}.secret`);
+        await symlink(`${path}.secret`, path + swapped);
+        await assert.rejects(output.open("sub/a"), { code: "JobFailed" });
+      }));
+  }
 });

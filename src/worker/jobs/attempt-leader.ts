@@ -1,0 +1,40 @@
+/** The calls that a running attempt makes to the leader (rpc/protocol/job-files.ts). */
+import type { InodeId } from "../../lib/ids.ts";
+import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { InputLayout, OutputPage, StoredFile } from "../../rpc/protocol/job-files.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { RunJobTask } from "./attempt.ts";
+
+/** Long enough for an election, so that a change of leader does not waste a finished job. */
+const deadlineMs = 60_000;
+
+export interface AttemptLeader {
+  /** Yields the files of all directory and glob inputs. */
+  inputFiles(): AsyncIterable<InputLayout>;
+  beginOutputs(page: OutputPage): Promise<readonly (InodeId | undefined)[]>;
+  finishOutputs(files: readonly StoredFile[], durationMs: number): Promise<void>;
+}
+
+export function attemptLeader(
+  masters: Pick<MasterConnection, "call">,
+  { lineage, epoch }: RunJobTask,
+  signal: AbortSignal,
+): AttemptLeader {
+  const limits = { deadlineMs, idempotent: true, signal };
+  return {
+    async *inputFiles() {
+      for (let page = 1; ; page++) {
+        const reply = await masters.call(masterApi.jobInputs, { lineage, epoch, page }, limits);
+        yield* reply.files;
+        if (reply.last) return;
+      }
+    },
+    async beginOutputs(page) {
+      const request = { lineage, epoch, ...page };
+      return (await masters.call(masterApi.beginOutputs, request, limits)).inodes;
+    },
+    async finishOutputs(files, durationMs) {
+      await masters.call(masterApi.finishOutputs, { lineage, epoch, files, durationMs }, limits);
+    },
+  };
+}

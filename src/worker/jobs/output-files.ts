@@ -1,0 +1,136 @@
+/**
+ * Lists and opens the files that a job has left, without letting it exploit the worker's
+ * privileges. Another process of the job's user may still be changing them, so no symbolic link is
+ * followed, and checks apply to open descriptors rather than to paths.
+ */
+import { constants } from "node:fs";
+import { type FileHandle, open, opendir, realpath } from "node:fs/promises";
+import { basename, dirname, join } from "node:path";
+import { WeirError } from "../../lib/errors.ts";
+import type { JobUser } from "../../lineage/runner.ts";
+import type { OutputEntry } from "../../rpc/protocol/job-files.ts";
+import { maxOutputFiles } from "../../rpc/protocol/job-outputs.ts";
+import { type Anchor, openAnchor } from "../../ufs/local/anchor.ts";
+import { joinPath, latin1Of, textOf } from "../../ufs/paths.ts";
+
+/** Limit on the total length of a directory's relative paths, which the worker holds in memory. */
+const maxPathBytes = 64 * 1024 * 1024;
+
+export interface OpenOutput {
+  readonly file: FileHandle;
+  readonly size: number;
+  /** The Weir path, for messages. */
+  readonly shown: string;
+}
+
+export function unusableOutput(shown: string, reason: string, cause?: unknown): WeirError {
+  return new WeirError("JobFailed", `Cannot use the output "${shown}": ${reason}`, { cause });
+}
+
+/**
+ * Opens a file whose parent directory the job cannot replace. The caller closes it.
+ * @throws WeirError `JobFailed` unless it is a regular file owned by the job's user
+ */
+export async function openOutput(
+  path: string | Buffer,
+  user: JobUser | undefined,
+  shown = path.toString(),
+): Promise<OpenOutput> {
+  // O_NONBLOCK prevents hanging on a FIFO.
+  const flags = constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK;
+  const file = await open(path, flags).catch((cause: unknown) => {
+    const isLink = (cause as NodeJS.ErrnoException).code === "ELOOP";
+    throw unusableOutput(shown, isLink ? "it is a symbolic link" : "it cannot be opened", cause);
+  });
+  const stat = await file.stat();
+  const isOwn = user === undefined || stat.uid === user.uid;
+  if (stat.isFile() && isOwn) return { file, size: stat.size, shown };
+  await file.close();
+  throw unusableOutput(
+    shown,
+    isOwn ? "it is not a regular file" : `it belongs to uid ${stat.uid}, not to the job`,
+  );
+}
+
+/** A directory output. Paths within it are relative byte strings. */
+export class OutputDirectory {
+  readonly #root: string;
+  readonly #user: JobUser | undefined;
+  readonly #shown: string;
+
+  private constructor(root: string, user: JobUser | undefined, shown: string) {
+    this.#root = root;
+    this.#user = user;
+    this.#shown = shown;
+  }
+
+  /** Takes the same arguments as `openOutput`. */
+  static async at(path: string, user: JobUser | undefined, shown = path): Promise<OutputDirectory> {
+    // The scratch directory itself may be reached through a link.
+    const root = join(await realpath(dirname(path)), basename(path));
+    return new OutputDirectory(latin1Of(root), user, shown);
+  }
+
+  /**
+   * Returns all entries sorted by path, which puts parents first.
+   * @throws WeirError `JobFailed` for a link or special file, or over `max` entries of one kind
+   */
+  async list(signal: AbortSignal, max = maxOutputFiles): Promise<OutputEntry[]> {
+    const entries: OutputEntry[] = [];
+    const counts = { file: 0, directory: 0, pathBytes: 0 };
+    const directories = [""];
+    for (const directory of directories) {
+      signal.throwIfAborted();
+      await this.#within(directory, async ({ self }) => {
+        for await (const entry of await opendir(self, { encoding: "latin1", bufferSize: 256 })) {
+          const path = joinPath(directory, entry.name);
+          if (!entry.isFile() && !entry.isDirectory()) {
+            const found = entry.isSymbolicLink() ? "a symbolic link" : "a special file";
+            const reason = `it is ${found}, expected only regular files and directories`;
+            throw unusableOutput(this.#shownPath(path), reason);
+          }
+          const kind = entry.isFile() ? "file" : "directory";
+          if (++counts[kind] > max) {
+            throw this.#tooLarge(`${max} ${kind === "file" ? "files" : "directories"}`);
+          }
+          counts.pathBytes += path.length;
+          if (counts.pathBytes > maxPathBytes) throw this.#tooLarge("64 MiB of path names");
+          if (kind === "directory") directories.push(path);
+          entries.push({ path, kind });
+        }
+      });
+    }
+    return entries.sort((one, other) => (one.path < other.path ? -1 : 1));
+  }
+
+  /** @throws WeirError as `openOutput` */
+  open(path: string): Promise<OpenOutput> {
+    return this.#within(path.includes("/") ? dirname(path) : "", (anchor) =>
+      openOutput(anchor.child(basename(path)), this.#user, this.#shownPath(path)),
+    );
+  }
+
+  async #within<T>(directory: string, use: (anchor: Anchor) => Promise<T>): Promise<T> {
+    const refusal = (cause: unknown) =>
+      unusableOutput(this.#shownPath(directory), "it cannot be read as a directory", cause);
+    const anchor = await openAnchor(this.#root, directory, "Cannot open").catch((cause: unknown) => {
+      throw refusal(cause);
+    });
+    try {
+      return await use(anchor);
+    } catch (error) {
+      throw error instanceof WeirError ? error : refusal(error);
+    } finally {
+      await anchor.close();
+    }
+  }
+
+  #tooLarge(limit: string): WeirError {
+    const hint = "write fewer, larger files, or split the job";
+    return unusableOutput(this.#shown, `it has more than ${limit}; ${hint}`);
+  }
+
+  #shownPath(path: string): string {
+    return join(this.#shown, textOf(path));
+  }
+}

@@ -1,0 +1,178 @@
+/** Hashes the output files of one attempt and stores them as dirty block files. */
+import { createHash, type Hash } from "node:crypto";
+import { setImmediate } from "node:timers/promises";
+import type { BlockFileId } from "../../blocks/types.ts";
+import type { InodeId, WriteId } from "../../lib/ids.ts";
+import type { StoredFile } from "../../rpc/protocol/job-files.ts";
+import type { Extent } from "../../rpc/protocol/namespace.ts";
+import type { BlockStore } from "../storage/block-store.ts";
+import type { BlockFileWriters } from "../storage/sink.ts";
+import { type OpenOutput, unusableOutput } from "./output-files.ts";
+
+const chunkBytes = 1024 * 1024;
+
+/** Uploads a job output of `size` bytes to a temporary UFS object, and returns its fingerprint. */
+export type StageOutput = (
+  output: BlockFileId,
+  source: AsyncIterable<Uint8Array>,
+  options: { readonly size: number; readonly signal: AbortSignal },
+) => Promise<string>;
+
+export interface OutputStorage {
+  readonly blockStore: BlockStore;
+  readonly writers: BlockFileWriters;
+  /**
+   * Uploads an output to the UFS if it is too large for the tiers. Without this callback, such an
+   * output fails with `NoSpace`.
+   */
+  readonly stageOutput?: StageOutput;
+}
+
+/** A size in bytes and a hex SHA-256. */
+export type Digest = Pick<StoredFile, "size" | "hash">;
+
+export class OutputStore {
+  readonly #storage: OutputStorage;
+  readonly #epoch: WriteId;
+  readonly #signal: AbortSignal;
+  /**
+   * No output can be evicted until all are committed, so they must fit in a tier together. Files
+   * that exceed the remaining space are uploaded to the UFS instead.
+   */
+  #spaceBytes: number;
+
+  constructor(storage: OutputStorage, epoch: WriteId, signal: AbortSignal) {
+    this.#storage = storage;
+    this.#epoch = epoch;
+    this.#signal = signal;
+    this.#spaceBytes = Math.max(...storage.blockStore.tiers.map(({ limitBytes }) => limitBytes));
+  }
+
+  /** Hashes and closes a file. */
+  async digest(output: OpenOutput): Promise<Digest> {
+    const hash = createHash("sha256");
+    try {
+      for await (const chunk of chunksOf(output, this.#signal)) hash.update(chunk);
+      return { size: output.size, hash: hash.digest("hex") };
+    } finally {
+      await output.file.close();
+    }
+  }
+
+  /** Stores a file as the content of `inode`, and closes it. */
+  async store(output: OpenOutput, inode: InodeId): Promise<StoredFile> {
+    const { blockStore, writers, stageOutput } = this.#storage;
+    const [{ size }, signal] = [output, this.#signal];
+    const id = { inode, writeId: this.#epoch };
+    const hash = createHash("sha256");
+    const chunks = chunksOf(output, signal);
+    let staged: string | undefined;
+    try {
+      // An earlier run of the same attempt may have left a block file.
+      await this.#drop(inode);
+      if (size > this.#spaceBytes && stageOutput !== undefined) {
+        staged = await stageOutput(id, hashed(chunks, hash), { size, signal });
+      } else {
+        this.#spaceBytes -= size;
+        if (size > chunkBytes) await this.#stream(id, chunks, hash);
+        else {
+          for await (const whole of chunks) {
+            hash.update(whole);
+            await writers.put(id, whole);
+          }
+        }
+      }
+    } finally {
+      await output.file.close();
+    }
+    const extents = extentsOf(size, this.#epoch, blockStore.blockSizeBytes);
+    return { inode, size, hash: hash.digest("hex"), extents, staged };
+  }
+
+  /** Frees the space of a stored file that will not be reported. */
+  async discard({ inode, size, staged }: StoredFile): Promise<void> {
+    await this.#drop(inode);
+    if (staged === undefined) this.#spaceBytes += size;
+  }
+
+  async #drop(inode: InodeId): Promise<void> {
+    const { blockStore } = this.#storage;
+    const found = await blockStore.lookUp({ inode, writeId: this.#epoch });
+    if (found !== undefined) blockStore.drop(found);
+  }
+
+  async #stream(id: BlockFileId, chunks: AsyncIterable<Uint8Array>, hash: Hash): Promise<void> {
+    const sink = await this.#storage.writers.open(id, { resumeAt: 0 });
+    try {
+      for await (const chunk of chunks) {
+        // Let the write start first, so that it proceeds in the thread pool during the hashing.
+        await Promise.all([sink.append(chunk), setImmediate().then(() => hash.update(chunk))]);
+      }
+      await sink.close({ keep: true });
+    } finally {
+      await sink.abort();
+    }
+  }
+}
+
+/** Adds each chunk to `hash` and yields a copy, because the source reuses its buffers. */
+async function* hashed(chunks: AsyncIterable<Uint8Array>, hash: Hash): AsyncGenerator<Uint8Array> {
+  for await (const chunk of chunks) {
+    hash.update(chunk);
+    yield Buffer.from(chunk);
+  }
+}
+
+/**
+ * Reads a file one chunk ahead. Each chunk is valid until the next is requested.
+ * @throws WeirError `JobFailed` if the file no longer has its size
+ */
+async function* chunksOf(output: OpenOutput, signal: AbortSignal): AsyncGenerator<Uint8Array> {
+  const buffers: Buffer[] = [];
+  const read = (offset: number) => {
+    if (offset >= output.size) return undefined;
+    const length = Math.min(chunkBytes, output.size - offset);
+    const buffer = (buffers[(offset / chunkBytes) % 2] ??= Buffer.allocUnsafe(length + 1));
+    const reading = readChunk(output, buffer, { offset, length });
+    // Avoid an unhandled rejection if the consumer stops first.
+    reading.catch(() => undefined);
+    return reading;
+  };
+  for (let offset = 0, ahead = read(0); ahead !== undefined; ) {
+    const chunk = await ahead;
+    signal.throwIfAborted();
+    offset += chunkBytes;
+    ahead = read(offset);
+    yield chunk;
+  }
+}
+
+async function readChunk(
+  { file, size, shown }: OpenOutput,
+  buffer: Buffer,
+  { offset, length }: { offset: number; length: number },
+): Promise<Buffer> {
+  // Asking for one byte beyond the end reveals a file that has grown.
+  const wanted = offset + length === size ? length + 1 : length;
+  for (let filled = 0; filled < length; ) {
+    const { bytesRead } = await file.read(buffer, filled, wanted - filled, offset + filled);
+    filled += bytesRead;
+    if (bytesRead === 0 || filled > length) throw changedOutput(shown);
+  }
+  return buffer.subarray(0, length);
+}
+
+export function changedOutput(shown: string): Error {
+  return unusableOutput(shown, "it changed after the job had ended");
+}
+
+/** Returns the extents, one per block, of a file that is stored entirely in one block file. */
+function extentsOf(size: number, writeId: WriteId, blockSizeBytes: number): Extent[] {
+  const extents: Extent[] = [];
+  for (let fileOffset = 0; fileOffset < size; fileOffset += blockSizeBytes) {
+    const length = Math.min(blockSizeBytes, size - fileOffset);
+    const blockIndex = fileOffset / blockSizeBytes;
+    extents.push({ fileOffset, length, writeId, blockIndex, offset: 0 });
+  }
+  return extents;
+}

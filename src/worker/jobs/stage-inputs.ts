@@ -1,0 +1,147 @@
+/** Copies the recorded versions of a job's inputs into its scratch directory. */
+import { type FileHandle, mkdir, open, utimes } from "node:fs/promises";
+import { dirname, join, relative } from "node:path";
+import { WeirError } from "../../lib/errors.ts";
+import { compileGlob } from "../../lib/glob.ts";
+import { writeAll } from "../../lib/os/file-io.ts";
+import type { JobFile } from "../../lineage/runner.ts";
+import { splitGlob } from "../../rpc/protocol/lineage-inputs.ts";
+import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import { latin1Of, textOf } from "../../ufs/paths.ts";
+import type { RunJobTask } from "./attempt.ts";
+import type { AttemptLeader } from "./attempt-leader.ts";
+import { inLanes } from "./lanes.ts";
+import { baseOf } from "./staging-paths.ts";
+
+/**
+ * Fixed mtime for all job inputs. Programs such as gzip and tar copy it into their output, which
+ * must be reproducible.
+ */
+export const inputTime = new Date("2000-01-01T00:00:00Z");
+
+export interface InputSources {
+  readonly readFile: (layout: FileLayout, signal: AbortSignal) => AsyncIterable<Uint8Array>;
+  readonly leader: Pick<AttemptLeader, "inputFiles">;
+  readonly signal: AbortSignal;
+}
+
+/** Host paths in this file are byte strings, because a name need not be valid UTF-8. */
+const bytesOf = (path: string) => Buffer.from(path, "latin1");
+
+/**
+ * Copies each declared input to its place, and returns the places with the files that they now
+ * contain. Even on failure, waits until all writes have stopped.
+ */
+export async function stageInputs(
+  inputs: RunJobTask["inputs"],
+  places: readonly JobFile[],
+  sources: InputSources,
+): Promise<JobFile[]> {
+  const roots = places.map(({ path }) => latin1Of(path));
+  const directories = new Set(roots.filter((_, input) => places[input]!.isDirectory));
+  const selected = inputs.map((): string[] => []);
+  const globs = inputs.map(({ kind, path }) => (kind === "glob" ? new GlobMatches(path) : undefined));
+
+  async function* wanted() {
+    for (const [input, { layout }] of inputs.entries()) {
+      if (layout !== undefined) yield { path: roots[input]!, layout };
+    }
+    if (directories.size === 0) return;
+    for await (const { input, path: absolute, layout } of sources.leader.inputFiles()) {
+      // Resolving against "/" first keeps ".." from escaping the directory.
+      const below = join("/", relative(baseOf(inputs[input]!), absolute)).slice(1);
+      const path = join(roots[input]!, below);
+      if (below === "") {
+        const reason = "it was recorded as a directory, but is now a file";
+        throw new WeirError("JobFailed", `Cannot stage "${textOf(absolute)}": ${reason}`);
+      }
+      selected[input]!.push(textOf(below));
+      globs[input]?.add(below);
+      await createParents(path, directories);
+      yield { path, layout };
+    }
+  }
+
+  await inLanes(created(wanted()), ({ file, layout }) => fill(file, layout, sources));
+  await inLanes(directories.values(), (path) => utimes(bytesOf(path), inputTime, inputTime));
+  return places.map((place, input) =>
+    place.isDirectory ? { ...place, files: selected[input]!, glob: globs[input]?.result() } : place,
+  );
+}
+
+/** Creates the ancestors of `path` that are not yet in `directories`, and adds them to it. */
+async function createParents(path: string, directories: Set<string>): Promise<void> {
+  const parent = dirname(path);
+  if (directories.has(parent)) return;
+  await createParents(parent, directories);
+  await mkdir(bytesOf(parent), { recursive: true, mode: 0o700 });
+  directories.add(parent);
+}
+
+/**
+ * Creates the files one at a time. Some file systems list a directory in order of creation, and a
+ * job's output may depend on that order.
+ */
+async function* created(wanted: AsyncIterable<{ path: string; layout: FileLayout }>) {
+  // In a job with a mount point, a file that several inputs select has the same path each time.
+  const seen = new Set<string>();
+  for await (const { path, layout } of wanted) {
+    if (seen.has(path)) continue;
+    seen.add(path);
+    // Make every input executable, because it may be the job's program and may have lost its
+    // execute bit since the job was recorded.
+    yield { file: await open(bytesOf(path), "wx", 0o700), layout };
+  }
+}
+
+/** Writes an input's content to `file` and closes it. */
+async function fill(
+  file: FileHandle,
+  layout: FileLayout,
+  { readFile, signal }: InputSources,
+): Promise<void> {
+  try {
+    signal.throwIfAborted();
+    let size = 0;
+    for await (const chunk of readFile(layout, signal)) {
+      await writeAll(file, chunk, size);
+      size += chunk.length;
+    }
+    if (size !== layout.status.size) {
+      throw new WeirError(
+        "Corrupt",
+        `Cannot stage inode ${layout.status.inode}: got ${size} bytes, expected ${layout.status.size}`,
+      );
+    }
+    await file.utimes(inputTime, inputTime);
+  } finally {
+    await file.close();
+  }
+}
+
+/** Collects the paths that a glob matched, given the files that it selected. */
+class GlobMatches {
+  readonly #pattern: string;
+  readonly #isMatch: (path: string) => boolean;
+  readonly #tested = new Set(["."]);
+  readonly #matches: string[] = [];
+
+  constructor(glob: string) {
+    this.#pattern = splitGlob(glob).pattern;
+    this.#isMatch = compileGlob(this.#pattern, { isOfPaths: true });
+  }
+
+  /** Adds the file if it matches, or else its nearest ancestor that does. */
+  add(file: string): void {
+    for (let path = file; !this.#tested.has(path); path = dirname(path)) {
+      this.#tested.add(path);
+      if (!this.#isMatch(path)) continue;
+      this.#matches.push(path);
+      return;
+    }
+  }
+
+  result(): JobFile["glob"] {
+    return { pattern: textOf(this.#pattern), matches: this.#matches.sort().map(textOf) };
+  }
+}

@@ -11,7 +11,7 @@ export const lineageMutants: readonly Mutant[] = [
   },
   {
     name: "runs a job on an input that has been rewritten",
-    file: "src/master/lineage/recovery.ts",
+    file: "src/master/lineage/attempt-inputs.ts",
     find: "return isCurrent && isAsRecorded(file, input)",
     replace: "return isCurrent",
     suites: ["test/master/lineage/recovery.test.ts"],

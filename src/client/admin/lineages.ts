@@ -1,4 +1,5 @@
 /** Records, runs and manages lineage: the jobs that compute files and can recompute them. */
+import { posix } from "node:path";
 import { WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId, LineageId, WorkerId } from "../../lib/ids.ts";
 import {
@@ -8,17 +9,35 @@ import {
   type LineageInfo,
   type LineageInput,
   type LineageNode,
+  type LineageOutput,
   type RecoveryBound,
 } from "../../rpc/protocol/namespace.ts";
 import type { JobStatus, LossImpact, RecoveryInfo } from "../../rpc/protocol/lineage-status.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Paths } from "../paths.ts";
+import { splitGlob } from "../../rpc/protocol/lineage-inputs.ts";
+import { declareInput } from "./lineage-inputs.ts";
 import { placeholdersOf } from "./trace-placeholders.ts";
 
 /** Timeout for an explicitly requested run or recovery. */
 const jobsTimeoutMs = 24 * 3_600_000;
 const pageLimit = 100;
+const concurrentFiles = 32;
 const ifMissing = undefinedOn("NotFound", "NotDirectory");
+
+export interface LineageDefinition {
+  /** Files, directories and globs. */
+  readonly inputs: readonly string[];
+  /** A path that ends in "/" is a directory, whose files the job chooses. */
+  readonly outputs: readonly string[];
+  /** Paths at which to create the outputs, if different from the paths that the job sees. */
+  readonly madeAt?: readonly string[];
+  readonly job: Job;
+  /** Unique among the caller's jobs. Default: the name of the replaced version, if any. */
+  readonly name?: string | undefined;
+  /** The version to update. Its outputs stay in place until the new version has run. */
+  readonly replaces?: LineageId | undefined;
+}
 
 export class Lineages {
   readonly #paths: Paths;
@@ -28,44 +47,27 @@ export class Lineages {
   }
 
   /**
-   * Records a job on the current input versions and creates its outputs as empty files. Waits for
-   * pending write-back of the inputs.
+   * Records a job and creates empty placeholders for its outputs. Persists its input files first,
+   * unless other jobs produce them.
    */
-  async record(lineage: {
-    inputs: readonly string[];
-    outputs: readonly string[];
-    /** Paths at which to create the outputs, if different from the paths that the job sees. */
-    madeAt?: readonly string[];
-    job: Job;
-  }): Promise<LineageId> {
-    const inputs = await Promise.all(lineage.inputs.map((path) => this.#inputAt(path)));
+  async record(lineage: LineageDefinition): Promise<LineageId> {
+    const { job, name, replaces } = lineage;
+    const inputs = await Promise.all(lineage.inputs.map((path) => declareInput(this.#paths, path)));
     const outputs = await Promise.all(
       lineage.outputs.map(async (path, i) => ({
-        path,
+        path: path.replace(/(?<=[^/])\/+$/, ""),
+        kind: path.endsWith("/") ? ("directory" as const) : undefined,
         ...(await this.#paths.place(lineage.madeAt?.[i] ?? path)),
       })),
     );
     const operation = "Cannot record the lineage";
     const { id } = await this.#paths.execute(
-      { kind: "recordLineage", inputs, outputs, job: lineage.job, ...this.#paths.owner },
+      { kind: "recordLineage", inputs, outputs, job, name, replaces, ...this.#paths.owner },
       operation,
     );
     if (id === undefined)
       throw new WeirError("ProtocolError", `${operation}: the response has no id`);
     return id as LineageId;
-  }
-
-  /**
-   * Returns the inode and version of a job's input file. First waits for any pending write-back of
-   * the file, unless it is the output of another recorded job.
-   */
-  async #inputAt(path: string): Promise<LineageInput> {
-    let status = await this.#paths.stat(path);
-    if (status.persistence === "pending" && status.lineageId === undefined) {
-      await this.#paths.inodes.waitPersisted(status.inode);
-      status = await this.#paths.stat(path);
-    }
-    return { path, inode: status.inode, version: status.version };
   }
 
   /** Runs the job and its prerequisites to completion. @throws WeirError `JobFailed` */
@@ -76,6 +78,52 @@ export class Lineages {
 
   async get(lineage: LineageId): Promise<LineageInfo> {
     return (await this.#paths.read(masterApi.lineageOf, { lineage })).lineage;
+  }
+
+  /**
+   * Yields the files that a job produced, with their original paths, sizes and SHA-256 hashes.
+   * With `diverged`, yields those of a differing rerun instead; they can be opened by inode.
+   */
+  async *manifest(lineage: LineageId, { diverged = false }: { readonly diverged?: boolean | undefined } = {}): AsyncGenerator<LineageOutput> {
+    const info = await this.get(lineage);
+    const outputs = diverged ? info.diverged?.outputs.map(({ output }) => output) : info.outputs;
+    for (const output of outputs ?? []) {
+      if (output.kind === undefined) yield output;
+      else yield* this.#filesOf(lineage, output.inode);
+    }
+  }
+
+  async *#filesOf(lineage: LineageId, root: InodeId): AsyncGenerator<LineageOutput> {
+    for (let from = 0; ; ) {
+      const page = await this.#paths.read(masterApi.lineageManifest, { lineage, root, from });
+      yield* page.files;
+      if (page.next === undefined) return;
+      from = page.next;
+    }
+  }
+
+  /**
+   * Replaces a job's outputs with the result of a rerun that differed from them. Jobs that read the
+   * previous outputs become stale. Returns the job's id, which does not change.
+   * @throws WeirError `InvalidArgument` if no rerun has differed; `Lost` if its result is lost too;
+   *   `AlreadyExists` if a file that the job did not produce would be removed
+   */
+  async accept(lineage: LineageId): Promise<LineageId> {
+    const { diverged } = await this.get(lineage);
+    if (diverged === undefined) {
+      const reason = "no rerun has produced a different result";
+      throw new WeirError("InvalidArgument", `Cannot accept lineage ${lineage}: ${reason}`);
+    }
+    const request = { lineage, epoch: diverged.epoch };
+    const options = { deadlineMs: jobsTimeoutMs, idempotent: true };
+    try {
+      await this.#paths.masters.call(masterApi.acceptLineage, request, options);
+    } catch (error) {
+      // A call that was repeated after a failover is refused if the first one has taken effect.
+      const { outputs } = await this.get(lineage);
+      if (diverged.outputs.some(({ index, output }) => outputs[index]?.inode !== output.inode)) throw error;
+    }
+    return lineage;
   }
 
   /** Yields the lineages that have all of `labels`, ordered by id. */
@@ -167,13 +215,13 @@ export class Lineages {
     if (outputs.every(({ hash }) => hash === undefined)) {
       return (await this.#withDependents(lineage)).reverse();
     }
-    const deleted = new Set<InodeId>();
-    for (const { inode } of outputs) {
+    const deleted = new Map<InodeId, string>();
+    await inParallel(this.manifest(lineage), async ({ inode, path }) => {
       const status = await this.#paths.inodes.getStatus(inode).catch(ifMissing);
-      if (status?.lineageId !== lineage) continue;
+      if (status?.lineageId !== lineage) return;
       if (status.nlink > 0) await this.#persist(status);
-      else deleted.add(inode);
-    }
+      else deleted.set(inode, path);
+    });
     const all = new Set<LineageId>();
     for (const reader of deleted.size === 0 ? [] : await this.#readersOf(lineage, deleted)) {
       for (const each of await this.#release(reader)) all.add(each);
@@ -182,13 +230,18 @@ export class Lineages {
   }
 
   /** Returns the lineages that read any of these outputs. */
-  async #readersOf(lineage: LineageId, files: ReadonlySet<InodeId>): Promise<LineageId[]> {
+  async #readersOf(lineage: LineageId, files: ReadonlyMap<InodeId, string>): Promise<LineageId[]> {
     const { nodes } = await this.#paths.read(masterApi.lineageGraph, { inode: undefined, lineage });
     const readers: LineageId[] = [];
+    const mayRead = ({ kind, inode, path }: LineageInput) => {
+      if (kind === undefined) return files.has(inode);
+      const prefix = posix.join(kind === "glob" ? splitGlob(path).base : path, "/");
+      return [...files.values()].some((file) => file.startsWith(prefix));
+    };
     for (const { id, parents } of nodes) {
       if (!parents.includes(lineage)) continue;
       const { inputs } = await this.get(id);
-      if (inputs.some(({ inode }) => files.has(inode))) readers.push(id);
+      if (inputs.some(mayRead)) readers.push(id);
     }
     return readers;
   }
@@ -206,9 +259,15 @@ export class Lineages {
   /**
    * Marks a lineage and its dependents for recomputation from the current inputs at the next read
    * or run. Returns their ids.
+   *
+   * If any of them uses directories or globs, or reads a job that has been updated since, they run
+   * now as new versions, whose ids are returned.
    */
   async invalidate(lineage: LineageId): Promise<readonly LineageId[]> {
     const all = await this.#withDependents(lineage);
+    const records: LineageInfo[] = [];
+    for (const each of all) records.push(await this.get(each));
+    if (await this.#needNewVersions(records)) return this.#renew(records);
     // Check all lineages first, so that a rejection does not leave only some invalidated.
     const placeholders = new Map<LineageId, string[] | undefined>();
     for (const each of all) {
@@ -220,7 +279,7 @@ export class Lineages {
       const command = {
         ...{ kind: "invalidateLineage" as const, lineage: each },
         inputs: await Promise.all(
-          inputs.map(async (input) => (await this.#inputAt(input.path).catch(ifMissing)) ?? input),
+          inputs.map(async (input) => (await declareInput(this.#paths, input.path).catch(ifMissing)) ?? input),
         ),
         outputs: outputs.map(({ inode }) => inode),
         placeholders: placeholders.get(each),
@@ -228,6 +287,43 @@ export class Lineages {
       await this.#paths.execute(command, `Cannot invalidate lineage ${each}`);
     }
     return all;
+  }
+
+  async #needNewVersions(records: readonly LineageInfo[]): Promise<boolean> {
+    for (const { id, inputs, outputs, isSuperseded } of records) {
+      if (isSuperseded === true) {
+        const reason = "a newer version has replaced it";
+        throw new WeirError("NotFound", `Cannot invalidate lineage ${id}: ${reason}`);
+      }
+      if ([...inputs, ...outputs].some(({ kind }) => kind !== undefined)) return true;
+      for (const { path } of inputs) {
+        if (((await this.#paths.stat(path).catch(ifMissing))?.lineageId ?? 0) > id) return true;
+      }
+    }
+    return false;
+  }
+
+  /** Records and runs a new version of each job. Each must finish before its readers are bound. */
+  async #renew(records: readonly LineageInfo[]): Promise<LineageId[]> {
+    const renewed: LineageId[] = [];
+    for (const record of records) {
+      const { id: replaces, job, owner, replacedBy } = record;
+      // Other users decide about their own jobs, and a pending update stands for its predecessor.
+      const { uid, isAdmin } = records[0]!.owner;
+      if (owner.isAdmin !== isAdmin || (!isAdmin && owner.uid !== uid)) continue;
+      if (records.some(({ id }) => id === replacedBy)) continue;
+      const placeholders = await placeholdersOf(this.#paths, record);
+      const mount = job.mount?.trace && { ...job.mount, trace: { ...job.mount.trace, placeholders } };
+      const id = await this.record({
+        inputs: record.inputs.map(({ path }) => path),
+        outputs: record.outputs.map(({ path, kind }) => (kind === undefined ? path : `${path}/`)),
+        job: { ...job, mount: mount ?? job.mount },
+        replaces,
+      });
+      await this.run(id);
+      renewed.push(id);
+    }
+    return renewed;
   }
 
   /** Waits for pending write-back of the outputs. */
@@ -242,11 +338,13 @@ export class Lineages {
   /** Persists a file or tree, recomputing lost files first. Returns the number of files. */
   async checkpoint(path: string): Promise<number> {
     let files = 0;
-    for await (const { status } of this.#paths.walk(path)) {
-      if (status.kind !== "file") continue;
+    // A directory output has no files to walk until its job has run.
+    await this.recover(path);
+    await inParallel(this.#paths.walk(path), async ({ status }) => {
+      if (status.kind !== "file") return;
       await this.#persist(status);
       files++;
-    }
+    });
     return files;
   }
 
@@ -257,7 +355,10 @@ export class Lineages {
     await this.#paths.inodes.waitPersisted(inode);
   }
 
-  /** Recomputes a lost file. Returns the number of jobs run: 0 if it was intact. */
+  /**
+   * Recomputes a lost file, or the lost files of a directory. Retries the caller's failed jobs.
+   * Returns the number of jobs run: 0 if nothing was lost.
+   */
   async recover(path: string, signal?: AbortSignal): Promise<number> {
     return this.#recover((await this.#paths.stat(path)).inode, signal);
   }
@@ -266,6 +367,14 @@ export class Lineages {
     const options = { deadlineMs: jobsTimeoutMs, idempotent: true, signal };
     return (await this.#paths.masters.call(masterApi.recover, { inode }, options)).jobs;
   }
+}
+
+/** Handles several items at a time. A failure closes the generator, which stops the rest. */
+async function inParallel<T>(items: AsyncGenerator<T>, handle: (item: T) => Promise<void>) {
+  const consume = async () => {
+    for await (const item of items) await handle(item);
+  };
+  await Promise.all(Array.from({ length: concurrentFiles }, consume));
 }
 
 /** Returns the `mount` setting that makes a job see its files under `point`, if given. */

@@ -77,6 +77,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   lineageOf: viewers,
   inputChanges: viewers,
   lineages: viewers,
+  lineageManifest: viewers,
   lineageGraph: viewers,
   jobStatuses: viewers,
   recoveries: viewers,
@@ -84,6 +85,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   recoveryBound: viewers,
 
   runLineage: users,
+  acceptLineage: users,
 
   writeback: admins,
   conflicts: admins,

@@ -10,9 +10,10 @@ import { graphOf, maxNodes, nodeOf } from "../lineage/graph.ts";
 import { type Inspection, jobStatuses, newestJobs } from "../lineage/job-statuses.ts";
 import { lossImpactOf } from "../lineage/loss-impact.ts";
 import { TimeSlice } from "../runtime/time-slice.ts";
-import { maySee, type Viewer, viewerOf, withRedactedError } from "../lineage/visibility.ts";
+import { maySee, type Viewer, viewerOf, visibleLineage, withRedactedError } from "../lineage/visibility.ts";
 import { lineagesPage } from "../reads/listings.ts";
 import { type MasterParts, readBarrier, confirmedLeader } from "./context.ts";
+import { serveLineageOutputs } from "./lineage-outputs.ts";
 import { requireReachable, requireReadable, requireSuperuser } from "../auth/read-permissions.ts";
 
 const maxPageSize = 1000;
@@ -22,14 +23,11 @@ const inspectionSliceMs = 4;
 export function serveLineage(server: RpcServer, parts: MasterParts): void {
   const { metastore } = parts;
 
-  const infoOf = (id: LineageId, viewer: Viewer): LineageInfo => {
-    const record = lineageOf(metastore, id);
-    if (record === undefined || !maySee(viewer, record)) {
-      const otherwise = viewer === "admin" ? "" : " or belongs to another user";
-      throw new WeirError("NotFound", `Cannot find lineage ${id}: it does not exist${otherwise}`);
-    }
-    return lineageInfoOf(id, record);
-  };
+  serveLineageOutputs(server, parts);
+  const time = new TimeSlice(parts.clock, inspectionSliceMs);
+
+  const infoOf = (id: LineageId, viewer: Viewer): LineageInfo =>
+    lineageInfoOf(id, visibleLineage(metastore, viewer, id));
 
   const requireRecoverable = (inode: InodeId, caller: Caller | undefined): void => {
     const node = inodeOf(metastore, inode);
@@ -55,7 +53,8 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     const appliedIndex = metastore.appliedIndex;
     const { after, labels } = request;
     const page = await lineagesPage(metastore, { after, limit, labels });
-    return { appliedIndex, ...page, lineages: page.lineages.filter((job) => maySee(viewer, job)) };
+    const lineages = page.lineages.filter((job) => !job.isSuperseded && maySee(viewer, job));
+    return { appliedIndex, ...page, lineages };
   });
 
   server.handle(masterApi.lineageGraph, async (request, { signal, principal }) => {
@@ -68,10 +67,9 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
       throw new WeirError("InvalidArgument", "Cannot show a graph: expected a file or a lineage");
     }
     const start = lineage === undefined ? { inode: inode! } : { lineage };
-    return { appliedIndex, nodes: await graphOf(metastore, start, viewer) };
+    return { appliedIndex, nodes: await graphOf(metastore, start, viewer, () => time.rest(signal)) };
   });
 
-  const time = new TimeSlice(parts.clock, inspectionSliceMs);
   const inspect = async (signal: AbortSignal): Promise<Inspection> => {
     const { layouts, recovery } = await confirmedLeader(parts, signal);
     return { reader: metastore, layouts, recovery, rest: () => time.rest(signal) };
@@ -84,7 +82,7 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     if (lineage !== undefined) infoOf(lineage, viewer);
     const file = inode === undefined ? undefined : { inode };
     const start = lineage === undefined ? file : { lineage };
-    const related = start && (await graphOf(metastore, start, viewer));
+    const related = start && (await graphOf(metastore, start, viewer, inspection.rest));
     const ids = related?.map(({ id }) => id).reverse() ?? newestJobs(metastore);
     return jobStatuses(inspection, ids, { viewer, limit: Math.min(limit, maxNodes) });
   });
@@ -114,8 +112,9 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     const appliedIndex = metastore.appliedIndex;
     requireReachable(metastore, caller, inode, "any");
     requireRecoverable(inode, caller);
-    const plan = await withRedactedError(metastore, viewer, inode, () => recovery.plan(inode));
-    const steps = plan.flatMap(({ lineage, after }) => {
+    const files = await recovery.survey.targetsOf(inode, caller);
+    const plan = await withRedactedError(metastore, viewer, files, () => recovery.survey.plan(files));
+    const steps = plan.steps.flatMap(({ lineage, after }) => {
       const record = lineageOf(metastore, lineage);
       return maySee(viewer, record) ? nodeOf(metastore, viewer, lineage, record!, after) : [];
     });
@@ -136,7 +135,7 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     // user may see. Prefer one that has not been overwritten, since it still refers to the job.
     const { inode } =
       outputs.find((each) => inodeOf(metastore, each.inode)?.lineageId === lineage) ?? outputs[0]!;
-    await withRedactedError(metastore, viewer, inode, () => recovery.run(lineage, signal));
+    await withRedactedError(metastore, viewer, inode, () => recovery.run(lineage, signal, viewer));
     return { lineage: infoOf(lineage, viewer) };
   });
 
@@ -145,8 +144,9 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     await readBarrier(parts, "linearizable", { signal });
     requireRecoverable(inode, caller);
     const { recovery } = await parts.leader(signal);
-    return withRedactedError(metastore, viewer, inode, async (isVisible) => {
-      const { jobs } = await recovery.recover(inode, signal);
+    const files = await recovery.survey.targetsOf(inode, caller);
+    return withRedactedError(metastore, viewer, files, async (isVisible) => {
+      const { jobs } = await recovery.recoverAll(files, signal, viewer);
       return { jobs: isVisible() ? jobs : Math.min(jobs, 1) };
     });
   });

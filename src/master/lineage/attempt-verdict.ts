@@ -2,6 +2,7 @@
  * Decides from a worker's report whether a job attempt can be committed, and classifies failures.
  */
 import { type ErrorCode, knownCode } from "../../lib/errors.ts";
+import type { LineageId } from "../../lib/ids.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Lineage } from "../state/core/model.ts";
 
@@ -27,6 +28,8 @@ export interface Fault {
   readonly error: string;
   readonly exitCode?: number | undefined;
   readonly blameless: boolean;
+  /** True if another attempt would fail in the same way. */
+  readonly isFinal?: boolean;
   /**
    * The job's run time as reported by the worker. If absent, the leader uses its own measurement.
    */
@@ -49,7 +52,7 @@ export interface AttemptOutput {
  */
 const logCharacters = 500;
 
-/** Checks that the job exited with 0 and that all outputs exist and match the original run. */
+/** Checks that the job exited with 0 and that all outputs exist. */
 export function evaluateAttempt(
   result: TaskResult,
   record: Lineage,
@@ -78,16 +81,6 @@ export function evaluateAttempt(
   for (const expected of record.outputs) {
     const actual = outputs?.find((output) => output.inode === expected.inode);
     if (actual === undefined) return refuse(`The job did not create ${shownPath(expected.path)}`);
-    if (expected.size !== undefined && actual.size !== expected.size) {
-      return refuse(
-        `The job created ${shownPath(expected.path)} with ${actual.size} bytes, expected ${expected.size} as in the original run`,
-      );
-    }
-    if (expected.hash !== undefined && actual.hash !== expected.hash) {
-      return refuse(
-        `The job created ${shownPath(expected.path)} with different content than the original run (sha256 ${actual.hash}, expected ${expected.hash})`,
-      );
-    }
   }
   const log = `${tailOf(stdoutTail)}\n${tailOf(stderrTail)}`.trim();
   return { ok: true, outputs: outputs ?? [], durationMs, log };
@@ -102,4 +95,26 @@ function tailOf(text: string): string {
 /** Decodes a byte-string path as UTF-8 and quotes it for display. */
 export function shownPath(path: string): string {
   return JSON.stringify(Buffer.from(path, "latin1").toString("utf8"));
+}
+
+export function shownOutputs(record: Pick<Lineage, "outputs">): string {
+  const [first, ...others] = record.outputs;
+  const shown = first === undefined ? "a lineage" : shownPath(first.path);
+  return others.length === 0 ? shown : `${shown} and ${others.length} more`;
+}
+
+/** Explains why a job in the `failed` state is not being retried, and what its owner can do. */
+export function failureOf(id: LineageId, record: Lineage): string {
+  const last = record.attempts.findLast((attempt) => attempt.error !== undefined);
+  const error = last?.error ?? "no error was recorded";
+  if (record.diverged === undefined || record.diverged.epoch !== last?.epoch) {
+    const times = record.failures === 1 ? "" : ` ${record.failures} times, the last time`;
+    return `its job failed${times}: ${error}`;
+  }
+  const differing = shownOutputs({ outputs: record.diverged.outputs.map(({ output }) => output) });
+  const result = `its job created ${differing} with different content than the original run`;
+  if (record.isSuperseded === true) {
+    return `${result}. Hint: the job has a newer version; to use it, run weir lineage repro`;
+  }
+  return `${result}. The new result was kept aside. Hint: to use it, run weir lineage accept ${id}`;
 }

@@ -31,7 +31,6 @@ import type { LeaderTerm } from "../runtime/leadership.ts";
 import { RateLimiter } from "../runtime/rate-limit.ts";
 import { PersistHolds } from "../writeback/persist-holds.ts";
 import { TimeSlice } from "../runtime/time-slice.ts";
-import { outputsToPersist } from "./unpersisted-jobs.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 
 const everyMs = 500;
@@ -121,11 +120,9 @@ export class Checkpoints {
     if (file?.former === undefined) return false;
     const isKnown = this.#known.catchUp() && this.#isComplete;
     const isRead = () => {
-      for (const { inputs, mounts } of this.#known.readersOf(file.id)) {
+      for (const { job, version } of this.#known.readersOf(file.id)) {
         if (this.#time.isSpent) return true;
-        const isFormer = (input: (typeof inputs)[number]) =>
-          input.inode === file.id && hasFormer(file, input);
-        if (mounts.length > 0 && inputs.some(isFormer)) return true;
+        if (job.mounts.length > 0 && hasFormer(file, { version })) return true;
       }
       return false;
     };
@@ -144,7 +141,10 @@ export class Checkpoints {
     if (isKnown && !this.#known.hasReaders(inode)) return false;
     const { reader } = this.#options;
     const file = inodeOf(reader, inode);
-    if (file?.readers === undefined || canBeRecomputed(reader, file)) return false;
+    if (file?.readers === undefined) return false;
+    // A job is often updated because its input has changed, and then cannot produce its old outputs.
+    const isReproducible = canBeRecomputed(reader, file) && !this.#known.isUrgent(file.lineageId!);
+    if (isKnown && isReproducible) return false;
     return !isKnown || this.#known.isNeeded(inode);
   }
 
@@ -302,7 +302,7 @@ export class Checkpoints {
    * others are subject to the rate limit.
    */
   async #persistChosen(): Promise<void> {
-    const { reader, propose, leaderTerm, logger, checkpointBytesPerSecond } = this.#options;
+    const { propose, leaderTerm, logger, checkpointBytesPerSecond } = this.#options;
     const { next, needed } = this.#choice;
     const hasFreeSlot = (mount: MountId) => this.#hasSpace(mount);
     for (const [rank, id] of next.entries()) {
@@ -310,9 +310,8 @@ export class Checkpoints {
       if (rank >= needed && this.#rateLimit.restMs >= everyMs) return;
       const job = this.#known.all.get(id);
       if (job === undefined || job.isInTransit || !job.mounts.some(hasFreeSlot)) continue;
-      await this.#time.rest(leaderTerm.signal);
-      const files = outputsToPersist(reader, id).filter(({ mountId }) => hasFreeSlot(mountId));
-      if (files.length === 0) continue;
+      const batch = await this.#known.batches.next(id, () => this.#time.rest(leaderTerm.signal));
+      const files = batch.filter(({ mountId }) => hasFreeSlot(mountId));
       let bytes = 0;
       for (const { size } of files) bytes += size;
       logger.debug({ lineage: id, files: files.length, bytes }, "checkpointing");

@@ -1,11 +1,18 @@
-/** Builds the dependency graph of the jobs upstream and downstream of a file or job. */
+/**
+ * Builds the dependency graph of the jobs upstream and downstream of a file or job. Superseded
+ * versions of a job are left out, and their edges lead to the current version.
+ */
+import { decode } from "../../lib/codec/schema.ts";
 import { WeirError } from "../../lib/errors.ts";
-import type { InodeId, LineageId } from "../../lib/ids.ts";
-import type { LineageInfo, LineageNode } from "../../rpc/protocol/namespace.ts";
-import type { Lineage } from "../state/core/model.ts";
-import { inodeOf, lineageInfoOf, lineageOf } from "../state/core/queries.ts";
-import type { StateReader } from "../metastore/types.ts";
-import { lineagesPage } from "../reads/listings.ts";
+import { type InodeId, type LineageId, rootInodeId } from "../../lib/ids.ts";
+import { splitGlob } from "../../rpc/protocol/lineage-inputs.ts";
+import type { LineageInput, LineageNode } from "../../rpc/protocol/namespace.ts";
+import type { PointReader, StateReader } from "../metastore/types.ts";
+import { lineageOfKey, lineageRange } from "../state/core/keys.ts";
+import { type Lineage, lineage as lineageSchema } from "../state/core/model.ts";
+import { edgeOf, inodeOf, lineageOf, pathOf } from "../state/core/queries.ts";
+import { inputPageCount, inputPageOf, producersOf } from "../state/lineage/inputs.ts";
+import { pathBelow, versionsOf } from "../state/lineage/outputs.ts";
 import { maySee, type Viewer } from "./visibility.ts";
 
 /** Maximum number of jobs in a graph, which limits a response to a few megabytes. */
@@ -13,70 +20,161 @@ export const maxNodes = 10_000;
 const pageLimit = 500;
 
 /**
- * Returns the jobs upstream and downstream of a file or job, sorted by id. This is also dependency
- * order, because a job is recorded after the jobs that produce its inputs. The traversal stops at
- * jobs that the viewer may not see.
+ * Returns the jobs upstream and downstream of a file, directory or job, in dependency order. The
+ * traversal stops at jobs that the viewer may not see.
+ * @param rest Yields to the event loop if the request has run for too long.
  * @throws WeirError `TooLarge`
  */
 export async function graphOf(
   reader: StateReader,
-  options: { readonly inode: InodeId } | { readonly lineage: LineageId },
+  start: { readonly inode: InodeId } | { readonly lineage: LineageId },
   viewer: Viewer,
+  rest: () => Promise<void> = () => Promise.resolve(),
 ): Promise<LineageNode[]> {
-  const producer =
-    "lineage" in options ? options.lineage : inodeOf(reader, options.inode)?.lineageId;
-  const downstream = new Set("inode" in options ? [options.inode] : []);
+  const first = "lineage" in start ? start.lineage : inodeOf(reader, start.inode)?.lineageId;
+  const producer = first === undefined ? [] : currentVersionOf(reader, first);
+  const readers = "lineage" in start ? [...producer] : [];
+  const children = new Map<LineageId, LineageId[]>();
+  for await (const [id, record] of recordsOf(reader)) {
+    await rest();
+    if (record.isSuperseded === true || !maySee(viewer, record)) continue;
+    for (const parent of parentsOf(reader, id, record)) {
+      if (children.get(parent)?.push(id) === undefined) children.set(parent, [id]);
+    }
+    if ("inode" in start && (await reads(reader, record, start.inode, rest))) readers.push(id);
+  }
   const found = new Map<LineageId, LineageNode>();
-  const add = (id: LineageId, record: Lineage | LineageInfo) => {
-    if (found.size >= maxNodes) {
-      throw new WeirError(
-        "TooLarge",
-        `Cannot show the graph: it has more than ${maxNodes} jobs; choose a file that fewer jobs read`,
-      );
+  const walk = async (from: LineageId[], next: (node: LineageNode) => readonly LineageId[]) => {
+    const reached = new Set(from);
+    for (const id of reached) {
+      await rest();
+      const record = lineageOf(reader, id);
+      if (record === undefined || !maySee(viewer, record)) continue;
+      const node = nodeOf(reader, viewer, id, record);
+      if (found.set(id, node).size > maxNodes) {
+        throw new WeirError(
+          "TooLarge",
+          `Cannot show the graph: it has more than ${maxNodes} jobs; choose a file that fewer jobs read`,
+        );
+      }
+      for (const each of next(node)) reached.add(each);
     }
-    found.set(id, nodeOf(reader, viewer, id, record));
   };
-  const open = producer === undefined ? [] : [producer];
-  for (let id = open.pop(); id !== undefined; id = open.pop()) {
-    const record = found.has(id) ? undefined : lineageOf(reader, id);
-    if (record === undefined || !maySee(viewer, record)) continue;
-    add(id, record);
-    if (id === producer && "lineage" in options)
-      for (const { inode } of record.outputs) downstream.add(inode);
-    open.push(...found.get(id)!.parents);
-  }
-  for (let after = producer; ; ) {
-    const { lineages, more } = await lineagesPage(reader, { after, limit: pageLimit });
-    for (const lineage of lineages) {
-      after = lineage.id;
-      if (!maySee(viewer, lineage)) continue;
-      if (!lineage.inputs.some(({ inode }) => downstream.has(inode))) continue;
-      add(lineage.id, lineage);
-      for (const { inode } of lineage.outputs) downstream.add(inode);
+  await walk(producer, ({ parents }) => parents);
+  await walk(readers, ({ id }) => children.get(id) ?? []);
+  return inDependencyOrder([...found.values()]);
+}
+
+/**
+ * Sorts nodes with parents first, and otherwise by id. An updated job may read the output of its
+ * own former dependent; the edge that closes such a cycle is removed.
+ */
+export function inDependencyOrder(nodes: readonly LineageNode[]): LineageNode[] {
+  const byId = new Map(nodes.map((node) => [node.id, node]));
+  const sorted = new Map<LineageId, LineageNode>();
+  const entered = new Set<LineageId>();
+  const stack = [...byId.keys()].sort((a, b) => b - a);
+  for (let id = stack.pop(); id !== undefined; id = stack.pop()) {
+    const node = byId.get(id);
+    if (node === undefined || sorted.has(id)) continue;
+    if (entered.has(id)) {
+      const parents = node.parents.filter((each) => sorted.has(each) || !byId.has(each));
+      sorted.set(id, { ...node, parents });
+    } else {
+      entered.add(id);
+      stack.push(id, ...node.parents.filter((each) => !entered.has(each)).reverse());
     }
-    if (!more) break;
   }
-  return [...found.values()].sort((a, b) => a.id - b.id);
+  return [...sorted.values()];
 }
 
 /** Returns a job's graph node. `parents` defaults to the producers of its inputs. */
 export function nodeOf(
-  reader: StateReader,
+  reader: PointReader,
   viewer: Viewer,
   id: LineageId,
-  record: Lineage | LineageInfo,
-  parents: readonly LineageId[] = producersOf(reader, record),
+  record: Lineage,
+  parents: readonly LineageId[] = parentsOf(reader, id, record),
 ): LineageNode {
-  const { state, outputs, attempts } = "running" in record ? lineageInfoOf(id, record) : record;
+  const { state, outputs, attempts, name } = record;
   const last = attempts.findLast(({ exitCode, error }) => exitCode === 0 && error === undefined);
   return {
-    ...{ id, state, path: outputs[0]!.path, outputs: outputs.length },
+    ...{ id, name, state, path: outputs[0]!.path, outputs: outputs.length },
     parents: parents.filter((parent) => maySee(viewer, lineageOf(reader, parent))),
     durationMs: last?.durationMs,
   };
 }
 
-function producersOf(reader: StateReader, { inputs }: Pick<Lineage, "inputs">): LineageId[] {
-  const producers = inputs.flatMap(({ inode }) => inodeOf(reader, inode)?.lineageId ?? []);
-  return [...new Set(producers)].sort((a, b) => a - b);
+async function* recordsOf(reader: StateReader): AsyncGenerator<[LineageId, Lineage]> {
+  for (let after: LineageId | undefined; ; ) {
+    const rows = await reader.iterate(lineageRange(after), pageLimit);
+    for (const [key, value] of rows) {
+      after = lineageOfKey(key);
+      yield [after, decode(lineageSchema, value, key)];
+    }
+    if (rows.length < pageLimit) return;
+  }
+}
+
+function parentsOf(reader: PointReader, id: LineageId, record: Lineage): LineageId[] {
+  const replaced = record.inputs.filter((input) => isReplaced(reader, input));
+  const producers = [
+    ...producersOf(reader, record),
+    ...replaced.flatMap(({ path }) => producerAt(reader, path) ?? []),
+  ];
+  const parents = new Set(producers.flatMap((each) => currentVersionOf(reader, each)));
+  parents.delete(id);
+  return [...parents].sort((a, b) => a - b);
+}
+
+/** Returns the version that represents a job in graphs, unless the job was deleted. */
+function currentVersionOf(reader: PointReader, id: LineageId): LineageId[] {
+  const record = lineageOf(reader, id);
+  const current = record?.isSuperseded === true ? versionsOf(reader, id, record)?.current : id;
+  return record === undefined || current === undefined ? [] : [current];
+}
+
+/** Returns whether an input's inode has left the namespace, so that only its path is of use. */
+function isReplaced(reader: PointReader, { inode }: LineageInput): boolean {
+  return (inodeOf(reader, inode)?.nlink ?? 0) === 0 || pathOf(reader, inode) === undefined;
+}
+
+/** Returns the job whose output is at or above `path`. */
+function producerAt(reader: PointReader, path: string): LineageId | undefined {
+  let at: InodeId | undefined = rootInodeId;
+  for (const name of path.split("/").filter((each) => each !== "")) {
+    at = edgeOf(reader, at, name)?.child;
+    if (at === undefined) break;
+    const producer = inodeOf(reader, at)?.lineageId;
+    if (producer !== undefined) return producer;
+  }
+  return undefined;
+}
+
+/** Returns whether the job reads this file, or anything in this directory. */
+async function reads(
+  reader: PointReader,
+  record: Lineage,
+  inode: InodeId,
+  rest: () => Promise<void>,
+): Promise<boolean> {
+  if (record.inputs.some((input) => input.inode === inode)) return true;
+  const path = pathOf(reader, inode);
+  if (path === undefined) return false;
+  const isDirectory = inodeOf(reader, inode)?.kind === "directory";
+  let mayMatch = false;
+  for (const input of record.inputs) {
+    if (contains(path, input.path) && (isDirectory || isReplaced(reader, input))) return true;
+    if (input.kind === "directory" && contains(input.path, path)) return true;
+    mayMatch ||= input.kind === "glob" && contains(splitGlob(input.path).base, path);
+  }
+  for (let page = 1; mayMatch && page < inputPageCount(record); page++) {
+    await rest();
+    if (inputPageOf(reader, record, page).some((file) => contains(path, file.path))) return true;
+  }
+  return false;
+}
+
+function contains(outer: string, inner: string): boolean {
+  return pathBelow(inner, "").startsWith(pathBelow(outer, ""));
 }

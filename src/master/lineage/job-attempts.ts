@@ -12,15 +12,16 @@
 import { backoffMs } from "../../lib/backoff.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
-import type { LineageId, WorkerId, WriteId } from "../../lib/ids.ts";
+import type { InodeId, LineageId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
-import type { FileLayout, Job, JobOwner, LineageOutput } from "../../rpc/protocol/namespace.ts";
-import type { TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { Command, CommandOf } from "../../rpc/protocol/commands.ts";
+import type { Job, JobOwner, LineageOutput } from "../../rpc/protocol/namespace.ts";
+import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { lineageOf, workerOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
+import { proposePublishing } from "./publishing.ts";
 import { type Fault, evaluateAttempt, type AttemptOutput } from "./attempt-verdict.ts";
 
 /** A request for a worker to run one attempt. */
@@ -29,7 +30,7 @@ export interface JobAssignment {
   readonly epoch: WriteId;
   readonly job: Job;
   readonly owner: JobOwner;
-  readonly inputs: readonly { readonly path: string; readonly layout: FileLayout }[];
+  readonly inputs: Extract<Task, { kind: "runJob" }>["inputs"];
   readonly outputs: readonly LineageOutput[];
   readonly worker: WorkerId;
   /** True if a previous leader started the attempt. `inputs` is then empty. */
@@ -40,6 +41,8 @@ export interface JobAttemptsOptions {
   readonly reader: StateReader;
   /** Resolves with the command's result once it is applied. Rejects with `NotLeader`. */
   readonly propose: (command: Command) => Promise<CommandResult>;
+  /** Synchronizes a directory with the UFS. */
+  readonly sync: (directory: InodeId) => Promise<unknown>;
   /**
    * Runs an attempt on its worker; `cancel` aborts it there. Rejects with `Unavailable` if the
    * worker stops responding, or `NotLeader` if the leader term ends.
@@ -161,19 +164,24 @@ export class JobAttempts {
     return fault.blameless ? new WeirError(fault.code, fault.error) : "failed";
   }
 
+  /** Proposes a command that replaces outputs, after checking that only the job's files go. */
+  publish(command: CommandOf<"commitAttempt" | "acceptOutputs">): Promise<CommandResult> {
+    return proposePublishing(this.#options, command);
+  }
+
   /** Publishes the job's outputs. */
   async #commit(
     { id: lineage, epoch, worker }: Started,
     { outputs, durationMs, log }: AttemptOutput,
   ): Promise<"committed" | "failed" | Fault> {
-    const { logger, propose, reader, writeReplicasFor, pause } = this.#options;
+    const { logger, reader, writeReplicasFor, pause } = this.#options;
     const writeReplicas = writeReplicasFor(lineage, durationMs);
     const wanted = writeReplicas > 1 ? { wanted: writeReplicas } : {};
     const logged = log !== "" ? { log } : {};
     const attempt = { lineage, epoch, worker, outputs, durationMs, ...wanted, ...logged };
     for (let retries = 0; ; retries++) {
       const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
-      const committed = await propose({ kind: "commitAttempt", ...attempt });
+      const committed = await this.publish({ kind: "commitAttempt", ...attempt });
       if (committed.ok) {
         logger.info({ lineage, epoch, worker, durationMs }, "attempt committed");
         return "committed";
@@ -183,7 +191,9 @@ export class JobAttempts {
       if (code === "Corrupt") return "failed";
       // An output is being written or cleared. The results remain valid, so retry later.
       const mayWait = code === "Busy" || code === "LeaseConflict";
-      if (!mayWait) return { code, error, exitCode: 0, blameless: false, durationMs };
+      // A file that is in the way stays there until the user moves it.
+      const isFinal = code === "AlreadyExists";
+      if (!mayWait) return { code, error, exitCode: 0, blameless: false, isFinal, durationMs };
       await pause(pauseMs);
       if (workerOf(reader, worker)?.state !== "live") {
         const reason = `worker ${worker} was lost before its outputs were published`;
@@ -195,7 +205,7 @@ export class JobAttempts {
   async #fail({ id, record, epoch, worker }: Started, fault: Fault, tookMs: number): Promise<void> {
     const { jobAttempts, logger, propose } = this.#options;
     const max = record.job.attempts ?? jobAttempts;
-    const final = !fault.blameless && record.failures + 1 >= max;
+    const final = fault.isFinal === true || (!fault.blameless && record.failures + 1 >= max);
     logger.warn({ lineage: id, epoch, worker, ...fault, final }, "attempt failed");
     const { durationMs = tookMs, error, exitCode, blameless } = fault;
     const details = { error, exitCode, blameless, durationMs, final };

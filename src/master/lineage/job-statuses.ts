@@ -7,7 +7,9 @@ import type { Layouts } from "../reads/layouts.ts";
 import { lineageOfKey, lineageRange } from "../state/core/keys.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { inodeOf, lineageOf, nextId } from "../state/core/queries.ts";
-import { nodeOf } from "./graph.ts";
+import { outputTreeOf } from "../state/lineage/outputs.ts";
+import { sampleOf } from "./unpersisted-jobs.ts";
+import { inDependencyOrder, nodeOf } from "./graph.ts";
 import type { RecoveryService } from "./recovery.ts";
 import { maySee, type Viewer } from "./visibility.ts";
 
@@ -44,10 +46,10 @@ export async function jobStatuses(
   let examined = 0;
   for await (const id of newestFirst) {
     await rest();
-    if (++examined > maxExamined) return { jobs: jobs.reverse(), more: true };
+    if (++examined > maxExamined) return { jobs: sorted(jobs), more: true };
     const record = lineageOf(reader, id);
-    if (record === undefined || !maySee(viewer, record)) continue;
-    if (jobs.length === limit) return { jobs: jobs.reverse(), more: true };
+    if (record === undefined || record.isSuperseded || !maySee(viewer, record)) continue;
+    if (jobs.length === limit) return { jobs: sorted(jobs), more: true };
     jobs.push({
       node: nodeOf(reader, viewer, id, record),
       condition: await conditionOf(inspection, id, record),
@@ -56,7 +58,13 @@ export async function jobStatuses(
       worker: (record.running ?? record.attempts.at(-1))?.worker,
     });
   }
-  return { jobs: jobs.reverse(), more: false };
+  return { jobs: sorted(jobs), more: false };
+}
+
+function sorted(jobs: readonly JobStatus[]): JobStatus[] {
+  const byId = new Map(jobs.map((job) => [job.node.id, job]));
+  const nodes = inDependencyOrder(jobs.map(({ node }) => node));
+  return nodes.map((node) => ({ ...byId.get(node.id)!, node }));
 }
 
 async function conditionOf(
@@ -73,8 +81,11 @@ async function conditionOf(
     await rest();
     const file = inodeOf(reader, inode);
     if (file?.lineageId !== id || file.nlink === 0) continue;
-    if (file.persistence !== "persisted") {
-      if (await layouts.isMissing(inode).catch(undefinedOn("NotFound"))) return "lost";
+    const tree = file.kind === "directory" ? outputTreeOf(reader, inode) : undefined;
+    if (tree === undefined ? file.persistence !== "persisted" : tree.unpersistedFiles > 0) {
+      for (const each of tree === undefined ? [file] : sampleOf(reader, inode)) {
+        if (await layouts.isMissing(each.id).catch(undefinedOn("NotFound"))) return "lost";
+      }
       condition = "cached";
     } else if (condition === "deleted") condition = "persisted";
   }

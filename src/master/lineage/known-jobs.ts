@@ -7,12 +7,17 @@ import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
 import type { StateEvent } from "../state/core/context.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { TimeSlice } from "../runtime/time-slice.ts";
+import { inodeOf, lineageOf } from "../state/core/queries.ts";
+import { CheckpointBatches } from "./checkpoint-batches.ts";
+import { ManifestIndex } from "./manifest-index.ts";
 import { type KnownJob, unpersistedJobOf } from "./unpersisted-jobs.ts";
 
 /** Maximum number of ancestors that `isUrgent` examines. */
 const maxAncestors = 20;
 
 export class KnownJobs {
+  readonly batches: CheckpointBatches;
+  readonly #manifests: ManifestIndex;
   readonly #reader: PointReader;
   readonly #time: TimeSlice;
   readonly #jobs = new Map<LineageId, KnownJob>();
@@ -26,6 +31,8 @@ export class KnownJobs {
   constructor(reader: PointReader, time: TimeSlice) {
     this.#reader = reader;
     this.#time = time;
+    this.batches = new CheckpointBatches(reader);
+    this.#manifests = new ManifestIndex(reader);
   }
 
   get all(): ReadonlyMap<LineageId, KnownJob> {
@@ -47,7 +54,7 @@ export class KnownJobs {
     for (const event of events) {
       if (event.kind === "lineageRecorded" || event.kind === "lineageChanged") {
         this.#changed.add(event.lineage);
-      } else if (event.kind === "inputChanged" && this.#readers.has(event.inode)) {
+      } else if (event.kind === "inputChanged") {
         this.#changedInputs.add(event.inode);
       }
     }
@@ -61,6 +68,10 @@ export class KnownJobs {
     for (const inode of this.#changedInputs) {
       if (this.#time.isSpent) return;
       this.#changedInputs.delete(inode);
+      this.#manifests.changed(inode);
+      // If the file was deleted, its readers now depend on the job that produced it.
+      const producer = inodeOf(this.#reader, inode)?.lineageId;
+      if (producer !== undefined) this.#changed.add(producer);
       for (const id of this.#readers.get(inode) ?? []) {
         // Skip jobs that are already marked as needing an urgent checkpoint. Another input change
         // would make no difference.
@@ -81,9 +92,12 @@ export class KnownJobs {
   refresh(id: LineageId): void {
     this.#changed.delete(id);
     const before = this.#jobs.get(id);
-    const job = unpersistedJobOf(this.#reader, id);
-    if (job === undefined) this.#jobs.delete(id);
-    else this.#jobs.set(id, job);
+    const job = unpersistedJobOf(this.#reader, id, this.batches.isInTransit(id));
+    if (job === undefined) {
+      this.#jobs.delete(id);
+      this.batches.forget(id);
+    } else this.#jobs.set(id, job);
+    if (!this.#manifests.advance(id, job && lineageOf(this.#reader, id))) this.#changed.add(id);
     const inputs = new Set(job?.inputs.map(({ inode }) => inode));
     for (const { inode } of before?.inputs ?? []) {
       if (!inputs.has(inode)) this.#forgetReader(inode, id);
@@ -101,13 +115,17 @@ export class KnownJobs {
 
   /** Returns whether any indexed job reads the file. */
   hasReaders(inode: InodeId): boolean {
-    return this.#readers.has(inode);
+    return this.#readers.has(inode) || this.#manifests.readersOf(inode).next().done !== true;
   }
 
-  *readersOf(inode: InodeId): Iterable<KnownJob> {
+  /** Yields the indexed jobs that read the file, with the version that each has recorded. */
+  *readersOf(inode: InodeId): Iterable<{ job: KnownJob; version: number }> {
     for (const id of this.#readers.get(inode) ?? []) {
-      const job = this.#jobs.get(id);
-      if (job !== undefined) yield job;
+      const job = this.#jobs.get(id)!;
+      yield { job, version: job.inputs.find((input) => input.inode === inode)!.version };
+    }
+    for (const { id, version } of this.#manifests.readersOf(inode)) {
+      yield { job: this.#jobs.get(id)!, version };
     }
   }
 
@@ -117,10 +135,19 @@ export class KnownJobs {
    */
   isNeeded(inode: InodeId): boolean {
     const files = new Set([inode]);
+    const jobs = new Set<KnownJob>();
     for (const file of files) {
-      for (const { bytes, deleted } of this.readersOf(file)) {
-        if (bytes > 0 || this.#time.isSpent) return true;
-        for (const output of deleted) files.add(output);
+      for (const { job: reader } of this.readersOf(file)) {
+        const open = [reader];
+        for (const job of open) {
+          if (job.bytes > 0 || this.#time.isSpent) return true;
+          if (jobs.has(job)) continue;
+          jobs.add(job);
+          for (const output of job.deleted) files.add(output);
+          for (const child of job.hasDeletedParts ? this.#jobs.values() : []) {
+            if (child.parents.includes(job.id)) open.push(child);
+          }
+        }
       }
     }
     return false;
@@ -134,10 +161,11 @@ export class KnownJobs {
     const seen = new Set([id]);
     for (const each of seen) {
       const job = this.#jobs.get(each);
-      if (job?.isUrgent === true) return true;
+      if (job?.isUrgent === true || this.#manifests.isAtRisk(each)) return true;
       if (seen.size > maxAncestors) return false;
       for (const parent of job?.parents ?? []) {
-        if ((this.#jobs.get(parent)?.deleted.length ?? 0) > 0) seen.add(parent);
+        const { deleted = [], hasDeletedParts = false } = this.#jobs.get(parent) ?? {};
+        if (deleted.length > 0 || hasDeletedParts) seen.add(parent);
       }
     }
     return false;

@@ -29,6 +29,7 @@ export async function lossImpactOf(
   const steps = new Map<LineageId, LineageNode>();
   const survey = new RecoverySurvey({
     reader,
+    rest,
     formerLayoutOf: (inode, input, max) => layouts.formerLayoutOf(inode, input, max),
     isMissing: async (inode) => {
       if (unrecoverable.has(inode)) throw new WeirError("Lost", `Cannot rebuild inode ${inode}`);

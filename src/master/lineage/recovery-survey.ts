@@ -2,18 +2,27 @@
  * Plans the recovery of lost files. Walks the lineage graph upstream through missing files until it
  * reaches available data or jobs that are already running.
  */
-import { WeirError } from "../../lib/errors.ts";
+import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../lib/ids.ts";
 import { buildGraph, type LineageNode } from "../../lineage/graph.ts";
 import { type Plan, planRecovery, type PlanStep } from "../../lineage/plan.ts";
-import { type FileLayout, layoutPageExtents } from "../../rpc/protocol/namespace.ts";
-import { inodeOf, isAsRecorded, isUncomputed, lineageOf, pathOf } from "../state/core/queries.ts";
-import type { Lineage } from "../state/core/model.ts";
+import type { InputFile } from "../../rpc/protocol/lineage-inputs.ts";
+import { permission } from "../../rpc/posix/access.ts";
+import { type Caller, type FileLayout, type LineageInput, layoutPageExtents } from "../../rpc/protocol/namespace.ts";
+import { canBeRecomputed, inodeOf, isAsRecorded, isProducedBy, isUncomputed, lineageOf, may, pathOf } from "../state/core/queries.ts";
+import { fileInputsOf, inputFilesOf } from "../state/lineage/inputs.ts";
+import { TreeWalk } from "../reads/tree-walk.ts";
+import type { Inode, Lineage } from "../state/core/model.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { shownPath } from "./attempt-verdict.ts";
 
+const filesPerRest = 16;
+const walkPageSize = 500;
+
 export interface RecoverySurveyOptions {
   readonly reader: StateReader;
+  /** Yields to the event loop if the survey has run for too long. */
+  readonly rest: () => Promise<void>;
   /** Returns whether any part of the file is absent from all live workers and the UFS. */
   readonly isMissing: (inode: InodeId, first?: FileLayout) => Promise<boolean>;
   /**
@@ -45,9 +54,14 @@ export interface Survey {
   readonly joined: readonly LineageId[];
 }
 
+interface MissingInput extends LineageInput {
+  readonly reason?: string;
+}
+
 export class RecoverySurvey {
   readonly #reader: StateReader;
   readonly #options: RecoverySurveyOptions;
+  #examined = 0;
 
   constructor(options: RecoverySurveyOptions) {
     this.#reader = options.reader;
@@ -62,13 +76,12 @@ export class RecoverySurvey {
     requested: readonly InodeId[],
     isInFlight: (lineage: LineageId) => boolean = () => false,
   ): Promise<Survey> {
-    const { plan, reasons, awaited } = await this.#walk(requested, isInFlight);
-    if (!plan.ok) throw this.#cannotRebuild(plan, reasons);
+    const { plan, reasons, awaited, nodes, names } = await this.#walk(requested, isInFlight);
+    if (!plan.ok) throw this.#cannotRebuild(plan, { reasons, names });
     const producersOf = (inodes: readonly InodeId[]) =>
       new Set(inodes.flatMap((inode) => awaited.get(inode) ?? []));
     const steps = plan.steps.map(({ lineage, after }) => {
-      const inputs = lineageOf(this.#reader, lineage)?.inputs ?? [];
-      return { lineage, after: [...after, ...producersOf(inputs.map(({ inode }) => inode))] };
+      return { lineage, after: [...after, ...producersOf(nodes.get(lineage)!.inputs)] };
     });
     const joined = [...producersOf(requested)];
     return { isWhole: steps.length === 0 && joined.length === 0, steps, joined };
@@ -79,9 +92,72 @@ export class RecoverySurvey {
    * locations), if the caller has already fetched it.
    */
   async isMissing(inode: InodeId, first?: FileLayout): Promise<boolean> {
+    await this.#pace();
     const found = inodeOf(this.#reader, inode);
     if (found === undefined || isUncomputed(this.#reader, found)) return true;
-    return this.#options.isMissing(inode, first);
+    return (await this.#options.isMissing(inode, first).catch(undefinedOn("NotFound"))) ?? true;
+  }
+
+  /**
+   * Reduces many files to those that matter for a plan: one missing file per job, whose rerun also
+   * restores the others, and the first missing file that cannot be recomputed.
+   */
+  async missingAmong(inodes: Iterable<InodeId> | AsyncIterable<InodeId>): Promise<InodeId[]> {
+    const byJob = new Map<LineageId | undefined, InodeId>();
+    for await (const inode of inodes) {
+      const job = this.producerOf(inode);
+      if (byJob.has(job)) await this.#pace();
+      else if (await this.isMissing(inode)) byJob.set(job, inode);
+    }
+    return [...byJob.values()];
+  }
+
+  /** Returns the job that could supply the file's content, if there is one. */
+  producerOf(inode: InodeId): LineageId | undefined {
+    const file = inodeOf(this.#reader, inode);
+    if (file?.lineageId === undefined) return undefined;
+    const hasNotRun = lineageOf(this.#reader, file.lineageId)?.committed === false;
+    return hasNotRun || canBeRecomputed(this.#reader, file) ? file.lineageId : undefined;
+  }
+
+  /** Yields those of the outputs that have been neither deleted nor overwritten. */
+  async *remainingOutputs(id: LineageId, outputs: Iterable<{ readonly inode: InodeId }>) {
+    for (const { inode } of outputs) {
+      await this.#pace();
+      const file = inodeOf(this.#reader, inode);
+      if (file?.lineageId === id && file.nlink > 0) yield inode;
+    }
+  }
+
+  /** Returns the files to plan for: a file itself, or the missing readable files of a directory. */
+  async targetsOf(inode: InodeId, caller: Caller | undefined): Promise<InodeId[]> {
+    const root = inodeOf(this.#reader, inode);
+    return root?.kind === "directory" ? this.missingAmong(this.#treeOf(root, caller)) : [inode];
+  }
+
+  async *#treeOf(root: Inode, caller: Caller | undefined): AsyncGenerator<InodeId> {
+    const isHidden = (node: Inode) => {
+      const search = node.kind === "directory" ? permission.execute : 0;
+      return !may(this.#reader, caller, node, permission.read | search);
+    };
+    if (isHidden(root)) return;
+    yield root.id;
+    const walk = new TreeWalk(this.#reader, root.id, isHidden);
+    for (let page = await walk.next(walkPageSize); page; page = await walk.next(walkPageSize)) {
+      for (const { node } of page.found) yield node.id;
+    }
+  }
+
+  /**
+   * Returns the layout of the recorded version of a changed input. Planning and starting a job must
+   * agree on its availability, or the job would be planned again forever.
+   */
+  formerLayoutOf(record: Lineage, input: InputFile): FileLayout | undefined {
+    return this.#options.formerLayoutOf(input.inode, input, extentsPerInput(record));
+  }
+
+  #pace(): Promise<void> | undefined {
+    return ++this.#examined % filesPerRest === 0 ? this.#options.rest() : undefined;
   }
 
   /** Returns the file's quoted path, or its inode number, for messages. */
@@ -101,65 +177,82 @@ export class RecoverySurvey {
     plan: Plan;
     reasons: ReadonlyMap<InodeId, string>;
     awaited: ReadonlyMap<InodeId, LineageId>;
+    nodes: ReadonlyMap<LineageId, LineageNode>;
+    names: ReadonlyMap<InodeId, string>;
   }> {
     const reader = this.#reader;
     const missing = new Set<InodeId>();
     const reasons = new Map<InodeId, string>();
     const awaited = new Map<InodeId, LineageId>();
-    const nodes = new Map<LineageId, LineageNode>();
-    const seen = new Set<InodeId>();
-    const open: InodeId[] = [...requested];
-    for (let inode = open.shift(); inode !== undefined; inode = open.shift()) {
-      if (seen.has(inode)) continue;
-      seen.add(inode);
-      if (!(await this.isMissing(inode))) continue;
-      const id = inodeOf(reader, inode)?.lineageId;
-      if (id !== undefined && isInFlight(id)) {
-        awaited.set(inode, id);
-        continue;
-      }
-      missing.add(inode);
+    const nodes = new Map<LineageId, LineageNode & { outputs: InodeId[] }>();
+    const names = new Map<InodeId, string>();
+    const open = new Set<InodeId>();
+    const placeholders = new Set(requested.filter((id) => inodeOf(reader, id)?.kind === "directory"));
+    for (const inode of requested) if (await this.isMissing(inode)) open.add(inode);
+    for (const inode of open) {
+      const file = inodeOf(reader, inode);
+      const id = file?.lineageId;
       const record = id === undefined ? undefined : lineageOf(reader, id);
+      // A directory was missing only as a placeholder, and its job may have finished meanwhile.
+      if (placeholders.has(inode) && record?.committed !== false) continue;
+      missing.add(inode);
       if (id === undefined || record === undefined) {
         reasons.set(inode, this.#lossReason(inode));
-        continue;
-      }
-      if (record.committed && record.job.deterministic === false) {
+      } else if (!isProducedBy(record, file!)) {
+        reasons.set(inode, "its job now has another result. Hint: run weir lineage repro");
+      } else if (isInFlight(id)) {
+        missing.delete(inode);
+        awaited.set(inode, id);
+      } else if (record.committed && record.job.deterministic === false) {
         reasons.set(
           inode,
           "its job is not deterministic; remove the file and record the job again",
         );
-        continue;
-      }
-      if (nodes.has(id)) continue;
-      // A job that is already running has its inputs, so they need not be recovered.
-      const inputs = record.running === undefined ? record.inputs : [];
-      nodes.set(id, {
-        id,
-        inputs: inputs.map((input) => input.inode),
-        outputs: record.outputs
-          .map((output) => output.inode)
-          .filter((output) => inodeOf(reader, output)?.lineageId === id),
-      });
-      for (const input of inputs) {
-        const found = inodeOf(reader, input.inode);
-        if (found !== undefined && !isAsRecorded(found, input)) {
-          // Use the same limit on extents as the code that starts the job. Otherwise a planned job
-          // could fail to start and be planned again forever.
-          const max = extentsPerInput(record);
-          if (this.#options.formerLayoutOf(input.inode, input, max) !== undefined) continue;
-          missing.add(input.inode);
-          seen.add(input.inode);
-          reasons.set(
-            input.inode,
-            `it is at version ${found.version}, but the job was recorded with version ${input.version}`,
-          );
+      } else if (nodes.has(id)) {
+        nodes.get(id)!.outputs.push(inode);
+      } else {
+        const inputs = await this.#missingInputs(id, record);
+        nodes.set(id, { id, inputs: inputs.map((input) => input.inode), outputs: [inode] });
+        for (const input of inputs) {
+          // The job's owner may not be allowed to see where a file has been moved since.
+          names.set(input.inode, shownPath(input.path));
+          if (input.kind !== undefined) placeholders.add(input.inode);
+          if (input.reason === undefined) open.add(input.inode);
+          else {
+            missing.add(input.inode);
+            reasons.set(input.inode, input.reason);
+          }
         }
-        open.push(input.inode);
       }
     }
     const plan = planRecovery(buildGraph(nodes.values()), requested, (inode) => missing.has(inode));
-    return { plan, reasons, awaited };
+    return { plan, reasons, awaited, nodes, names };
+  }
+
+  /** Like `missingAmong`, for a job's inputs. `reason` is set for an input that has changed. */
+  async #missingInputs(id: LineageId, record: Lineage): Promise<MissingInput[]> {
+    // A job that is already running has its inputs, so they need not be recovered.
+    if (record.running !== undefined) return [];
+    const reader = this.#reader;
+    const byJob = new Map<LineageId | undefined, MissingInput>();
+    // Before the first successful run, directories and globs are expanded anew for every run.
+    for (const input of record.committed ? inputFilesOf(reader, record) : fileInputsOf(record)) {
+      const found = inodeOf(reader, input.inode);
+      const job = this.producerOf(input.inode);
+      if (found !== undefined && !isAsRecorded(found, input)) {
+        if (this.formerLayoutOf(record, input) !== undefined) continue;
+        const reason = `it is at version ${found.version}, but the job was recorded with version ${input.version}`;
+        return [{ ...input, reason }];
+      }
+      if (byJob.has(job)) await this.#pace();
+      else if (await this.isMissing(input.inode)) byJob.set(job, input);
+    }
+    for (const input of record.committed ? [] : record.inputs) {
+      const job = input.kind === undefined ? undefined : this.producerOf(input.inode);
+      if (job === undefined || job >= id || pathOf(reader, input.inode) === undefined) continue;
+      if (lineageOf(reader, job)?.committed === false) byJob.set(job, input);
+    }
+    return [...byJob.values()];
   }
 
   #lossReason(inode: InodeId): string {
@@ -171,15 +264,16 @@ export class RecoverySurvey {
 
   #cannotRebuild(
     plan: Extract<Plan, { ok: false }>,
-    reasons: ReadonlyMap<InodeId, string>,
+    { reasons, names }: Record<"reasons" | "names", ReadonlyMap<InodeId, string>>,
   ): WeirError {
     const requested = this.shownFile(plan.chain[0]!);
     if (plan.reason === "cycle") {
       return new WeirError("Lost", `Cannot rebuild ${requested}: the file depends on itself`);
     }
     const reason = reasons.get(plan.inode) ?? "it cannot be recomputed";
+    const needed = names.get(plan.inode) ?? this.shownFile(plan.inode);
     const through =
-      plan.chain.length === 1 ? "" : `its job needs ${this.shownFile(plan.inode)}, and `;
+      plan.chain.length === 1 ? "" : `its job needs ${needed}, and `;
     return new WeirError("Lost", `Cannot rebuild ${requested}: ${through}${reason}`);
   }
 }

@@ -12,20 +12,25 @@
  */
 import { backoffMs } from "../../lib/backoff.ts";
 import { sleepOn } from "../../lib/clock.ts";
-import { type ErrorCode, hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
-import type { InodeId, LineageId, WorkerId } from "../../lib/ids.ts";
+import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import type { InodeId, LineageId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { PlanStep } from "../../lineage/plan.ts";
-import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import { type CommandResult, unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { StateEvent } from "../state/core/context.ts";
 import type { Lineage } from "../state/core/model.ts";
-import { inodeOf, isAsRecorded, lineageOf } from "../state/core/queries.ts";
-import type { PointReader } from "../metastore/types.ts";
-import { shownPath } from "./attempt-verdict.ts";
+import { inodeOf, lineageOf } from "../state/core/queries.ts";
+import type { InputFile } from "../../rpc/protocol/lineage-inputs.ts";
+import { hasTreeInputs } from "../state/lineage/inputs.ts";
+import { outputFilesOf } from "../state/lineage/outputs.ts";
+import { TimeSlice } from "../runtime/time-slice.ts";
+import { AttemptInputs } from "./attempt-inputs.ts";
+import type { Upstream } from "./inputs/expander.ts";
+import { addWithParents, type JobRun, markRead, persistentErrorOf, progressOf, type RunResult, transientCodes } from "./job-runs.ts";
+import { failureOf, shownOutputs } from "./attempt-verdict.ts";
 import {
   type AttemptEnd,
-  type JobAssignment,
   JobAttempts,
   type JobAttemptsOptions,
 } from "./job-attempts.ts";
@@ -40,12 +45,12 @@ import { repeatWhileLeading } from "../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { lineagesPage } from "../reads/listings.ts";
 import { RecoveryHistory } from "./recovery-history.ts";
-import { extentsPerInput, RecoverySurvey, type RecoverySurveyOptions } from "./recovery-survey.ts";
+import { RecoverySurvey, type RecoverySurveyOptions } from "./recovery-survey.ts";
 import { abortable } from "../runtime/signals.ts";
-import { type Viewer, withRedactedError } from "./visibility.ts";
+import { maySee, type Viewer, withRedactedError } from "./visibility.ts";
 
 export interface RecoveryOptions
-  extends RecoverySurveyOptions,
+  extends Omit<RecoverySurveyOptions, "rest">,
     Omit<JobAttemptsOptions, "propose" | "pause"> {
   /** Resolves with one result per command once applied. Rejects with `NotLeader` or `Busy`. */
   propose(commands: Command[]): Promise<readonly CommandResult[]>;
@@ -55,6 +60,8 @@ export interface RecoveryOptions
   expectsWorkerFor(needs: JobNeeds): boolean;
   /** Returns the first `max` extents of a file's layout. The worker fetches the rest. */
   layoutOf(inode: InodeId, max: number): Promise<FileLayout>;
+  /** Records the files that a job's directory and glob inputs select, before its first run. */
+  expandInputs(lineage: LineageId, upstream: Upstream): Promise<void>;
   /**
    * Delays a job's first run until recomputing its inputs, should they be lost, would take no
    * longer than the configured limit on recovery time.
@@ -74,59 +81,39 @@ interface ReaderWait {
 }
 
 /**
- * The outcome of a run. `inputsGone`: an input was lost and must be rebuilt first. `interrupted`:
- * attempts were interrupted through no fault of the job. `noWorker`: no worker accepted the job.
- */
-type RunResult = "done" | "inputsGone" | "interrupted" | "noWorker";
-
-/**
- * One execution of a recorded job, including all retries and the wait for the jobs that produce its
- * inputs (`parents`).
- */
-interface JobRun {
-  readonly ended: Promise<RunResult>;
-  result: RunResult | undefined;
-  readonly parents: readonly JobRun[];
-  /** Whether a reader is waiting for the outputs. */
-  isRead: boolean;
-  /** The error that interrupted the last attempt through no fault of the job. */
-  interruption: WeirError | undefined;
-}
-
-/**
  * Give up on a job after this many attempts were interrupted through no fault of the job. If a
  * caller is still waiting for its outputs, it is then planned and started again.
  */
 const maxBlameless = 10;
-/** Errors that may clear with time or on another worker. Others are reported to the caller. */
-const transientCodes: readonly ErrorCode[] = [
-  ...(["Unavailable", "Cancelled", "DeadlineExceeded", "Busy"] as const),
-  // These mean that the worker no longer knows the job, or that an input changed or moved after its
-  // location was looked up.
-  ...(["NotFound", "Stale", "Corrupt", "Lost"] as const),
-];
 const firstPauseMs = 200;
 const longestPauseMs = 5000;
 /** A new leader scans all job records for running jobs. It pauses this long after each page. */
 const pagePauseMs = 20;
 const pageLimit = 500;
+const surveySliceMs = 10;
 
 export class RecoveryService {
   readonly history: RecoveryHistory;
   readonly #options: RecoveryOptions;
-  readonly #survey: RecoverySurvey;
+  readonly survey: RecoverySurvey;
+  readonly #attemptInputs: AttemptInputs;
   readonly #attempts: JobAttempts;
   readonly #scheduler: JobScheduler;
   readonly #runs = new Map<LineageId, JobRun>();
   /** For each file, the number of running or queued jobs that have it as an input. */
   readonly #inputs = new Map<InodeId, number>();
+  /** For each job, the number of such jobs that have its outputs in their input manifests. */
+  readonly #producers = new Map<LineageId, number>();
   /** Settles when the most recently started planning pass finishes. */
   #surveyed: Promise<unknown> = Promise.resolve();
 
   constructor(options: RecoveryOptions) {
     this.#options = options;
     this.history = new RecoveryHistory(options);
-    this.#survey = new RecoverySurvey(options);
+    const time = new TimeSlice(options.clock, surveySliceMs);
+    const rest = () => time.rest(options.leaderTerm.signal);
+    this.survey = new RecoverySurvey({ ...options, rest });
+    this.#attemptInputs = new AttemptInputs({ ...options, survey: this.survey });
     this.#scheduler = new JobScheduler(options);
     this.#attempts = new JobAttempts({
       ...options,
@@ -147,9 +134,11 @@ export class RecoveryService {
     return this.#runs.has(lineage);
   }
 
-  /** Returns whether a running or queued job reads the file. */
+  /** Returns whether a running or queued job may read the file. */
   isInput(inode: InodeId): boolean {
-    return this.#inputs.has(inode);
+    if (this.#inputs.has(inode)) return true;
+    const file = this.#producers.size === 0 ? undefined : inodeOf(this.#options.reader, inode);
+    return file?.readers !== undefined && this.#producers.has(file.lineageId!);
   }
 
   /**
@@ -160,6 +149,18 @@ export class RecoveryService {
    */
   recover(inode: InodeId, signal: AbortSignal): Promise<{ jobs: number }> {
     return this.#restore([inode], signal, { isRead: false });
+  }
+
+  /**
+   * Like `recover`, at a user's request: also retries the failed jobs that `viewer` may see. A file
+   * that no job can recompute is reported after the others have been recovered.
+   */
+  async recoverAll(inodes: readonly InodeId[], signal: AbortSignal, viewer: Viewer): Promise<{ jobs: number }> {
+    const plain = inodes.filter((inode) => this.survey.producerOf(inode) === undefined);
+    const derived = inodes.filter((inode) => !plain.includes(inode));
+    const result = await this.#restore(derived, signal, { isRead: false, viewer });
+    await this.survey.plan(plain);
+    return result;
   }
 
   /**
@@ -199,18 +200,22 @@ export class RecoveryService {
    * Computes a recorded job's missing outputs, after any missing inputs. Retries a job that failed.
    * @throws WeirError as `recover`; `NotFound` if the job or all of its outputs were deleted
    */
-  async run(id: LineageId, signal: AbortSignal): Promise<{ jobs: number }> {
+  async run(id: LineageId, signal: AbortSignal, viewer: Viewer = "admin"): Promise<{ jobs: number }> {
     const { reader } = this.#options;
     const record = this.#lineage(id);
-    const outputs = record.outputs
+    if (record.isSuperseded === true) {
+      throw new WeirError("NotFound", `Cannot run lineage ${id}: a newer version has replaced it`);
+    }
+    const hasFailed = record.state === "failed" && maySee(viewer, record);
+    if (hasFailed) await this.#propose({ kind: "resetLineage", lineage: id });
+    const { outputs, committed } = this.#lineage(id);
+    const remaining = outputs
       .map((output) => output.inode)
       .filter((inode) => {
         const file = inodeOf(reader, inode);
         return file?.lineageId === id && file.nlink > 0;
       });
-    const hasFailed = record.state === "failed";
-    if (hasFailed) await this.#propose({ kind: "resetLineage", lineage: id });
-    if (outputs.length === 0) {
+    if (remaining.length === 0) {
       // All outputs were deleted, so there is nothing to compute now. Clearing the failed state is
       // still useful: the job can run again if another job needs those outputs.
       if (hasFailed) return { jobs: 0 };
@@ -219,12 +224,34 @@ export class RecoveryService {
         `Cannot run lineage ${id}: its outputs were deleted or overwritten`,
       );
     }
-    return this.#restore(outputs, signal, { isRead: false });
+    const targets = committed ? await this.#missingOutputs(id, outputs) : remaining;
+    return this.#restore(targets, signal, { isRead: false, viewer });
   }
 
-  /** Returns the steps that `recover` would run, ignoring active runs. @throws WeirError `Lost` */
-  async plan(inode: InodeId): Promise<readonly PlanStep[]> {
-    return (await this.#survey.plan([inode])).steps;
+  /**
+   * Publishes the outputs of rerun `epoch`, which differed from the recorded ones.
+   * @throws WeirError `Stale` if the job no longer keeps them; `Lost`; `AlreadyExists` if that would
+   *   remove a file that the job did not produce
+   */
+  async accept(lineage: LineageId, epoch: WriteId): Promise<void> {
+    const operation = `Cannot accept the new result of lineage ${lineage}`;
+    const outputs = this.#lineage(lineage).diverged?.outputs.map(({ output }) => output) ?? [];
+    // Some parts of the published outputs may have survived, so do not trade them for lost ones.
+    if ((await this.#missingOutputs(lineage, outputs)).length > 0) {
+      const hint = "Hint: compute it again with weir lineage recover";
+      throw new WeirError("Lost", `${operation}: it has been lost too. ${hint}`);
+    }
+    unwrap(await this.#attempts.publish({ kind: "acceptOutputs", lineage, epoch }), operation);
+  }
+
+  #missingOutputs(id: LineageId, outputs: Lineage["outputs"]): Promise<InodeId[]> {
+    const files = outputFilesOf(this.#options.reader, outputs);
+    return this.survey.missingAmong(this.survey.remainingOutputs(id, files));
+  }
+
+  /** Returns the layout of a job's input file, or undefined if its recorded version is gone. */
+  inputLayout(record: Lineage, input: InputFile, max: number): Promise<FileLayout | undefined> {
+    return this.#attemptInputs.layoutOf(record, input, max);
   }
 
   /** Resumes all jobs that previous leaders left running. Resolves once each is tracked again. */
@@ -250,15 +277,20 @@ export class RecoveryService {
   async #restore(
     inodes: readonly InodeId[],
     signal: AbortSignal,
-    { isRead }: { readonly isRead: boolean },
+    { isRead, viewer = "nobody" }: { readonly isRead: boolean; readonly viewer?: Viewer },
   ): Promise<{ jobs: number }> {
-    const file = this.#survey.shownFile(inodes[0]!);
+    if (inodes.length === 0) return { jobs: 0 };
+    const { reader } = this.#options;
+    // A job's first run replaces the placeholders of its directory outputs with other inodes.
+    const files = new Set(inodes.filter((inode) => inodeOf(reader, inode)?.kind !== "directory"));
+    const targets = () => inodes.filter((id) => files.has(id) || inodeOf(reader, id) !== undefined);
+    const file = this.survey.shownFile(inodes[0]!);
     const operation = `Stopped waiting for the recovery of ${file}`;
     const waiting = AbortSignal.any([this.#options.leaderTerm.signal, signal]);
     const seenRuns = new Set<JobRun>();
     let wasDone = false;
     for (let pauseMs = firstPauseMs; ; ) {
-      const runs = await abortable(this.#runsFor(inodes), waiting, operation);
+      const runs = await abortable(this.#runsFor(targets, viewer), waiting, operation);
       if (runs === undefined) {
         return { jobs: [...seenRuns].filter(({ result }) => result === "done").length };
       }
@@ -287,14 +319,19 @@ export class RecoveryService {
 
   /**
    * Starts the jobs that rebuild these files, reusing any that are already running. Returns
-   * undefined if no data is missing.
+   * undefined if no data is missing. Failed jobs are retried if `viewer` may see them.
    */
-  #runsFor(inodes: readonly InodeId[]): Promise<readonly JobRun[] | undefined> {
+  #runsFor(targets: () => readonly InodeId[], viewer: Viewer): Promise<readonly JobRun[] | undefined> {
     // Plan for one caller at a time, so that the next caller sees the jobs started here and waits
     // for them.
     const runs = this.#surveyed.then(async () => {
-      const found = await this.#survey.plan(inodes, (lineage) => this.#runs.has(lineage));
+      const found = await this.survey.plan(targets(), (lineage) => this.#runs.has(lineage));
       if (found.isWhole) return undefined;
+      for (const { lineage } of found.steps) {
+        const record = lineageOf(this.#options.reader, lineage);
+        if (record?.state !== "failed" || !maySee(viewer, record)) continue;
+        await this.#propose({ kind: "resetLineage", lineage });
+      }
       const joined = found.joined.flatMap((lineage) => this.#runs.get(lineage) ?? []);
       return [...joined, ...this.#startRuns(found.steps)];
     });
@@ -309,14 +346,14 @@ export class RecoveryService {
       if (present !== undefined) return present;
       // Steps are in topological order, so the parents' runs already exist.
       const parents = after.flatMap((parent) => this.#runs.get(parent) ?? []);
-      const inputs = lineageOf(this.#options.reader, lineage)?.inputs ?? [];
-      this.#countInputs(inputs, 1);
+      const record = lineageOf(this.#options.reader, lineage);
+      this.#countInputs(record, 1);
       this.history.started(lineage);
       const ended = this.#execute(lineage, parents, () => run)
         .then((result) => (run.result = result))
         .finally(() => {
           this.#runs.delete(lineage);
-          this.#countInputs(inputs, -1);
+          this.#countInputs(record, -1);
           const shortfall = run.result === undefined ? "failed" : "interrupted";
           this.history.ended(lineage, run.result === "done" ? "done" : shortfall);
         });
@@ -333,26 +370,15 @@ export class RecoveryService {
     });
   }
 
-  #countInputs(inputs: Lineage["inputs"], more: 1 | -1): void {
-    for (const { inode } of inputs) {
-      const now = (this.#inputs.get(inode) ?? 0) + more;
-      if (now === 0) this.#inputs.delete(inode);
-      else this.#inputs.set(inode, now);
-    }
+  #countInputs(record: Lineage | undefined, delta: 1 | -1): void {
+    for (const { inode } of record?.inputs ?? []) addCount(this.#inputs, inode, delta);
+    for (const id of record?.expansion?.producers ?? []) addCount(this.#producers, id, delta);
   }
 
-  /** Describes how many jobs the file is waiting for, and the latest interruption. */
   #progressOf(inode: InodeId): string {
     const producer = inodeOf(this.#options.reader, inode)?.lineageId;
     const run = producer === undefined ? undefined : this.#runs.get(producer);
-    const all = new Set<JobRun>();
-    addWithParents(all, run === undefined ? [] : [run]);
-    const left = [...all].filter(({ result }) => result !== "done").length;
-    if (left === 0) return "its jobs are being planned";
-    const progress = `${left} ${left === 1 ? "job has" : "jobs have"} yet to finish`;
-    const interruption = [...all].findLast((each) => each.interruption !== undefined)?.interruption;
-    if (interruption === undefined) return progress;
-    return `${progress}, after one was interrupted: ${interruption.message}`;
+    return progressOf(run);
   }
 
   /**
@@ -362,8 +388,11 @@ export class RecoveryService {
   async #execute(id: LineageId, parents: readonly JobRun[], own: () => JobRun): Promise<RunResult> {
     const parentResult = await this.#awaitParents(id, parents);
     if (parentResult !== "done") return parentResult;
-    const { committed, running } = this.#lineage(id);
-    if (!committed && running === undefined) await this.#options.untilMayRun(id);
+    const { committed, state, owner } = this.#lineage(id);
+    if (!committed && state === "recorded") {
+      await this.#options.expandInputs(id, this.#upstreamFor(owner.isAdmin ? "admin" : owner));
+      await this.#options.untilMayRun(id);
+    }
     let blameless = 0;
     let persistentErrors = 0;
     /** The worker of the previous attempt. */
@@ -371,7 +400,7 @@ export class RecoveryService {
     for (let retries = 0; ; retries++) {
       const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
       const record = this.#lineage(id);
-      if (record.state === "failed") throw this.#failedBefore(record);
+      if (record.state === "failed") throw this.#failedBefore(id, record);
       const slot =
         record.running === undefined
           ? await this.#slotFor(record, { avoid, isRead: () => own().isRead })
@@ -392,18 +421,30 @@ export class RecoveryService {
       avoid = slot.worker;
       const after = this.#lineage(id);
       // Report a final failure without waiting for the backoff.
-      if (after.state === "failed") throw this.#failedBefore(after);
+      if (after.state === "failed") throw this.#failedBefore(id, after);
       await this.#pause(pauseMs);
     }
+  }
+
+  /** Computes the inputs of a new job. Errors reveal only the jobs that its owner may see. */
+  #upstreamFor(owner: Viewer): Upstream {
+    const { reader, leaderTerm: { signal } } = this.#options;
+    const restore = async (inodes: Iterable<InodeId> | AsyncIterable<InodeId>) => {
+      const missing = await this.survey.missingAmong(inodes);
+      return withRedactedError(reader, owner, missing, () => this.#restore(missing, signal, { isRead: false }));
+    };
+    return { restore, run: (id) => restore(this.survey.remainingOutputs(id, this.#lineage(id).outputs)) };
   }
 
   async #slotFor(
     record: Lineage,
     options: Pick<JobSlotRequest, "avoid" | "isRead">,
   ): Promise<JobSlot | "inputsGone" | "noWorker"> {
-    const inputs = await this.#inputsOf(record);
-    if (inputs === undefined) return "inputsGone";
-    const prefer = holdersOf(inputs).filter((worker) => worker !== options.avoid);
+    // An invalidation has discarded the manifest. The next run builds a new one.
+    if (hasTreeInputs(record) && record.expansion?.isComplete !== true) return "inputsGone";
+    const holders = await this.#attemptInputs.holders(record);
+    if (holders === undefined) return "inputsGone";
+    const prefer = holders.filter((worker) => worker !== options.avoid);
     const request = { ...options, prefer, job: record.job, needsIsolation: !record.owner.isAdmin };
     return (await this.#scheduler.take(request)) ?? "noWorker";
   }
@@ -415,9 +456,8 @@ export class RecoveryService {
       return this.#attempts.resume(id, record, record.running);
     }
     // Look up the inputs again, because they may have moved while the job waited for a free worker.
-    const inputs = await this.#inputsOf(record);
+    const inputs = await this.#attemptInputs.declared(record);
     if (inputs === undefined) return "inputsGone";
-    requireSameInputs(this.#options.reader, record, inputs);
     return this.#attempts.run(id, record, { worker, inputs });
   }
 
@@ -437,33 +477,9 @@ export class RecoveryService {
     }
   }
 
-  /** Returns the inputs' paths and layouts, or undefined if a recorded version is unavailable. */
-  async #inputsOf(record: Lineage): Promise<JobAssignment["inputs"] | undefined> {
-    const max = extentsPerInput(record);
-    const inputs = await Promise.all(
-      record.inputs.map(async (input) => {
-        const { path, inode } = input;
-        const former = this.#options.formerLayoutOf(inode, input, max);
-        if (former !== undefined) return { path, layout: former };
-        if (inodeOf(this.#options.reader, inode) === undefined) return undefined;
-        const layout = await this.#options.layoutOf(inode, max);
-        if (await this.#survey.isMissing(inode, layout)) return undefined;
-        // The file may have changed while its layout was being fetched.
-        const file = inodeOf(this.#options.reader, inode);
-        const isCurrent = file?.version === layout.status.version;
-        return isCurrent && isAsRecorded(file, input) ? { path, layout } : undefined;
-      }),
-    );
-    const available = inputs.filter((input) => input !== undefined);
-    return available.length === inputs.length ? available : undefined;
-  }
-
-  #failedBefore(record: Lineage): WeirError {
-    const last = record.attempts.findLast((attempt) => attempt.error !== undefined);
-    return new WeirError(
-      "JobFailed",
-      `Cannot rebuild ${shownOutputs(record)}: its job failed ${record.failures} times, the last time: ${last?.error ?? "no error was recorded"}`,
-    );
+  #failedBefore(id: LineageId, record: Lineage): WeirError {
+    const message = `Cannot rebuild ${shownOutputs(record)}: ${failureOf(id, record)}`;
+    return new WeirError("JobFailed", message);
   }
 
   #lineage(id: LineageId): Lineage {
@@ -493,74 +509,8 @@ export class RecoveryService {
   }
 }
 
-/**
- * Throws if another user has replaced one of the job's inputs (with `weir lineage invalidate`)
- * since the job was recorded, because the new content could be private or malicious.
- *
- * Computing an input for the first time raises its version by one, so only a larger increase means
- * that it was replaced.
- */
-function requireSameInputs(
-  reader: PointReader,
-  record: Lineage,
-  inputs: JobAssignment["inputs"],
-): void {
-  for (const [index, { path, version }] of record.inputs.entries()) {
-    const { status } = inputs[index]!.layout;
-    if (status.version <= version + 1) continue;
-    const producer =
-      status.lineageId === undefined ? undefined : lineageOf(reader, status.lineageId);
-    const { uid, isAdmin } = record.owner;
-    if (producer?.owner.isAdmin === isAdmin && (isAdmin || producer.owner.uid === uid)) continue;
-    throw new WeirError(
-      "Lost",
-      `Cannot rebuild ${shownOutputs(record)}: its input ${shownPath(path)} was replaced. Hint: to use the new content, run weir lineage invalidate`,
-    );
-  }
-}
-
-/** Returns a non-transient worker error that ended one of these runs, if any. */
-function persistentErrorOf(runs: Iterable<JobRun>): WeirError | undefined {
-  for (const { result, interruption } of runs) {
-    if (result !== "interrupted" || interruption === undefined) continue;
-    if (!transientCodes.includes(interruption.code)) return interruption;
-  }
-  return undefined;
-}
-
-/** Records that a reader is waiting for this job, and thus for all the jobs that it depends on. */
-function markRead(run: JobRun): void {
-  const open = [run];
-  for (let next = open.pop(); next !== undefined; next = open.pop()) {
-    if (next.isRead) continue;
-    next.isRead = true;
-    open.push(...next.parents);
-  }
-}
-
-/** Adds runs and all their ancestors to a set. */
-function addWithParents(to: Set<JobRun>, runs: readonly JobRun[]): void {
-  const open = [...runs];
-  for (let next = open.pop(); next !== undefined; next = open.pop()) {
-    if (to.has(next)) continue;
-    to.add(next);
-    open.push(...next.parents);
-  }
-}
-
-/** Returns the workers that cache input data, ordered by bytes held, largest first. */
-function holdersOf(inputs: JobAssignment["inputs"]): WorkerId[] {
-  const held = new Map<WorkerId, number>();
-  for (const { layout } of inputs) {
-    for (const { length, locations } of layout.segments) {
-      for (const worker of locations) held.set(worker, (held.get(worker) ?? 0) + length);
-    }
-  }
-  return [...held.keys()].sort((a, b) => held.get(b)! - held.get(a)! || a - b);
-}
-
-function shownOutputs(record: Lineage): string {
-  const [first, ...others] = record.outputs;
-  const shown = first === undefined ? "a lineage" : shownPath(first.path);
-  return others.length === 0 ? shown : `${shown} and ${others.length} more`;
+function addCount<Key>(counts: Map<Key, number>, key: Key, delta: number): void {
+  const count = (counts.get(key) ?? 0) + delta;
+  if (count === 0) counts.delete(key);
+  else counts.set(key, count);
 }

@@ -3,11 +3,14 @@
  * even if other users can read its outputs and thereby cause it to run.
  */
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import type { InodeId, LineageId } from "../../lib/ids.ts";
 import { type Caller, type JobOwner, ownsJob } from "../../rpc/protocol/namespace.ts";
 import { hasRole, type Principal } from "../../security/principal.ts";
 import type { PointReader } from "../metastore/types.ts";
-import { inodeOf, lineageOf, mayReach, primaryLinkOf } from "../state/core/queries.ts";
+import { inodeOf, lineageOf, mayReach, pathOf, primaryLinkOf } from "../state/core/queries.ts";
+import type { Lineage } from "../state/core/model.ts";
+import { producersOf } from "../state/lineage/inputs.ts";
+import { failureOf } from "./attempt-verdict.ts";
 
 /**
  * The identity that decides which jobs are visible. `nobody` sees no jobs, and is used for callers
@@ -29,20 +32,34 @@ export function maySee(viewer: Viewer, job: { readonly owner: JobOwner } | undef
   return viewer === "admin" || ownsJob(viewer, job.owner);
 }
 
-/** Returns whether the viewer may see every job and path that the file's recovery could involve. */
-function maySeeRecovery(reader: PointReader, viewer: Viewer, inode: InodeId): boolean {
+/** Returns a job's record. @throws WeirError `NotFound`, also if the viewer may not see it */
+export function visibleLineage(reader: PointReader, viewer: Viewer, id: LineageId): Lineage {
+  const record = lineageOf(reader, id);
+  if (record !== undefined && maySee(viewer, record)) return record;
+  const otherwise = viewer === "admin" ? "" : " or belongs to another user";
+  throw new WeirError("NotFound", `Cannot find lineage ${id}: it does not exist${otherwise}`);
+}
+
+/**
+ * Returns whether the viewer may see every job and path that the files' recovery could involve.
+ * Inputs need no check, because errors name them by the paths in their jobs' records.
+ */
+function maySeeRecovery(reader: PointReader, viewer: Viewer, files: readonly InodeId[]): boolean {
   if (viewer === "admin") return true;
-  const files = new Set([inode]);
-  const jobs = new Set<number>();
+  const jobs = new Set<LineageId>();
   for (const file of files) {
-    const link = primaryLinkOf(reader, file);
+    // An unpublished output has no path to reveal.
+    const link = pathOf(reader, file) === undefined ? undefined : primaryLinkOf(reader, file);
     if (viewer !== "nobody" && link !== undefined && !mayReach(reader, link, viewer)) return false;
     const id = inodeOf(reader, file)?.lineageId;
-    if (id === undefined || jobs.has(id)) continue;
-    jobs.add(id);
+    if (id !== undefined) jobs.add(id);
+  }
+  let visited = 0;
+  for (const id of jobs) {
     const job = lineageOf(reader, id);
-    if (!maySee(viewer, job) || files.size > maxUpstreamFiles) return false;
-    for (const input of job!.inputs) files.add(input.inode);
+    if (job === undefined || !maySee(viewer, job) || visited > maxUpstreamFiles) return false;
+    visited += job.inputs.length + (job.expansion?.producers.length ?? 0);
+    for (const producer of producersOf(reader, job)) jobs.add(producer);
   }
   return true;
 }
@@ -51,24 +68,29 @@ function maySeeRecovery(reader: PointReader, viewer: Viewer, inode: InodeId): bo
 export async function withRedactedError<T>(
   reader: PointReader,
   viewer: Viewer,
-  inode: InodeId,
+  inodes: InodeId | readonly InodeId[],
   recover: (isVisible: () => boolean) => Promise<T>,
 ): Promise<T> {
+  const files = typeof inodes === "number" ? [inodes] : inodes;
   // Check before and after, because jobs can be deleted or get new inputs during the recovery.
-  const wasVisible = maySeeRecovery(reader, viewer, inode);
-  const isVisible = () => wasVisible && maySeeRecovery(reader, viewer, inode);
+  const wasVisible = maySeeRecovery(reader, viewer, files);
+  const isVisible = () => wasVisible && maySeeRecovery(reader, viewer, files);
   try {
     return await recover(isVisible);
   } catch (thrown) {
+    const inode = files[0]!;
     const operation = `Cannot rebuild inode ${inode}`;
     const { code } = toWeirError(thrown, operation);
     if (code === "NotLeader" || isVisible()) throw thrown;
-    const id = inodeOf(reader, inode)?.lineageId;
-    const job = id === undefined ? undefined : lineageOf(reader, id);
-    const reason =
-      job?.state === "failed" && maySee(viewer, job)
-        ? `its job failed: ${job.attempts.at(-1)?.error}`
-        : "the reason may concern another user's job. Hint: an admin can see it with weir lineage recover";
-    throw new WeirError(code, `${operation}: ${reason}`);
+    throw new WeirError(code, `${operation}: ${redactedReason(reader, viewer, inode)}`);
   }
+}
+
+function redactedReason(reader: PointReader, viewer: Viewer, inode: InodeId): string {
+  const id = inodeOf(reader, inode)?.lineageId;
+  const job = id === undefined ? undefined : lineageOf(reader, id);
+  if (job?.state === "failed" && maySee(viewer, job)) return failureOf(id!, job);
+  return job?.diverged === undefined
+    ? "the reason may concern another user's job. Hint: an admin can see it with weir lineage recover"
+    : "a rerun produced different content. Hint: the job's owner can publish it with weir lineage accept";
 }

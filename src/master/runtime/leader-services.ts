@@ -200,6 +200,7 @@ export class LeaderServices {
             isCapable(registry.jobAbilities(id), needs) && registry.silentMs(id) < returnTimeoutMs,
         ),
       expandInputs: (lineage, upstream) => this.inputs.expand(lineage, upstream),
+      sync: (directory) => this.loader.load(directory, leaderTerm.signal),
       untilMayRun: (lineage) => this.checkpoints.untilMayRun(lineage),
       mayGetSpace: () => this.checkpoints.mayFreeSpace(),
       writeReplicasFor: (lineage, durationMs) =>

@@ -49,6 +49,7 @@ import {
   inodeUsage,
   lineageInfo,
   lineageNode,
+  lineageOutput,
   medium,
   mountInfo,
   spaceOutlook,
@@ -698,7 +699,22 @@ export const masterApi = {
     struct({ lineage: unsigned<LineageId>(), caller: optionalCaller }),
     struct({ lineage: lineageInfo }),
   ),
-  /** Recomputes a file if it is lost, and waits for it. Returns the number of jobs run. */
+  /** Lists the files of the directory output `root`, starting at manifest index `from`. */
+  lineageManifest: method(
+    "lineageManifest",
+    struct({ lineage: unsigned<LineageId>(), root: inode, from: unsigned(), caller: optionalCaller }),
+    struct({ files: list(lineageOutput), next: optional(unsigned()) }),
+  ),
+  /** Publishes the outputs of rerun `epoch`, which differed from the recorded ones. */
+  acceptLineage: method(
+    "acceptLineage",
+    struct({ lineage: unsigned<LineageId>(), epoch: writeId, caller: optionalCaller }),
+    nothing,
+  ),
+  /**
+   * Recomputes a lost file, or the lost files of a directory, retrying the caller's failed jobs.
+   * Returns the number of jobs run.
+   */
   recover: method(
     "recover",
     struct({ inode, caller: optionalCaller }),

@@ -756,6 +756,7 @@ export const lineageNode = struct({
   outputs: unsigned(),
   /** Duration of the last run. */
   durationMs: optional(unsigned()),
+  name: appended(text),
 });
 export type LineageNode = Infer<typeof lineageNode>;
 

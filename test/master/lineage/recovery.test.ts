@@ -97,6 +97,8 @@ class Cluster {
         return this.live().map((id) => ({ id, slots: 2, ...able }));
       },
       expectsWorkerFor: () => false,
+      expandInputs: async () => undefined,
+      sync: async () => undefined,
       untilMayRun: async () => undefined,
       mayGetSpace: () => false,
       writeReplicasFor: () => 1,

@@ -1,0 +1,97 @@
+/** Locates the recorded versions of a job's input files for an attempt. */
+import { undefinedOn, WeirError } from "../../lib/errors.ts";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import type { InputFile } from "../../rpc/protocol/lineage-inputs.ts";
+import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { PointReader } from "../metastore/types.ts";
+import type { Lineage } from "../state/core/model.ts";
+import { inodeOf, isAsRecorded, lineageOf } from "../state/core/queries.ts";
+import { inputFilesOf } from "../state/lineage/inputs.ts";
+import { shownOutputs, shownPath } from "./attempt-verdict.ts";
+import type { JobAssignment } from "./job-attempts.ts";
+import { extentsPerInput, type RecoverySurvey } from "./recovery-survey.ts";
+
+export interface AttemptInputsOptions {
+  readonly reader: PointReader;
+  readonly survey: RecoverySurvey;
+  /** Returns the first `max` extents of a file's layout. The worker fetches the rest. */
+  layoutOf(inode: InodeId, max: number): Promise<FileLayout>;
+}
+
+export class AttemptInputs {
+  readonly #options: AttemptInputsOptions;
+
+  constructor(options: AttemptInputsOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the layout of an input file, or undefined if its recorded version is unavailable.
+   * @throws WeirError `Lost` if another user has replaced the file's content
+   */
+  async layoutOf(record: Lineage, input: InputFile, max: number): Promise<FileLayout | undefined> {
+    const { reader, survey } = this.#options;
+    const { inode } = input;
+    const former = survey.formerLayoutOf(record, input);
+    if (former !== undefined) return former;
+    if (inodeOf(reader, inode) === undefined) return undefined;
+    const layout = await this.#options.layoutOf(inode, max).catch(undefinedOn("NotFound"));
+    if (layout === undefined || (await survey.isMissing(inode, layout))) return undefined;
+    requireSameInput(reader, record, input, layout);
+    // The file may have changed while its layout was being fetched.
+    const file = inodeOf(reader, inode);
+    const isCurrent = file?.version === layout.status.version;
+    return isCurrent && isAsRecorded(file, input) ? layout : undefined;
+  }
+
+  /** Describes the declared inputs for a worker, or returns undefined if a file is unavailable. */
+  async declared(record: Lineage): Promise<JobAssignment["inputs"] | undefined> {
+    const max = extentsPerInput(record);
+    const inputs = await Promise.all(
+      record.inputs.map(async ({ kind, ...file }, input) => ({
+        ...{ path: file.path, kind },
+        layout: kind ? undefined : await this.layoutOf(record, { ...file, input }, max),
+      })),
+    );
+    return inputs.every(({ kind, layout }) => (kind ?? layout) !== undefined) ? inputs : undefined;
+  }
+
+  /**
+   * Returns the workers that cache input data, ordered by bytes held, largest first. Returns
+   * undefined if any input file is unavailable.
+   */
+  async holders(record: Lineage): Promise<WorkerId[] | undefined> {
+    const held = new Map<WorkerId, number>();
+    for (const input of inputFilesOf(this.#options.reader, record)) {
+      const layout = await this.layoutOf(record, input, extentsPerInput(record));
+      if (layout === undefined) return undefined;
+      for (const { length, locations } of layout.segments) {
+        for (const worker of locations) held.set(worker, (held.get(worker) ?? 0) + length);
+      }
+    }
+    return [...held.keys()].sort((a, b) => held.get(b)! - held.get(a)! || a - b);
+  }
+}
+
+/**
+ * Throws if another user has replaced the input (with `weir lineage invalidate`) since the job was
+ * recorded, because the new content could be private or malicious.
+ *
+ * Computing an input for the first time raises its version by one, so only a larger increase means
+ * that it was replaced.
+ */
+function requireSameInput(
+  reader: PointReader,
+  record: Lineage,
+  { path, version }: InputFile,
+  { status }: FileLayout,
+): void {
+  if (status.version <= version + 1) return;
+  const producer = status.lineageId === undefined ? undefined : lineageOf(reader, status.lineageId);
+  const { uid, isAdmin } = record.owner;
+  if (producer?.owner.isAdmin === isAdmin && (isAdmin || producer.owner.uid === uid)) return;
+  throw new WeirError(
+    "Lost",
+    `Cannot rebuild ${shownOutputs(record)}: its input ${shownPath(path)} was replaced. Hint: to use the new content, run weir lineage invalidate`,
+  );
+}

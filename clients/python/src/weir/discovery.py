@@ -55,7 +55,7 @@ def discover(cwd: Path, environment: Mapping[str, str]) -> Settings:
         return _discover(cwd, environment)
     except WeirError:
         raise
-    except (OSError, yaml.YAMLError) as error:
+    except OSError as error:
         # Callers such as zarr would mistake a FileNotFoundError for a missing file in Weir.
         raise WeirError("ConfigInvalid", f"Cannot read Weir's configuration: {error}") from error
 
@@ -67,9 +67,8 @@ def _discover(cwd: Path, environment: Mapping[str, str]) -> Settings:
     security = config.get("security") or {}
 
     def path_of(variable: str, key: str) -> Path | None:
-        if variable in environment:
-            return cwd / environment[variable]
-        return file.parent / security[key] if file and key in security else None
+        path = environment.get(variable) or security.get(key)
+        return cwd / path if path else None
 
     token = environment.get("WEIR_TOKEN") or environment.get("WEIR_SECURITY_TOKEN")
     token = token or security.get("token")
@@ -149,7 +148,10 @@ def _is_running(state: Path) -> bool:
 
 
 def _load(file: Path) -> dict[str, Any]:
-    config = yaml.safe_load(file.read_bytes()) or {}
+    try:
+        config = yaml.safe_load(file.read_bytes()) or {}
+    except yaml.YAMLError:
+        config = None  # The parser's message quotes the file, which may hold secrets.
     if not isinstance(config, dict):
         raise WeirError("ConfigInvalid", f'Cannot read "{file}": expected a YAML mapping')
     return config

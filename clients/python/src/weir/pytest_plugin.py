@@ -6,6 +6,7 @@ from uuid import uuid4
 
 import pytest
 
+from weir.filesystem import WeirFileSystem
 from weir.testing import EphemeralCluster
 
 
@@ -30,3 +31,9 @@ def weir_path(weir_cluster: EphemeralCluster) -> str:
     path = f"/test-{uuid4().hex[:12]}"
     weir_cluster.client.request("POST", "/files/mkdir", json={"path": path})
     return path
+
+
+@pytest.fixture
+def weir_fs(weir_cluster: EphemeralCluster) -> WeirFileSystem:
+    """The file system of the temporary cluster."""
+    return WeirFileSystem(weir_cluster.endpoint, weir_cluster.token)

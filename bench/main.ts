@@ -21,6 +21,7 @@ const benches: Readonly<
   everyday: () => import("./everyday/everyday.ts"),
   s3: () => import("./s3.ts"),
   gateway: () => import("./gateway.ts"),
+  dask: () => import("./dask.ts"),
   lineage: () => import("./lineage.ts"),
   load: () => import("./load.ts"),
   eviction: () => import("./eviction.ts"),
@@ -71,6 +72,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                   rename, delete
                 lineage: chain, fan, grid, write
                 gateway: get, memory, metrics
+                dask: zstd, raw
                 everyday: mount, cold, scale (with --files, default: 300000)
                 fuse: native, kernel, passthrough
   --profile DIR metadata: write CPU profiles of the client and masters to DIR (skips etcd)

@@ -126,7 +126,7 @@ missing_packages() {
 purpose_of() {
   case $1 in
     nats-server) echo "carries block bytes between workers and clients" ;;
-    python3-venv) echo "installs schemathesis for the REST API tests" ;;
+    python3-venv) echo "installs the Python packages that tests use" ;;
     fuse3) echo "mounts file systems (fusermount)" ;;
     libfuse2) echo "libfuse.so.2, used by the fuse-native package" ;;
     git | rsync | gcc | make | python3 | fio | libc6-dev) echo "run on a mount by the tests" ;;

@@ -61,6 +61,7 @@ export const suites: readonly Suite[] = [
     speed: "slow",
   },
   { name: "monitoring", summary: "metrics, health checks and alerts, with a real Prometheus" },
+  { name: "python", summary: "the Python package with fsspec, pandas, zarr and Dask" },
   { name: "browser", summary: "the dashboard in headless Chromium" },
   { name: "engines", summary: "jobs on Slurm, Dask and Kubernetes" },
   { name: "tooling", summary: "the scripts and the npm package" },
@@ -92,6 +93,7 @@ function suiteOf(file: string): string {
   const text = readFileSync(file, "utf8");
   if (smokeFiles.includes(file)) return "smoke";
   if (file.endsWith(".sim.test.ts")) return "simulation";
+  if (file.startsWith("test/python/")) return "python";
   if (file.startsWith("test/scripts/")) return "tooling";
   if (file.startsWith("test/scenarios/")) return "scenarios";
   if (text.includes("[needs: ") && file.includes("/engine")) return "engines";

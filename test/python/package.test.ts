@@ -1,0 +1,31 @@
+/** Runs the checks and tests of clients/python against the installed package. */
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { withTempDir } from "../support/temp-dir.ts";
+
+const timeoutMs = 840_000;
+
+function inVirtualEnvironment(...command: string[]): void {
+  const options = { stdio: "inherit", timeout: timeoutMs } as const;
+  const { status } = spawnSync("sh", ["scripts/python.sh", ...command], options);
+  assert.equal(status, 0, `${command.join(" ")} failed; its report is above`);
+}
+
+describe("The Python package [needs: venv]", function () {
+  this.timeout(timeoutMs);
+
+  it("is typed, linted and formatted", () => {
+    const checks = "cd clients/python && ruff check -q && ruff format -q --diff && mypy";
+    inVirtualEnvironment("sh", "-c", checks);
+  });
+
+  it("passes its tests on a real cluster [needs: fuse]", () => {
+    inVirtualEnvironment("pytest", "-q", "clients/python");
+  });
+
+  it("places Dask tasks on the hosts that cache their data [needs: netns]", () =>
+    withTempDir(async (directory) => {
+      const program = [process.execPath, "--import=tsx", "test/python/two-hosts.ts", directory];
+      inVirtualEnvironment("sh", "scripts/in-namespaces.sh", ...program);
+    }));
+});

@@ -121,7 +121,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "gives a recomputed output a new version",
-      file: "src/master/state/lineage-commands.ts",
+      file: "src/master/state/lineage/attempt-commands.ts",
       find: "const version = lineage.committed ? file.version : file.version + 1;",
       replace: "const version = file.version + 1;",
     },

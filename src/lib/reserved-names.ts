@@ -19,6 +19,9 @@ export function isUnlinkedPath(path: string): boolean {
   return unlinked.test(path);
 }
 
+/** Name prefix of job outputs that are not published yet. Such names never reach the UFS. */
+export const hiddenOutputPrefix = `${temporaryPrefix}output-`;
+
 const exchangePrefix = `${temporaryPrefix}exchange-`;
 
 /** Returns the temporary path, next to `path`, that operation `op` uses to swap two objects. */

@@ -11,8 +11,9 @@ import type { Relation } from "./relation.ts";
 export interface SmallTables {
   blockSizeBytes: number;
   readonly mounts: Map<MountId, Mount>;
-  /** The root directory of each mount. `covered` has the directories that they are mounted over. */
+  /** The root directory of each mount. */
   readonly mountRoots: Set<InodeId>;
+  /** Directories without a parent: those under a mount, and those with unpublished outputs. */
   readonly covered: Set<InodeId>;
   readonly workers: Set<WorkerId>;
   /** Workers in state `live`. */
@@ -114,6 +115,8 @@ export const facts = {
    * and the children's usage are added with opposite signs, so the result must be zero.
    */
   usage: (directory: InodeId, part: keyof Usage) => `usage\0${directory}\0${part}`,
+  /** Like `usage`, for a total of a directory output. */
+  outputTotal: (root: InodeId, total: string) => `outputTotal\0${root}\0${total}`,
   hold: (inode: InodeId) => `hold\0${inode}`,
   garbage: (inode: InodeId, writeId: WriteId) => `garbage\0${inode}\0${writeId}`,
   /**

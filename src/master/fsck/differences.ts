@@ -74,6 +74,10 @@ function describe(
     };
   }
   const error = `${Math.abs(excess)} too ${excess > 0 ? "low" : "high"}`;
+  if (kind === "outputTotal") {
+    const is = "is a job output with a wrong count of unpersisted or deleted files";
+    return { check: "lineages", is, wanted: "the totals of the files in its manifest" };
+  }
   if (kind === "reader") {
     const is = `has a count of reading jobs that is ${error}`;
     return { check: "lineages", is, wanted: "the number of jobs with this input" };

@@ -10,6 +10,8 @@ import {
   type WriteId,
   type MountId,
 } from "../../lib/ids.ts";
+import { hiddenOutputPrefix } from "../../lib/reserved-names.ts";
+import { totalsOf } from "../state/lineage/output-rows.ts";
 import { depthOfName } from "../state/namespace/depths.ts";
 import { decodeExtent } from "../state/content/extent-rows.ts";
 import {
@@ -58,6 +60,11 @@ export type Holders = (
   options: { readonly inode: InodeId; readonly writeId: WriteId },
   live: readonly WorkerId[],
 ) => boolean;
+
+/** Returns whether an entry is in a hidden directory whose children may be on any mount. */
+function isDetached(parent: InodeId, name: string): boolean {
+  return parent === model.trashInodeId || name.startsWith(hiddenOutputPrefix);
+}
 
 export class InodeRows {
   readonly #context: CheckContext;
@@ -366,7 +373,7 @@ export class InodeRows {
     this.#edgeCount++;
     if (edge.kind === "directory") this.#directoryCount++;
     const { relation, tables } = this.#context;
-    const isElsewhere = inode.id === model.trashInodeId || tables.mountRoots.has(edge.child);
+    const isElsewhere = isDetached(inode.id, name) || tables.mountRoots.has(edge.child);
     const mount = isElsewhere ? 0 : inode.mountId;
     relation.add(facts.name(edge.child, inode.id, edge.kind, mount, name), 1);
   }
@@ -386,7 +393,7 @@ export class InodeRows {
     }
     const isElsewhere = this.#context.tables.mountRoots.has(inode.id);
     for (const { parent, name } of links) {
-      const mount = isElsewhere || parent === model.trashInodeId ? 0 : inode.mountId;
+      const mount = isElsewhere || isDetached(parent, name) ? 0 : inode.mountId;
       this.#context.relation.add(facts.name(inode.id, parent, inode.kind, mount, name), -1);
     }
     if (inode.kind === "directory") {
@@ -543,6 +550,11 @@ export class InodeRows {
     if (inode.lease !== undefined) relation.add(facts.lease(inode.lease.session, inode.id), -1);
     if (inode.holds > 0) relation.add(facts.hold(inode.id), -inode.holds);
     if (inode.readers !== undefined) relation.add(facts.reader(inode.id), -inode.readers);
+    if (inode.part !== undefined) {
+      for (const [total, count] of Object.entries(totalsOf(inode))) {
+        if (count > 0) relation.add(facts.outputTotal(inode.part.root, total), -count);
+      }
+    }
     if (inode.mountPoint !== tables.mountRoots.has(inode.id)) {
       const is = inode.mountPoint
         ? "is wrongly flagged as a mount root"

@@ -17,6 +17,7 @@ import type { Found } from "./finding.ts";
 import { type Holders, InodeRows, inodeTables } from "./inode-rows.ts";
 import { InputRows, inputTables } from "./input-rows.ts";
 import { describeDifferences } from "./differences.ts";
+import { OutputRows, outputTables } from "./output-rows.ts";
 import { Relation } from "./relation.ts";
 import { SessionRows, sessionTables } from "./session-rows.ts";
 import { TableRows } from "./table-rows.ts";
@@ -68,6 +69,8 @@ const keyPrefixes = [
   "inode/",
   "inputgc/",
   "inputpage/",
+  "jobName/",
+  "jobVersions/",
   "kept/",
   "lease/",
   "lineage/",
@@ -75,6 +78,9 @@ const keyPrefixes = [
   "locker/",
   "meta/",
   "mount/",
+  "outputEntry/",
+  "outputTree/",
+  "outputWork/",
   "parent/",
   "policy/",
   "reading/",
@@ -87,6 +93,7 @@ const keyPrefixes = [
   "short/",
   "sparse/",
   "staging/",
+  "superseded/",
   "tombstone/",
   "treedir/",
   "treeop/",
@@ -171,6 +178,7 @@ export class StateCheck {
     const leases = new DirectoryLeaseRows(this.#context);
     yield passOver(directoryLeaseTables, (table, key, value) => leases.row(table, key, value));
     leases.end();
+    yield* this.#outputs();
     yield* this.#inodePasses();
     yield* this.#others();
     this.#sessions.checkCounts();
@@ -227,6 +235,12 @@ export class StateCheck {
     return passOver(inodeTables, (table, key, value) => this.#inodes.row(table, key, value));
   }
 
+  *#outputs(): Generator<CheckPass, void> {
+    const outputs = new OutputRows(this.#context);
+    yield passOver(outputTables, (table, key, value) => outputs.row(table, key, value));
+    outputs.end();
+  }
+
   *#others(): Generator<CheckPass, void> {
     const inputs = new InputRows(this.#context);
     yield passOver(inputTables, (table, key, value) => inputs.row(table, key, value));
@@ -280,6 +294,7 @@ export class StateCheck {
     const { differing, left } = context.relation.collect();
     if (differing === 0) return;
     context.mode = "collect";
+    yield* this.#outputs();
     yield this.#inodePass();
     this.#inodes.end();
     yield* this.#others();

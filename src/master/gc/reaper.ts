@@ -17,7 +17,8 @@ import { trashInodeId } from "../state/core/model.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 import type { Leadership } from "../runtime/leadership.ts";
-import { garbageBefore, namesBelow } from "../reads/listings.ts";
+import { garbageBefore, type NameBelow, namesBelow } from "../reads/listings.ts";
+import { OutputCleanup } from "./job-outputs.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 
 /** Polling interval while idle. */
@@ -68,9 +69,11 @@ export function graceMs(
 
 export class Reaper {
   readonly #options: ReaperOptions;
+  readonly #outputs: OutputCleanup;
 
   constructor(options: ReaperOptions) {
     this.#options = options;
+    this.#outputs = new OutputCleanup(options.reader);
     void repeatWhileLeading(options, {
       operation: "Cannot reclaim deleted files",
       pauseMs: intervalMs,
@@ -86,6 +89,9 @@ export class Reaper {
       const isGarbageLeft = await this.#reapGarbage();
       const isTrashLeft = await this.#reapTrash();
       isLeft = isGarbageLeft || isTrashLeft;
+      for (const step of await this.#outputs.next()) {
+        isLeft = (await this.#propose([step])) || isLeft;
+      }
     }
   }
 
@@ -123,15 +129,26 @@ export class Reaper {
     const commands: ReapTrash[] = [];
     const empty: string[] = [];
     let left = pageSize;
+    const remove = async (directory: InodeId, entries: NameBelow[], descends: boolean) => {
+      const all: string[] = [];
+      for (const { name, child, kind } of entries) {
+        if (left <= 0) break;
+        if (descends && kind === "directory") {
+          await remove(child, await namesBelow(reader, child, left), true);
+        }
+        all.push(name);
+        left--;
+      }
+      for (const names of batchesOf(all, reapedAtOnce)) commands.push(reapTrash(directory, names));
+    };
     for (const { name, child, kind } of inTrash) {
       const below = kind === "directory" ? await namesBelow(reader, child, left) : [];
       if (below.length === 0) {
         empty.push(name);
         continue;
       }
-      left -= below.length;
-      const all = below.map((each) => each.name);
-      for (const names of batchesOf(all, reapedAtOnce)) commands.push(reapTrash(child, names));
+      // A tree that is still in the UFS must keep its shape, so it is emptied from the bottom up.
+      await remove(child, below, inodeOf(reader, child)?.trashPath !== undefined);
       if (left <= 0) break;
     }
     for (const names of batchesOf(empty, reapedAtOnce))

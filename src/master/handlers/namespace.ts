@@ -22,6 +22,7 @@ import {
   type Found,
   inodeCount,
   inodeOf,
+  isReachable,
   lookup,
   may,
   mountInfoOf,
@@ -219,6 +220,10 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       await yieldBeforeListing(metastore, directory, limit);
       const readAtIndex = appliedIndex();
       const { entries, more } = await listDirectory(metastore, directory, { after, limit, upTo });
+      // A replaced job output is emptied in the background, and must not be seen half empty.
+      if (found.nlink > 0 && !isReachable(metastore, directory)) {
+        throw new WeirError("NotFound", `Cannot list inode ${directory}: it was removed`);
+      }
       const pending = entries.filter(({ status }) => status.attributesPending === true);
       if (pending.length > 0 && request.namesOnly !== true) {
         await loadAttributes(

@@ -41,8 +41,8 @@ export interface JobAttemptsOptions {
   readonly reader: StateReader;
   /** Resolves with the command's result once it is applied. Rejects with `NotLeader`. */
   readonly propose: (command: Command) => Promise<CommandResult>;
-  /** Synchronizes a directory with the UFS. */
-  readonly sync: (directory: InodeId) => Promise<unknown>;
+  /** Synchronizes a directory with the UFS, or only its entry `name`. */
+  readonly sync: (directory: InodeId, name?: string) => Promise<unknown>;
   /**
    * Runs an attempt on its worker; `cancel` aborts it there. Rejects with `Unavailable` if the
    * worker stops responding, or `NotLeader` if the leader term ends.

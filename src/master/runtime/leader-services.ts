@@ -200,7 +200,10 @@ export class LeaderServices {
             isCapable(registry.jobAbilities(id), needs) && registry.silentMs(id) < returnTimeoutMs,
         ),
       expandInputs: (lineage, upstream) => this.inputs.expand(lineage, upstream),
-      sync: (directory) => this.loader.load(directory, leaderTerm.signal),
+      sync: (directory, name) =>
+        name === undefined
+          ? this.loader.syncNow(directory, leaderTerm.signal)
+          : this.loader.syncName(directory, name, leaderTerm.signal),
       untilMayRun: (lineage) => this.checkpoints.untilMayRun(lineage),
       mayGetSpace: () => this.checkpoints.mayFreeSpace(),
       writeReplicasFor: (lineage, durationMs) =>

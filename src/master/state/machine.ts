@@ -49,15 +49,10 @@ import { dropInputs, expandInputs } from "./lineage/input-commands.ts";
 import { deleteDataPolicy, runDataPolicy, setDataPolicy } from "./policies/data-policies.ts";
 import { Depths } from "./namespace/depths.ts";
 import { clockKey } from "./core/keys.ts";
-import {
-  commitAttempt,
-  deleteLineage,
-  failAttempt,
-  invalidateLineage,
-  recordLineage,
-  resetLineage,
-  startAttempt,
-} from "./lineage-commands.ts";
+import { acceptOutputs, commitAttempt, failAttempt, resetLineage, startAttempt } from "./lineage/attempt-commands.ts";
+import { deleteLineage, invalidateLineage, recordLineage } from "./lineage/commands.ts";
+import { stepOutputs } from "./lineage/output-work.ts";
+import { fillOutputs, stageOutputs } from "./lineage/stage-commands.ts";
 import { loadPage } from "./mounts/load-commands.ts";
 import { type StateClock, stateClock } from "./core/model.ts";
 import { bootstrap, mount, refuseCommand, unmount, updateMount } from "./mounts/commands.ts";
@@ -428,6 +423,10 @@ const leaderHandlers = {
   expandInputs,
   dropInputs,
   startAttempt,
+  stageOutputs,
+  fillOutputs,
+  acceptOutputs,
+  stepOutputs,
   commitAttempt,
   failAttempt,
   resetLineage,

@@ -13,6 +13,7 @@
  */
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import type { Command, EntryPayload } from "../../rpc/protocol/commands.ts";
+import { maxOutputBatch } from "../../rpc/protocol/job-outputs.ts";
 import type { PointReader, ScanRange } from "../metastore/types.ts";
 import { clearingStep } from "./content/truncation.ts";
 import { rangesOfCompaction } from "./content/compaction.ts";
@@ -48,6 +49,7 @@ const scanning: ReadonlySet<Command["kind"]> = new Set([
   "truncate",
   "punch",
   "commitAttempt",
+  "fillOutputs",
   "invalidateLineage",
   "ufsDone",
   "closeSession",
@@ -139,6 +141,9 @@ class RangeCollector {
       this.#marked.add(command.inode);
     } else if (command.kind === "commitAttempt") {
       for (const { inode } of command.outputs) this.#extents(inode, rangesOfAll);
+    } else if (command.kind === "fillOutputs") {
+      if (command.files.length > maxOutputBatch) return;
+      for (const { inode } of command.files) this.#extents(inode, rangesOfAll);
     } else if (command.kind === "invalidateLineage") {
       for (const inode of new Set(command.outputs)) {
         // Load the extents of the job's existing outputs. An output created within this log entry

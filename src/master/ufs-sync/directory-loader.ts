@@ -258,6 +258,12 @@ export class DirectoryLoader {
     return { counts: this.#flights.get(directory)?.counts ?? noCounts(), isDone: false };
   }
 
+  /** Syncs the directory with the UFS, however long that takes. @throws WeirError as `load` */
+  syncNow(directory: InodeId, signal: AbortSignal): Promise<SyncCounts> {
+    const run = this.#runSince(directory, this.#options.clusterTimeMs());
+    return abortable(run, signal, waitingToSync);
+  }
+
   /**
    * Syncs one directory entry with the UFS.
    * @throws WeirError as `load`

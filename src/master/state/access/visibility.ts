@@ -5,10 +5,10 @@
  */
 import { type InodeId, rootInodeId, type SessionId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/posix/access.ts";
-import type { Caller } from "../../../rpc/protocol/namespace.ts";
+import { type Caller, ownsJob } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
-import { inodeOf, linksOf, may, primaryLinkOf, readingsOf, sessionOf } from "../core/queries.ts";
+import { inodeOf, lineageOf, linksOf, may, primaryLinkOf, readingsOf, sessionOf } from "../core/queries.ts";
 
 /** The fields in which requests and commands name an inode. */
 type InodeField = "inode" | "parent" | "directory" | "sourceParent" | "targetParent";
@@ -48,11 +48,21 @@ export function isVisible(reader: PointReader, user: Caller, inode: Inode): bool
     if (inode.uid === user.uid) return true;
     if (lastParent !== undefined && mayTraverse(reader, user, lastParent)) return true;
   }
+  if (isDivergedOutputOf(reader, user, inode)) return true;
   // A session belongs to this user if its `owner` string ends in `:<uid>`; see `sessionOwnerOf`.
   const isOwn = (use: { readonly session: SessionId } | undefined) =>
     use !== undefined && sessionOf(reader, use.session)?.owner?.endsWith(`:${user.uid}`) === true;
   if (isOwn(lease) || isOwn(draft) || isOwn(inode.unpublished)) return true;
   return inode.holds > 0 && readingsOf(reader, id).some(isOwn);
+}
+
+/** Returns whether the file is part of a differing result of one of the user's jobs. */
+function isDivergedOutputOf(reader: PointReader, user: Caller, file: Inode): boolean {
+  const record = file.lineageId && lineageOf(reader, file.lineageId);
+  if (file.kind !== "file" || record?.diverged === undefined) return false;
+  const root = file.part?.root ?? file.id;
+  const { owner, diverged } = record;
+  return ownsJob(user, owner) && diverged.outputs.some(({ output }) => output.inode === root);
 }
 
 /** Returns whether the inode exists but is not visible to the user. */

@@ -6,7 +6,7 @@
 import { type Infer, name, optional, struct, text, unsigned, word } from "../../../lib/codec/schema.ts";
 import { inodeId, lineageId } from "../../../rpc/protocol/ids.ts";
 import type { StateWriter } from "../../metastore/types.ts";
-import { outputTreeKey } from "../core/keys.ts";
+import { outputTreeKey, outputWorkKey } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
 
 /** `outputEntry/<root>/<index>`: one entry of a manifest. Indexes are consecutive from 0. */
@@ -80,4 +80,9 @@ export function trackPart(
   for (const total of treeTotals) tree[total] += more[total] - less[total];
   if (isTouched) tree.changedIndex = index;
   state.write(outputTree, key, tree);
+  // Uploads create only the directories that contain files. Add the others after the last upload.
+  const isUploaded = after.persistence === "persisted" && less.unpersistedFiles > 0;
+  if (!isUploaded || tree.unpersistedFiles > 0) return;
+  const work = outputWorkKey(before.part!.root);
+  if (state.get(work) === undefined) state.write(outputWork, work, { action: "persist", next: 0 });
 }

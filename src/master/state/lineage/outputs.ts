@@ -1,10 +1,11 @@
 /** Queries on the outputs and versions of recorded jobs. */
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
-import type { JobOwner, LineageOutput } from "../../../rpc/protocol/namespace.ts";
+import { hiddenOutputPrefix } from "../../../lib/reserved-names.ts";
+import type { JobOwner, LineageOutput, StagedResult } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { jobNameKey, jobVersionsKey, outputEntryKey, outputTreeKey } from "../core/keys.ts";
-import { type Inode, type Lineage, storedId } from "../core/model.ts";
-import { inodeOf, lineageOf } from "../core/queries.ts";
+import { type Inode, type Lineage, type Link, storedId, trashInodeId } from "../core/model.ts";
+import { edgeOf, inodeOf, isReachable, lineageOf, primaryLinkOf } from "../core/queries.ts";
 import {
   type JobVersions,
   jobVersions,
@@ -119,4 +120,69 @@ export function lineageByName(
   const origin = reader.read(storedId, jobNameKey(owner, name)) as LineageId | undefined;
   const versions = origin && reader.read(jobVersions, jobVersionsKey(origin));
   return versions?.pending ?? versions?.current;
+}
+
+/** Returns whether the inode is an unmodified output of any version of the record's job. */
+export function isOfJob(reader: PointReader, id: LineageId, record: Lineage, node: Inode): boolean {
+  const producer = node.lineageId && lineageOf(reader, node.lineageId);
+  return producer !== undefined && originOf(node.lineageId!, producer) === originOf(id, record);
+}
+
+export function foreignFileReason(path: string): string {
+  const shown = Buffer.from(path, "latin1").toString();
+  return `"${shown}" was not produced by this job, or was modified since; move or remove it first`;
+}
+
+/** Returns whether the inode is an output that has yet to be published. */
+export function isHiddenOutput(node: Inode | undefined): boolean {
+  return node?.link?.name.startsWith(hiddenOutputPrefix) === true;
+}
+
+/** Returns where an output is published: at its present name, or else at the declared one. */
+export function placeOf(reader: PointReader, record: Lineage, index: number): Link {
+  const { inode } = record.outputs[index]!;
+  return isReachable(reader, inode) ? primaryLinkOf(reader, inode)! : record.places![index]!;
+}
+
+export function occupantOf(reader: PointReader, { parent, name }: Link): Inode | undefined {
+  const edge = edgeOf(reader, parent, name);
+  return edge && inodeOf(reader, edge.child);
+}
+
+/** Returns why a lineage cannot be deleted, or undefined if no file depends on it for recovery. */
+export function reasonToKeep(reader: PointReader, id: LineageId, record: Lineage): string | undefined {
+  for (const { inode, kind, path } of record.outputs) {
+    const isRead = `other recorded jobs need "${path}", which only this job can produce`;
+    const isUnpersisted = `"${path}" is not persisted, and only this job can recompute it`;
+    const node = inodeOf(reader, inode);
+    if (kind === "directory") {
+      const { deletedInputs, unpersistedBytes } = outputTreeOf(reader, inode)!;
+      if (deletedInputs > 0) return isRead;
+      if (unpersistedBytes > 0) return isUnpersisted;
+      // Its files count as deleted inputs only once the reaper has unlinked them.
+      if (node?.link?.parent === trashInodeId) return `"${path}" is still being removed`;
+    } else if (node?.lineageId === id) {
+      const isSafe = record.committed && (node.size === 0 || node.persistence === "persisted");
+      if (isSafe && node.nlink > 0) continue;
+      if (node.readers !== undefined) return isRead;
+      if (record.committed && node.nlink > 0) return isUnpersisted;
+      // This output awaits recomputation, but an earlier version is in the UFS. Deleting the job
+      // would remove the file, and that version with it.
+      if (node.persistedVersion > 0 && node.nlink > 0) {
+        return `"${path}" awaits recomputation: run the job, or remove the file first`;
+      }
+    }
+  }
+  return undefined;
+}
+
+/** Returns the hidden outputs that a successful end of the running attempt would publish. */
+export function outputsToPublish(reader: PointReader, record: Lineage): StagedResult["outputs"] {
+  if (record.committed || record.hidden === undefined) return [];
+  return record.outputs.flatMap((declared, index) => {
+    const output = stagedOutputOf(record, index) ?? declared;
+    // A superseded version must not take a path back from its successor.
+    if (record.isSuperseded === true && !isReachable(reader, declared.inode)) return [];
+    return isHiddenOutput(inodeOf(reader, output.inode)) ? [{ index, output }] : [];
+  });
 }

@@ -28,7 +28,7 @@ function dependenciesOf(command: Command): readonly Dependency[] {
   if (command.kind === "rmdir" || command.kind === "mount")
     return [{ ...command, needsChildren: true }];
   if (command.kind === "recordLineage")
-    return command.outputs.map((each) => ({ ...each, needsChildren: false }));
+    return command.outputs.map((each) => ({ ...each, needsChildren: each.kind === "directory" }));
   if (command.kind !== "rename") return [];
   return [
     { parent: command.sourceParent, name: command.sourceName, needsChildren: false },

@@ -242,8 +242,8 @@ function isDevice(kind: FileKind): boolean {
  * Returns a new inode's mode after applying the mode and umask of its directory's owner policy. If
  * the policy also sets the owner or group, a file loses its setuid and setgid bits.
  */
-function policyMode(
-  { fileKind, mode }: CommandOf<"create">,
+export function policyMode(
+  { fileKind, mode }: Pick<CommandOf<"create">, "fileKind" | "mode">,
   owner: NonNullable<PathPolicy["owner"]>,
 ): number {
   if (fileKind === "symlink") return mode;

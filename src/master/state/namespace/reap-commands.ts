@@ -33,12 +33,13 @@ import {
   wholeInode,
   writeIdOfBlockFile,
 } from "../core/keys.ts";
+import { dropDirectory } from "./commands.ts";
 import { forgetLocks } from "../sessions/locks.ts";
-import { forgetDirectory, forgetFileLink } from "./links.ts";
+import { dropFileLink, forgetDirectory, forgetFileLink } from "./links.ts";
 import { type Inode, type Link, trashInodeId } from "../core/model.ts";
-import { edgeOf, inodeOf, isInSubtree } from "../core/queries.ts";
+import { edgeOf, inodeOf, isInSubtree, ufsPathOfLink } from "../core/queries.ts";
 import { moveToTrash } from "../tree-ops/removal.ts";
-import { queueForgetAside } from "../writeback/queue.ts";
+import { isWritable, queue, queueForgetAside } from "../writeback/queue.ts";
 import { dropXattrs } from "../access/xattrs.ts";
 
 /** Approximate number of rows that one `reapGarbage` deletes. The rest stays queued. */
@@ -155,7 +156,21 @@ export function reapTrash(context: Context, command: CommandOf<"reapTrash">): Co
 }
 
 function removeEntry(context: Context, child: Inode, link: Link): void {
-  if (child.kind !== "directory") forgetFileLink(context, child, link);
+  if ((child.trashPath ?? ufsPathOfLink(context.state, link)) !== undefined) {
+    removeReplaced(context, child, link);
+  } else if (child.kind !== "directory") forgetFileLink(context, child, link);
   else if (child.childCount === 0) forgetDirectory(context, child, link);
   else if (link.parent !== trashInodeId) moveToTrash(context, child, link);
+}
+
+/** Removes an entry of a replaced job output that is still in the UFS. Children must go first. */
+function removeReplaced(context: Context, child: Inode, link: Link): void {
+  if (child.childCount > 0) return;
+  const { trashPath: path, mountId } = child;
+  if (path !== undefined && isWritable(context, mountId)) {
+    const action = { kind: "delete", path, of: "emptyDirectory" } as const;
+    queue(context, { mountId, action, directories: [], moves: true });
+  }
+  if (child.kind === "directory") dropDirectory(context, child, link);
+  else dropFileLink(context, child, link);
 }

@@ -87,7 +87,7 @@ function requireOwnedInode(context: Context, id: Inode["id"]): Inode {
   return inode;
 }
 
-function putPolicy(context: Context, inode: Inode, policy: PathPolicy): void {
+export function putPolicy(context: Context, inode: Inode, policy: PathPolicy): void {
   const before = ownPolicy(context.state, inode);
   const policies = bitsOf(policy);
   if (policies === undefined) context.state.delete(policyRowKey(inode.id));

@@ -25,6 +25,7 @@ export const limitedCommands: ReadonlySet<Command["kind"]> = new Set([
   "mount",
   "recordLineage",
   "commitAttempt",
+  "acceptOutputs",
 ]);
 
 /**
@@ -37,6 +38,12 @@ export function requireQuotas(context: Context, since: LedgerMark): void {
     const path = pathOf(context.state, directory) ?? "";
     refuse("QuotaExceeded", `the quota of "${path}" is ${violation}`);
   }
+}
+
+/** Fails with `QuotaExceeded` unless a new tree fits into the quota of the directory it replaces. */
+export function requireWithinQuota(path: string, quota: Quota, usage: Usage): void {
+  const violation = excess(quota, usage, usage);
+  if (violation !== undefined) refuse("QuotaExceeded", `the quota of "${path}" is ${violation}`);
 }
 
 function excess(limit: Quota, usage: Usage, delta: Usage): string | undefined {

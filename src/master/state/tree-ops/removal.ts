@@ -67,6 +67,8 @@ function obstacleOf(context: Context, directory: Inode): string | undefined {
   if (context.caller !== undefined && !mayRemoveAll(context, directory)) {
     return "its entries need individual permission checks";
   }
+  // Files in the trash would still count as unpersisted outputs, and keep their job from deletion.
+  if (directory.part !== undefined) return "the outputs of a job are removed one by one";
   if (ufsMayHold(directory)) return "names in the UFS are removed one by one";
   if ((mountOf(context.state, directory.mountId)?.hardLinks ?? 0) > 0) {
     return "the mount has hard links, so names are removed one by one";

@@ -412,10 +412,12 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     const input = present.file(({ persistence }) => persistence === "persisted");
     const version = present.versionOf(input);
     const outputs = present.some(names, 2).map((name) => {
-      return { path: `/${name}`, parent: present.directory(), name };
+      const kind = present.once(3) ? ("directory" as const) : undefined;
+      return { path: `/${name}`, parent: present.directory(), name, kind };
     });
     return {
       kind: "recordLineage",
+      replaces: present.once(4) ? present.lineage().id : undefined,
       inputs: present.once(2) ? [] : [{ path: "/input", inode: input, version }],
       outputs,
       job: {

@@ -204,6 +204,25 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     const wanted = present.once(2) ? 2 : undefined;
     return { kind: "commitAttempt", lineage: id, epoch, worker, outputs, durationMs: 5, wanted };
   },
+  stageOutputs: (present) => {
+    const { id, of } = present.lineage(({ running }) => running !== undefined);
+    const entries = [{ path: "a", kind: present.once(2) ? "file" : "directory" }] as const;
+    const epoch = of?.running?.epoch ?? (1 as WriteId);
+    const output = present.below(of?.outputs.length ?? 1);
+    return { kind: "stageOutputs", lineage: id, epoch, output, from: 0, entries };
+  },
+  fillOutputs: (present) => {
+    const { id, of } = present.lineage(({ running }) => running !== undefined);
+    const epoch = of?.running?.epoch ?? (1 as WriteId);
+    const inode = present.file(({ lineageId, version }) => lineageId === id && version === 1);
+    const files = [{ inode, size: 70, hash: "70", extents: extentsOver(epoch, 0, 70) }];
+    return { kind: "fillOutputs", lineage: id, epoch, files };
+  },
+  acceptOutputs: (present) => {
+    const { id, of } = present.lineage(({ diverged }) => diverged !== undefined);
+    return { kind: "acceptOutputs", lineage: id, epoch: of?.diverged?.epoch ?? (1 as WriteId) };
+  },
+  stepOutputs: (present) => ({ kind: "stepOutputs", root: present.directory() }),
   failAttempt: (present) => {
     const { id, of } = present.lineage(({ running }) => running !== undefined);
     return {

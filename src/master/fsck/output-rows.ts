@@ -1,0 +1,106 @@
+/** Checks output manifests, job versions and job names against the lineage records. Pure. */
+import type { InodeId } from "../../lib/ids.ts";
+import { firstIdOf, jobNameKey, lineageOfKey, outputTreeKey, supersededKey } from "../state/core/keys.ts";
+import { lineage, storedId } from "../state/core/model.ts";
+import { jobVersions, manifestEntry, outputTree, outputWork, treeTotals } from "../state/lineage/output-rows.ts";
+import { originOf } from "../state/lineage/outputs.ts";
+import { type CheckContext, facts, formatKey, recordOf } from "./check-context.ts";
+
+export const outputTables = [
+  "lineage/",
+  "jobVersions/",
+  "jobName/",
+  "superseded/",
+  "outputWork/",
+  "outputTree/",
+  "outputEntry/",
+] as const;
+
+export class OutputRows {
+  readonly #context: CheckContext;
+  /** For each subject, the number of stored rows minus the number of expected ones, unless 0. */
+  readonly #excess = new Map<string, number>();
+  readonly #names = new Set<string>();
+  /** The last directory output seen whose inodes are being detached from their job. */
+  #released: InodeId | undefined;
+
+  constructor(context: CheckContext) {
+    this.#context = context;
+  }
+
+  /** `table` is an index into `outputTables`. */
+  row(table: number, key: string, value: Uint8Array): void {
+    const context = this.#context;
+    const id = firstIdOf(key) as InodeId;
+    switch (outputTables[table]!) {
+      case "lineage/":
+        this.#lineage(key, value);
+        break;
+      case "jobVersions/": {
+        const { current, pending } = recordOf(context, jobVersions, key, value) ?? {};
+        for (const each of [current, pending]) if (each) this.#add(`version ${each} of job ${id}`, 1);
+        break;
+      }
+      case "jobName/":
+        this.#add(`${formatKey(key)} of job ${recordOf(context, storedId, key, value)}`, 1);
+        break;
+      case "superseded/":
+        this.#add(formatKey(key), 1);
+        break;
+      case "outputWork/":
+        if (recordOf(context, outputWork, key, value)?.action !== "release") break;
+        this.#released = id;
+        this.#add(formatKey(outputTreeKey(id)), -1);
+        break;
+      case "outputTree/": {
+        const tree = recordOf(context, outputTree, key, value);
+        if (tree === undefined) break;
+        this.#add(formatKey(key), 1);
+        this.#add(`the manifest of directory ${id}`, -tree.entries);
+        if (this.#released === id) context.known.add(facts.lineage(tree.lineage));
+        for (const total of treeTotals) {
+          if (tree[total] > 0) context.relation.add(facts.outputTotal(id, total), tree[total]);
+        }
+        break;
+      }
+      case "outputEntry/":
+        recordOf(context, manifestEntry, key, value);
+        this.#add(`the manifest of directory ${id}`, 1);
+    }
+  }
+
+  #lineage(key: string, value: Uint8Array): void {
+    // An earlier pass has reported the records that cannot be decoded.
+    const record = recordOf({ ...this.#context, report: () => undefined }, lineage, key, value);
+    if (record === undefined) return;
+    const { outputs, staged, diverged, hidden, owner, name } = record;
+    if (hidden !== undefined) this.#context.tables.covered.add(hidden);
+    const unpublished = [staged, diverged].flatMap((result) => result?.outputs ?? []);
+    for (const { inode, kind } of [...outputs, ...unpublished.map(({ output }) => output)]) {
+      if (kind === "directory") this.#add(formatKey(outputTreeKey(inode)), -1);
+    }
+    const id = lineageOfKey(key);
+    if (record.isSuperseded === true) {
+      this.#add(formatKey(supersededKey(id)), -1);
+      return;
+    }
+    const job = `of job ${originOf(id, record)}`;
+    this.#add(`version ${id} ${job}`, -1);
+    if (name !== undefined) this.#names.add(`${formatKey(jobNameKey(owner, name))} ${job}`);
+  }
+
+  end(): void {
+    for (const name of this.#names) this.#add(name, -1);
+    for (const [subject, excess] of this.#excess) {
+      const is = `has ${Math.abs(excess)} rows too ${excess > 0 ? "many" : "few"}`;
+      const wanted = "the rows that the recorded jobs refer to";
+      this.#context.report({ check: "lineages", inode: undefined, subject, is, wanted });
+    }
+  }
+
+  #add(subject: string, rows: number): void {
+    const excess = (this.#excess.get(subject) ?? 0) + rows;
+    if (excess === 0) this.#excess.delete(subject);
+    else this.#excess.set(subject, excess);
+  }
+}

@@ -1,0 +1,80 @@
+/**
+ * Checks that publishing a job's outputs removes only that job's files. A directory is too large to
+ * search in one command, so the leader searches it and the command verifies that it is unchanged.
+ */
+import { ownLoopIteration } from "../../lib/event-loop.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import type { CommandOf } from "../../rpc/protocol/commands.ts";
+import type { StateReader } from "../metastore/types.ts";
+import { namesBelow } from "../reads/listings.ts";
+import { inodeKey } from "../state/core/keys.ts";
+import type { Inode } from "../state/core/model.ts";
+import { inodeOf, lineageOf, pathOf } from "../state/core/queries.ts";
+import { foreignFileReason, isOfJob, occupantOf, outputsToPublish, outputTreeOf, placeOf } from "../state/lineage/outputs.ts";
+import { isMarkedImmutable } from "../state/policies/immutable.ts";
+import { ufsMayHold } from "../state/writeback/queue.ts";
+import { shownPath } from "./attempt-verdict.ts";
+
+type Publication = CommandOf<"commitAttempt" | "acceptOutputs">;
+
+interface PublishingOptions {
+  readonly reader: StateReader;
+  readonly propose: (command: Publication) => Promise<CommandResult>;
+  /** Syncs a directory with the UFS, or only its entry `name`. */
+  readonly sync: (directory: InodeId, name?: string) => Promise<unknown>;
+}
+
+const pageSize = 500;
+
+/**
+ * Proposes the command unless it would remove a user's data. The result's code is then
+ * `AlreadyExists`. `Busy` means that an output changed meanwhile and that the call can be repeated.
+ */
+export async function proposePublishing(
+  options: PublishingOptions,
+  command: Publication,
+): Promise<CommandResult> {
+  const { reader, propose, sync } = options;
+  const record = lineageOf(reader, command.lineage);
+  if (record === undefined) return propose(command);
+  const outputs =
+    command.kind === "acceptOutputs" ? record.diverged?.outputs : outputsToPublish(reader, record);
+  const checked: { root: InodeId; index: number }[] = [];
+  for (const { index } of outputs ?? []) {
+    const place = placeOf(reader, record, index);
+    const old = occupantOf(reader, place);
+    if (old === undefined || !isOfJob(reader, command.lineage, record, old)) continue;
+    if (old.kind === "directory") {
+      checked.push({ root: old.id, index: outputTreeOf(reader, old.part!.root)!.changedIndex });
+      const detail = await obstacleIn(options, old);
+      if (detail !== undefined) return { ok: false, code: "AlreadyExists", detail };
+    } else if (old.persistence === "persisted") await sync(place.parent, place.name);
+  }
+  return propose(checked.length === 0 ? command : { ...command, checked });
+}
+
+/** Describes the first entry of a directory output that must not be removed. */
+async function obstacleIn({ reader, sync }: PublishingOptions, root: Inode): Promise<string | undefined> {
+  const directories = [root];
+  for (const directory of directories) {
+    if (ufsMayHold(directory)) await sync(directory.id);
+    let after: string | undefined;
+    do {
+      await ownLoopIteration();
+      const page = await namesBelow(reader, directory.id, pageSize, after);
+      await reader.readAhead(page.map(({ child }) => inodeKey(child)));
+      for (const { name, child } of page) {
+        const node = inodeOf(reader, child);
+        if (node === undefined) continue;
+        const path = () => `${pathOf(reader, directory.id) ?? ""}/${name}`;
+        if (node.part?.root !== root.part!.root) return foreignFileReason(path());
+        if (node.lease !== undefined) return `${shownPath(path())} is being written; close it first`;
+        if (isMarkedImmutable(reader, node)) return `${shownPath(path())} is immutable`;
+        if (node.kind === "directory") directories.push(node);
+      }
+      after = page[pageSize - 1]?.name;
+    } while (after !== undefined);
+  }
+  return undefined;
+}

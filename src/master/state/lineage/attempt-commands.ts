@@ -1,0 +1,213 @@
+/**
+ * Commands for attempts, the individual runs of a job. All outputs become visible atomically.
+ *
+ * Invariants
+ * 1. A lineage has at most one running attempt, and only that attempt may commit. It is identified
+ *    by its `epoch`, which is also the write id of its outputs.
+ * 2. A later attempt restores only outputs whose bytes equal the recorded ones. Others stay hidden
+ *    until the user accepts them, and then replace the recorded outputs as new inodes.
+ */
+import type { InodeId, LineageId, WriteId } from "../../../lib/ids.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
+import { requireHolders } from "../content/block-files.ts";
+import { validationErrorOf } from "../content/extents.ts";
+import { requireNoOtherLease } from "../content/leases.ts";
+import { type Context, refuse, requireValid } from "../core/context.ts";
+import type { Lineage } from "../core/model.ts";
+import { inodeOf, workerOf } from "../core/queries.ts";
+import { persistFile } from "../writeback/queue.ts";
+import { discard, removeHidden } from "./hidden-outputs.ts";
+import { requireExpanded } from "./input-commands.ts";
+import { releaseOutput } from "./output-work.ts";
+import { needsContent, outputsToPublish, stagedOutputOf, versionsOf } from "./outputs.ts";
+import { ended, putLineage, requireAttempt, requireLineage, requireLive, setVersions } from "./records.ts";
+import { requireFilled, storeContent } from "./stage-commands.ts";
+import { switchOutput } from "./switch.ts";
+
+type Commit = CommandOf<"commitAttempt">;
+
+/**
+ * Starts an attempt to run the job, and returns the attempt's id (`epoch`) in `writeId`. Fails with
+ * `Busy` if an attempt is running, or with `JobFailed` if the job has failed permanently.
+ */
+export function startAttempt(context: Context, command: CommandOf<"startAttempt">): CommandResult {
+  const lineage = requireLineage(context, command.lineage);
+  if (lineage.running !== undefined) {
+    refuse("Busy", `the job is already running (attempt ${lineage.running.epoch})`);
+  }
+  if (lineage.state === "failed") refuse("JobFailed", `it failed ${lineage.failures} times`);
+  if (workerOf(context.state, command.worker) === undefined) {
+    refuse("NotFound", `no worker ${command.worker} is registered`);
+  }
+  requireExpanded(lineage);
+  const epoch = context.position as number as WriteId;
+  putLineage(context, command.lineage, {
+    ...lineage,
+    state: "running",
+    running: { epoch, worker: command.worker, startedMs: context.clusterTimeMs },
+  });
+  return { ok: true, writeId: epoch };
+}
+
+/**
+ * Makes all outputs of an attempt visible atomically, skipping files that were removed or
+ * overwritten. Fails with `Corrupt` if an output differs from that of the first successful run. On
+ * the first run, fails with `LeaseConflict` if a client is writing an output file, and asks that
+ * client to release its lease.
+ */
+export function commitAttempt(context: Context, command: Commit): CommandResult {
+  const { lineage: id, epoch, durationMs, log } = command;
+  const lineage = requireAttempt(context, id, epoch);
+  const byInode = requireAllOutputs(context, lineage, command);
+  if (!lineage.committed) requireUnwritten(context, id, lineage);
+  const differing: number[] = [];
+  const results = lineage.outputs.map((known, index) => {
+    const output = byInode.get(known.inode)!;
+    const { size, hash } = output;
+    const staged = stagedOutputOf(lineage, index);
+    if (staged !== undefined) requireFilled(context, staged);
+    else if (known.kind === "directory" && !lineage.committed) {
+      refuse("InvalidArgument", `output "${known.path}" is missing`);
+    }
+    const differs = staged !== undefined || known.hash !== hash || known.size !== size;
+    if (lineage.committed && differs) differing.push(index);
+    else if (known.kind === undefined) storeFile(context, command, lineage, output);
+    return { ...(staged ?? known), size, hash };
+  });
+  if (differing.length > 0) return keepAside(context, command, lineage, { results, differing });
+  for (const each of outputsToPublish(context.state, lineage)) {
+    switchOutput(context, command, lineage, each);
+  }
+  finish(context, id, ended(lineage, { durationMs, exitCode: 0, log }), results);
+  if (versionsOf(context.state, id, lineage)?.pending === id) {
+    setVersions(context, id, { current: id, pending: undefined });
+  }
+  return { ok: true };
+}
+
+/** Sets the content of a declared output file. */
+function storeFile(context: Context, command: Commit, lineage: Lineage, output: Commit["outputs"][number]): void {
+  const { lineage: id, epoch: writeId, worker } = command;
+  const file = inodeOf(context.state, output.inode);
+  if (file?.lineageId !== id || (lineage.committed && !needsContent(file, id))) return;
+  // Outputs of a nondeterministic job cannot be recomputed, so they get two replicas.
+  const isNondeterministic = lineage.job.deterministic === false;
+  const wanted = isNondeterministic ? 2 : command.wanted;
+  const version = lineage.committed ? file.version : file.version + 1;
+  storeContent(context, file, output, { writeId, worker, wanted, version });
+  if (file.nlink === 0) return;
+  // If this output replaces an invalidated one that was in the UFS or queued for upload, upload
+  // it too, so that the UFS does not keep the outdated content.
+  const isMeantForUfs = file.persistedVersion > 0 || file.persistOp !== undefined;
+  const isOutdated = !lineage.committed && isMeantForUfs;
+  if (isOutdated) persistFile(context, inodeOf(context.state, file.id)!);
+  if (isNondeterministic) persistFile(context, inodeOf(context.state, file.id)!);
+}
+
+/** Records `outputs` as the job's result, and releases the inodes that they replace. */
+function finish(context: Context, id: LineageId, lineage: Lineage, outputs: readonly LineageOutput[]): void {
+  for (const [index, before] of lineage.outputs.entries()) {
+    if (before.inode === outputs[index]!.inode) continue;
+    removeHidden(context, before);
+    releaseOutput(context, id, before);
+    // The new output is still hidden only if this version is superseded.
+    removeHidden(context, outputs[index]!);
+  }
+  putLineage(context, id, {
+    ...discard(context, id, lineage, "diverged"),
+    ...{ outputs, staged: undefined, state: "done", committed: true, failures: 0 },
+  });
+}
+
+/** Ends a rerun whose outputs differ. Those that it staged replace any earlier differing result. */
+function keepAside(
+  context: Context,
+  { lineage: id, epoch, durationMs }: Commit,
+  lineage: Lineage,
+  { results, differing }: { results: readonly LineageOutput[]; differing: readonly number[] },
+): CommandResult {
+  const outputs = differing.map((index) => ({ index, output: results[index]! }));
+  const detail = `output "${outputs[0]!.output.path}" differs from the output of the first attempt`;
+  const isKept = lineage.staged?.outputs.length === outputs.length;
+  const rest = discard(context, id, lineage, isKept ? "diverged" : "staged");
+  putLineage(context, id, {
+    ...ended(rest, { durationMs, exitCode: 0, error: detail }),
+    ...(isKept && { state: "failed", staged: undefined, diverged: { epoch, outputs } }),
+    failures: lineage.failures + 1,
+  });
+  return { ok: false, code: "Corrupt", detail };
+}
+
+/** Publishes a differing result and queues its upload, since a rerun is unlikely to reproduce it. */
+export function acceptOutputs(context: Context, command: CommandOf<"acceptOutputs">): CommandResult {
+  const { lineage: id, epoch } = command;
+  const lineage = requireLineage(context, id);
+  if (lineage.diverged?.epoch !== epoch) refuse("Stale", `the result of attempt ${epoch} is gone`);
+  if (lineage.running !== undefined) refuse("Busy", "the job is running");
+  requireLive(id, lineage);
+  const outputs = [...lineage.outputs];
+  for (const each of lineage.diverged.outputs) {
+    switchOutput(context, command, lineage, each);
+    outputs[each.index] = each.output;
+  }
+  finish(context, id, { ...lineage, diverged: undefined }, outputs);
+  return { ok: true };
+}
+
+/**
+ * If a client is writing one of the job's output files, asks it to release its lease and fails with
+ * `LeaseConflict`.
+ */
+function requireUnwritten(context: Context, id: LineageId, lineage: Lineage): void {
+  for (const { inode } of lineage.outputs) {
+    const file = inodeOf(context.state, inode);
+    if (file?.lineageId === id) requireNoOtherLease(context, file);
+  }
+}
+
+/** Validates the attempt's outputs against the lineage and returns them by inode. */
+function requireAllOutputs(
+  context: Context,
+  lineage: Lineage,
+  command: CommandOf<"commitAttempt">,
+): Map<InodeId, CommandOf<"commitAttempt">["outputs"][number]> {
+  const byInode = new Map(command.outputs.map((output) => [output.inode, output]));
+  const missing = lineage.outputs.find((known) => !byInode.has(known.inode));
+  if (missing !== undefined) refuse("InvalidArgument", `output "${missing.path}" is missing`);
+  if (
+    byInode.size !== lineage.outputs.length ||
+    command.outputs.length !== lineage.outputs.length
+  ) {
+    refuse("InvalidArgument", "the run reported more outputs than were recorded for the job");
+  }
+  requireHolders(context, [command.worker]);
+  const { blockSizeBytes } = context;
+  for (const { extents, size } of command.outputs) {
+    requireValid(validationErrorOf(extents, { writeId: command.epoch, size, blockSizeBytes }));
+  }
+  return byInode;
+}
+
+export function failAttempt(context: Context, command: CommandOf<"failAttempt">): CommandResult {
+  const lineage = requireAttempt(context, command.lineage, command.epoch);
+  const { durationMs, exitCode, error } = command;
+  const failed = ended(discard(context, command.lineage, lineage, "staged"), { durationMs, exitCode, error });
+  putLineage(context, command.lineage, {
+    ...failed,
+    state: command.final === true ? "failed" : failed.state,
+    failures: lineage.failures + (command.blameless ? 0 : 1),
+  });
+  return { ok: true };
+}
+
+/** Resets the failure count so that the job can be retried. A running attempt continues. */
+export function resetLineage(context: Context, command: CommandOf<"resetLineage">): CommandResult {
+  const lineage = requireLineage(context, command.lineage);
+  const state =
+    lineage.state === "failed" ? (lineage.committed ? "done" : "recorded") : lineage.state;
+  putLineage(context, command.lineage, { ...lineage, state, failures: 0 });
+  return { ok: true };
+}
+

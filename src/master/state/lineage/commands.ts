@@ -1,0 +1,256 @@
+/**
+ * Commands that record, update, invalidate and delete jobs.
+ *
+ * Invariants
+ * 1. The graph is acyclic, because outputs are new inodes and inputs are older ones.
+ * 2. All versions of a job have the same owner, so an admin's update gains no privileges.
+ * 3. A client command with no `caller` comes from an admin. auth/roles.ts rejects such commands
+ *    from everyone else.
+ */
+import type { InodeId, LineageId } from "../../../lib/ids.ts";
+import { permission } from "../../../rpc/posix/access.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import { validateJob } from "../../../rpc/protocol/job-validation.ts";
+import type { JobOwner } from "../../../rpc/protocol/namespace.ts";
+import { requireRemovable, requireWriteIn, requireWriteOrOwn } from "../access/permissions.ts";
+import { retireInode } from "../content/block-files.ts";
+import { setContent } from "../content/content.ts";
+import { allocateId, type Context, refuse, requireInode, requireInTree, requireMutable, requireValid } from "../core/context.ts";
+import { lineageKey, supersededKey } from "../core/keys.ts";
+import type { Inode, Lineage } from "../core/model.ts";
+import { inodeOf, linksOf } from "../core/queries.ts";
+import { create, dropDirectory, requireWritableDirectory } from "../namespace/commands.ts";
+import { dropFileLink, requireLoaded } from "../namespace/links.ts";
+import { ufsMayHold } from "../writeback/queue.ts";
+import { attach, createHidden, createHiddenDirectory, discard, outputModes, removeHidden } from "./hidden-outputs.ts";
+import { bindInputs, callerOf, rebindInputs, releaseInputs, requireAccess } from "./input-commands.ts";
+import { releaseOutput } from "./output-work.ts";
+import { foreignFileReason, isHiddenOutput, isOfJob, occupantOf, originOf, reasonToKeep, versionsOf } from "./outputs.ts";
+import { ended, putLineage, requireLineage, requireLive, setVersions } from "./records.ts";
+
+/** Maximum number of declared inputs, and of declared outputs, per lineage. */
+export const maxLineageFiles = 1000;
+
+type Declared = CommandOf<"recordLineage">["outputs"][number];
+
+function ownerOf({ caller }: Context, { uid, gid }: CommandOf<"recordLineage">): JobOwner {
+  if (caller === undefined) return { uid, gid, groups: [], isAdmin: true };
+  if (caller.uid === 0 || caller.gid === 0) {
+    refuse("NotPermitted", "only an admin may record a job with uid 0 or gid 0");
+  }
+  return { ...caller, isAdmin: false };
+}
+
+/**
+ * Records a job, or a new version of one, and creates empty placeholders for its outputs. The job's
+ * owner must be able to read its inputs. Returns the new lineage's `id`.
+ */
+export function recordLineage(sent: Context, command: CommandOf<"recordLineage">): CommandResult {
+  const { inputs, outputs, job } = command;
+  const previous = command.replaces === undefined ? undefined : beginUpdate(sent, command.replaces);
+  const isForUser = sent.caller === undefined && previous?.owner.isAdmin === false;
+  const owner = isForUser ? previous.owner : ownerOf(sent, command);
+  const context = { ...sent, caller: callerOf({ owner }) };
+  if (outputs.length === 0) refuse("InvalidArgument", "a lineage needs at least one output");
+  if (outputs.length > maxLineageFiles || inputs.length > maxLineageFiles) {
+    const limit = `a lineage has at most ${maxLineageFiles} inputs and outputs`;
+    refuse("InvalidArgument", `${limit}; declare their directories instead`);
+  }
+  if (job.argv.length === 0) refuse("InvalidArgument", "the job's command is empty");
+  requireValid(validateJob(job));
+  bindInputs(context, inputs);
+  const id = allocateId(context, "Lineage") as LineageId;
+  const record: Lineage = {
+    ...{ inputs, outputs: [], job, owner, name: command.name ?? previous?.name },
+    ...{ state: "recorded", running: undefined, committed: false, attempts: [], failures: 0 },
+    replaces: previous?.current,
+    origin: previous?.origin,
+    places: outputs.map(({ parent, name }) => ({ parent, name })),
+  };
+  putLineage(context, id, { ...record, ...createOutputs(context, id, record, outputs) });
+  setVersions(context, id, { current: previous?.current ?? id, pending: previous && id });
+  context.notes.events.push({ kind: "lineageRecorded", lineage: id });
+  return { ok: true, id };
+}
+
+/** Abandons the job's pending update, if any. Returns the properties that a new version inherits. */
+function beginUpdate(context: Context, id: LineageId) {
+  const record = requireLineage(context, id);
+  requireLive(id, record);
+  const { current, pending } = versionsOf(context.state, id, record)!;
+  if (pending !== undefined) {
+    const abandoned = withdraw(context, pending, requireLineage(context, pending));
+    putLineage(context, pending, ended(abandoned, { error: "a newer version replaced the job" }));
+  }
+  return { current, origin: originOf(id, record), owner: record.owner, name: record.name };
+}
+
+/** Creates the placeholders. Those whose paths an earlier version still occupies are hidden. */
+function createOutputs(
+  context: Context,
+  id: LineageId,
+  record: Lineage,
+  declared: readonly Declared[],
+): Pick<Lineage, "outputs" | "hidden"> {
+  const { owner } = record;
+  const replaced = new Set<InodeId>();
+  let hidden: InodeId | undefined;
+  const outputs = declared.map((output) => {
+    const { path, name, kind = "file" } = output;
+    requireAccess(context, { inode: output.parent, path }, permission.execute);
+    const parent = requireWritableDirectory(context, output.parent);
+    requireInTree(context, parent.id);
+    if (parent.lineageId !== undefined) {
+      refuse("InvalidArgument", `output "${path}" is inside a directory that a job produces`);
+    }
+    const old = occupantOf(context.state, output);
+    let inode: InodeId;
+    if (old === undefined) {
+      create(context, {
+        ...{ kind: "create", parent: parent.id, name, fileKind: kind, target: undefined },
+        ...{ mode: outputModes[kind], uid: owner.uid, gid: owner.gid, exclusive: true, lease: false },
+        // A lost job output can be recomputed, so it stays in the cache until a user or a
+        // checkpoint asks for it to be persisted.
+        writeType: "MUST_CACHE",
+      });
+      inode = occupantOf(context.state, output)!.id;
+    } else if (isOfJob(context.state, id, record, old) && !replaced.has(old.id)) {
+      requireRemovable(context, parent, old);
+      replaced.add(old.id);
+      hidden ??= createHiddenDirectory(context);
+      inode = createHidden(context, hidden, { kind, owner, parent });
+    } else {
+      requireEmptyDirectory(context, record, output, old);
+      requireRemovable(context, parent, old);
+      inode = old.id;
+    }
+    attach(context, id, inode);
+    return { path, inode, size: undefined, hash: undefined, kind: output.kind };
+  });
+  return { outputs, hidden };
+}
+
+/** Fails unless an existing entry is an empty directory that can serve as the placeholder. */
+function requireEmptyDirectory(context: Context, record: Lineage, output: Declared, old: Inode): void {
+  const { path, name, kind } = output;
+  if (old.kind !== kind || old.lineageId !== undefined) {
+    const isNew = record.replaces === undefined;
+    refuse("AlreadyExists", isNew ? `"${name}" exists already` : foreignFileReason(path));
+  }
+  requireWriteIn(context, old);
+  if (old.mountPoint) refuse("InvalidArgument", `"${path}" is a mount point; use a subdirectory`);
+  if (old.childCount > 0) {
+    refuse("AlreadyExists", `"${path}" contains files that this job did not produce; move or remove them first`);
+  }
+  requireLoaded(old);
+}
+
+/**
+ * Marks a job's results as outdated: discards the content of its outputs, ends any running attempt
+ * and records the current versions of its inputs. Readers then wait for the job to rerun. Outputs
+ * that were in the UFS are uploaded again afterwards.
+ */
+export function invalidateLineage(
+  context: Context,
+  { lineage: id, inputs, outputs, placeholders = [] }: CommandOf<"invalidateLineage">,
+): CommandResult {
+  const lineage = requireLineage(context, id);
+  requireLive(id, lineage);
+  if (lineage.outputs.some(({ kind }) => kind === "directory")) {
+    refuse("NotSupported", "the job has a directory output; record a new version of it instead");
+  }
+  const outputIds = new Set(outputs);
+  if (
+    !lineage.outputs.every(({ inode }) => outputIds.has(inode)) ||
+    outputIds.size !== lineage.outputs.length
+  ) {
+    refuse("InvalidArgument", "the outputs differ from those recorded for the job");
+  }
+  const rebound = rebindInputs(context, id, lineage, inputs);
+  // Refuse while an output is queued for write-back, because clearing its content would discard
+  // data that has yet to reach the UFS.
+  const isPending = (inode: InodeId) => inodeOf(context.state, inode)?.persistence === "pending";
+  if (outputs.some(isPending))
+    refuse("Busy", "an output is being written to the UFS; retry when that has finished");
+  for (const { inode, path } of lineage.outputs) {
+    const file = inodeOf(context.state, inode);
+    if (file?.lineageId !== id || isHiddenOutput(file)) continue;
+    requireAccess(context, { inode, path }, 0);
+    requireWriteOrOwn(context, file);
+    requireMutable(context, file);
+    setContent(context, file, { extents: [], size: 0, version: file.version + 1 });
+    retireInode(context, inode);
+  }
+  const rest = discard(context, id, lineage, "staged", "diverged");
+  const { job } = lineage;
+  const mount = job.mount?.trace && { ...job.mount, trace: { ...job.mount.trace, placeholders } };
+  putLineage(context, id, {
+    ...ended(rest, { error: "its lineage was invalidated" }),
+    ...rebound,
+    ...{ state: "recorded", committed: false, failures: 0 },
+    job: mount === undefined ? job : { ...job, mount },
+    outputs: lineage.outputs.map((output) => ({ ...output, size: undefined, hash: undefined })),
+  });
+  return { ok: true };
+}
+
+/**
+ * Deletes a lineage. Computed outputs become plain files. Uncomputed outputs are removed, since
+ * they would read as empty. Fails with `NotEmpty` if an output is unpersisted, another job depends
+ * on recomputing it, or an update of the job is pending.
+ */
+export function deleteLineage(context: Context, command: CommandOf<"deleteLineage">): CommandResult {
+  const { lineage: id } = command;
+  const lineage = requireLineage(context, id);
+  requireDispensable(context, command.lineage, lineage);
+  if (lineage.isSuperseded !== true) {
+    const { current, pending = id } = versionsOf(context.state, id, lineage)!;
+    if (pending !== id) refuse("NotEmpty", `job ${pending} is a pending update; delete it first`);
+    setVersions(context, id, current === id ? undefined : { current, pending: undefined });
+  }
+  withdraw(context, id, lineage);
+  for (const output of lineage.outputs) releaseOutput(context, id, output);
+  releaseInputs(context, lineage);
+  context.state.delete(supersededKey(id));
+  context.state.delete(lineageKey(id));
+  context.notes.events.push({ kind: "lineageChanged", lineage: id });
+  return { ok: true };
+}
+
+function requireDispensable(context: Context, id: LineageId, lineage: Lineage): void {
+  const reason = reasonToKeep(context.state, id, lineage);
+  if (reason !== undefined) refuse("NotEmpty", reason);
+}
+
+/** Removes a lineage's placeholders and unpublished results. Returns the new record. */
+function withdraw(context: Context, id: LineageId, lineage: Lineage): Lineage {
+  for (const output of lineage.committed ? [] : lineage.outputs) {
+    const node = inodeOf(context.state, output.inode);
+    if (isHiddenOutput(node)) removeHidden(context, output);
+    else if (node?.lineageId === id && isDisposable(node)) dropLinks(context, node.id);
+  }
+  return discard(context, id, lineage, "staged", "diverged");
+}
+
+/** Returns false for a directory placeholder that a user has created, filled or configured. */
+function isDisposable(node: Inode): boolean {
+  if (node.kind === "file") return true;
+  return node.childCount === 0 && node.policies === undefined && !ufsMayHold(node);
+}
+
+/**
+ * Removes all hard links of a file. The first (primary) link is removed last, because the file's
+ * UFS object is stored under that name.
+ */
+function dropLinks(context: Context, inode: InodeId): void {
+  for (const name of linksOf(context.state, inode).toReversed()) {
+    const file = inodeOf(context.state, inode)!;
+    if (context.caller !== undefined) {
+      requireRemovable(context, requireInode(context, name.parent), file);
+    }
+    if (file.kind === "directory") dropDirectory(context, file, name);
+    else dropFileLink(context, file, name);
+  }
+}
+

@@ -1,0 +1,126 @@
+/**
+ * Creates and discards unpublished outputs. They are ordinary inodes below a directory without a
+ * parent, so they have no path, count against no quota and are never written back.
+ *
+ * Invariant: a lineage's `hidden` directory contains only its declared, staged or diverged outputs.
+ */
+import { type InodeId, type LineageId, rootInodeId } from "../../../lib/ids.ts";
+import { hiddenOutputPrefix } from "../../../lib/reserved-names.ts";
+import { setGroupId } from "../../../rpc/posix/access.ts";
+import { accessAclName, defaultAclName } from "../../../rpc/posix/acl.ts";
+import type { JobOwner, LineageOutput } from "../../../rpc/protocol/namespace.ts";
+import type { PathPolicy } from "../../../rpc/protocol/path-policy.ts";
+import { putNewRights, putXattr, rightsOfNew } from "../access/xattrs.ts";
+import { type Context, createInode, patchInode } from "../core/context.ts";
+import { outputTreeKey } from "../core/keys.ts";
+import { type Inode, type Lineage, type Link, trashInodeId } from "../core/model.ts";
+import { inodeOf, nextId, xattrOf } from "../core/queries.ts";
+import { policyMode } from "../namespace/commands.ts";
+import { addEdge, addLink, forgetFileLink } from "../namespace/links.ts";
+import { defaultsBelow } from "../policies/path-policies.ts";
+import { moveToTrash } from "../tree-ops/removal.ts";
+import { outputTree } from "./output-rows.ts";
+import { releaseOutput } from "./output-work.ts";
+import { isHiddenOutput } from "./outputs.ts";
+
+export const outputModes = { file: 0o644, directory: 0o755 } as const;
+
+interface NewOutput {
+  readonly kind: "file" | "directory";
+  readonly owner: JobOwner;
+  /** The directory that determines the mount, the group and the ACLs. */
+  readonly parent: Inode;
+}
+
+export function createHiddenDirectory(context: Context): InodeId {
+  const { mountId } = inodeOf(context.state, rootInodeId)!;
+  return createInode(context, { kind: "directory", mode: 0, uid: 0, gid: 0, mountId }).id;
+}
+
+/** Creates an empty output in a hidden directory. */
+export function createHidden(context: Context, hidden: InodeId, output: NewOutput): InodeId {
+  const link = { parent: hidden, name: hiddenOutputPrefix + nextId(context.state, "Inode") };
+  const policy = defaultsBelow(context.state, output.parent.id).owner;
+  return createOutput(context, { ...output, policy }, { link });
+}
+
+/** Creates an inode with the rights that it would get if the job's owner created it in `parent`. */
+export function createOutput(
+  context: Context,
+  { kind, owner, parent, policy }: NewOutput & { readonly policy: PathPolicy["owner"] },
+  fields: Partial<Inode> & { readonly link: Link },
+): InodeId {
+  const wanted = { fileKind: kind, mode: outputModes[kind] };
+  const mode = policy === undefined ? wanted.mode : policyMode(wanted, policy);
+  const rights = rightsOfNew(context, parent, { kind, mode, umask: 0 });
+  const inherited = parent.mode & setGroupId;
+  const isDirectory = kind === "directory";
+  const attributes = {
+    kind,
+    mode: rights.mode | (isDirectory ? inherited : 0),
+    uid: policy?.uid ?? owner.uid,
+    gid: policy?.gid ?? (inherited === 0 ? owner.gid : parent.gid),
+    mountId: parent.mountId,
+  };
+  const created = createInode(context, attributes, {
+    writeType: "MUST_CACHE",
+    createdAtMs: isDirectory ? context.clusterTimeMs : undefined,
+    ...fields,
+  });
+  if ((rights.access ?? rights.defaults) !== undefined) {
+    patchInode(context, created.id, putNewRights(context, created.id, rights));
+  }
+  addEdge(context, created, fields.link);
+  return created.id;
+}
+
+/** Makes an empty file or directory an output of the lineage. */
+export function attach(context: Context, lineage: LineageId, id: InodeId): void {
+  const isDirectory = inodeOf(context.state, id)!.kind === "directory";
+  const part = isDirectory ? { root: id, index: undefined } : undefined;
+  patchInode(context, id, { lineageId: lineage, part });
+  if (!isDirectory) return;
+  context.state.write(outputTree, outputTreeKey(id), {
+    ...{ lineage, entries: 0, unfilled: 0, changedIndex: 0 },
+    ...{ unpersistedFiles: 0, unpersistedBytes: 0, deletedInputs: 0 },
+  });
+}
+
+/** Gives an output the owner, mode and ACLs of the one that it replaces. */
+export function inheritRights(context: Context, id: InodeId, old: Inode): void {
+  const mode = old.kind === "directory" ? old.mode : old.mode & 0o777;
+  let node = patchInode(context, id, { mode, uid: old.uid, gid: old.gid });
+  for (const name of [accessAclName, defaultAclName]) {
+    const acl = xattrOf(context.state, old.id, name);
+    node = patchInode(context, id, putXattr(context, node, name, acl));
+  }
+}
+
+/** Deletes an output if it is hidden. It remains an output of its job. */
+export function removeHidden(context: Context, { inode }: LineageOutput): void {
+  const node = inodeOf(context.state, inode);
+  if (node?.link === undefined || !isHiddenOutput(node)) return;
+  if (node.kind === "directory") moveToTrash(context, node, node.link);
+  else forgetFileLink(context, node, node.link);
+}
+
+/** Discards unpublished results, and the hidden directory if it is empty. Returns the new record. */
+export function discard(
+  context: Context,
+  id: LineageId,
+  record: Lineage,
+  ...results: ("staged" | "diverged")[]
+): Lineage {
+  const now = { ...record };
+  for (const result of results) {
+    for (const { output } of record[result]?.outputs ?? []) {
+      removeHidden(context, output);
+      releaseOutput(context, id, output);
+    }
+    now[result] = undefined;
+  }
+  const hidden = record.hidden && inodeOf(context.state, record.hidden);
+  if (hidden?.childCount !== 0) return now;
+  addLink(context, hidden, { parent: trashInodeId, name: String(hidden.id) });
+  return { ...now, hidden: undefined };
+}

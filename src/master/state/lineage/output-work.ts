@@ -1,0 +1,83 @@
+/** Uploads or releases the files of a directory output in bounded steps. */
+import type { InodeId, LineageId } from "../../../lib/ids.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
+import { withoutLineage } from "../content/content.ts";
+import { type Context, patchInode } from "../core/context.ts";
+import { outputEntryKey, outputTreeKey, outputWorkKey } from "../core/keys.ts";
+import { inodeOf, isReachable } from "../core/queries.ts";
+import { isEntryFull, persistFile, queueCreate, ufsMayHold } from "../writeback/queue.ts";
+import { type OutputTree, outputTree, outputWork } from "./output-rows.ts";
+import { entriesOf, outputTreeOf } from "./outputs.ts";
+
+/** Manifest entries per step. */
+const stepEntries = 128;
+
+export function patchTree({ state }: Context, root: InodeId, patch: Partial<OutputTree>): void {
+  state.write(outputTree, outputTreeKey(root), { ...outputTreeOf(state, root)!, ...patch });
+}
+
+/** Queues the upload of an output. Further steps follow for a large directory. */
+export function persistOutput(context: Context, { inode, kind }: LineageOutput): void {
+  persistInode(context, inode);
+  if (kind === "directory") persistEntries(context, inode, 0);
+}
+
+/** Turns an output into plain files. Further steps follow for a large directory. */
+export function releaseOutput(context: Context, id: LineageId, output: LineageOutput): void {
+  detach(context, id, output.inode);
+  if (output.kind === "directory") releaseEntries(context, output.inode);
+}
+
+export function stepOutputs(context: Context, { root }: CommandOf<"stepOutputs">): CommandResult {
+  const work = context.state.read(outputWork, outputWorkKey(root));
+  if (work?.action === "persist") persistEntries(context, root, work.next);
+  else if (work?.action === "release") releaseEntries(context, root);
+  return { ok: true };
+}
+
+/** Bounds the work of a log entry that affects many directory outputs. */
+function isSpent(context: Context): boolean {
+  return context.notes.changes.size > 8 * stepEntries || isEntryFull(context);
+}
+
+function persistEntries(context: Context, root: InodeId, from: number): void {
+  const { state } = context;
+  let next = from;
+  for (const { inode } of entriesOf(state, { inode: root }, from, from + stepEntries)) {
+    if (isSpent(context)) break;
+    if (inodeOf(state, inode)?.part !== undefined) persistInode(context, inode);
+    next++;
+  }
+  if (next === outputTreeOf(state, root)!.entries) state.delete(outputWorkKey(root));
+  else state.write(outputWork, outputWorkKey(root), { action: "persist", next });
+}
+
+function persistInode(context: Context, id: InodeId): void {
+  const node = inodeOf(context.state, id);
+  if (node === undefined || !isReachable(context.state, id)) return;
+  if (node.kind === "file") persistFile(context, node);
+  else if (!ufsMayHold(node)) queueCreate(context, node);
+}
+
+function releaseEntries(context: Context, root: InodeId): void {
+  const { state } = context;
+  const { lineage, entries } = outputTreeOf(state, root)!;
+  const left = isSpent(context) ? entries : Math.max(0, entries - stepEntries);
+  for (const { inode } of entriesOf(state, { inode: root }, left)) detach(context, lineage, inode);
+  for (let index = left; index < entries; index++) state.delete(outputEntryKey(root, index));
+  if (left > 0) {
+    patchTree(context, root, { entries: left });
+    state.write(outputWork, outputWorkKey(root), { action: "release", next: 0 });
+  } else {
+    state.delete(outputTreeKey(root));
+    state.delete(outputWorkKey(root));
+  }
+}
+
+function detach(context: Context, id: LineageId, inode: InodeId): void {
+  const node = inodeOf(context.state, inode);
+  if (node?.lineageId !== id) return;
+  patchInode(context, inode, { ...withoutLineage(node), producedVersion: node.version });
+}

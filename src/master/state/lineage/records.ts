@@ -1,0 +1,97 @@
+/**
+ * Stores lineage records and tracks the versions and names of jobs.
+ *
+ * Invariants
+ * 1. A job has one current version and at most one pending update. All others are superseded.
+ * 2. A job has the name of its newest version. While an update is pending, it also keeps the name
+ *    of the current version, because the update may be deleted.
+ */
+import type { LineageId, WriteId } from "../../../lib/ids.ts";
+import { type LineageAttempt, ownsJob } from "../../../rpc/protocol/namespace.ts";
+import { type Context, refuse } from "../core/context.ts";
+import { jobNameKey, jobVersionsKey, lineageKey, supersededKey } from "../core/keys.ts";
+import { type Lineage, lineage, presence, storedId } from "../core/model.ts";
+import { lineageOf } from "../core/queries.ts";
+import { type JobVersions, jobVersions } from "./output-rows.ts";
+import { lineageByName, originOf, versionsOf } from "./outputs.ts";
+
+/** Number of attempts retained in a lineage's history. */
+const maxAttemptHistory = 8;
+const maxNameLength = 255;
+
+export function putLineage(context: Context, id: LineageId, value: Lineage): void {
+  context.state.write(lineage, lineageKey(id), value);
+  context.notes.events.push({ kind: "lineageChanged", lineage: id });
+}
+
+export function patchLineage(context: Context, id: LineageId, patch: Partial<Lineage>): void {
+  putLineage(context, id, { ...lineageOf(context.state, id)!, ...patch });
+}
+
+export function requireLineage({ state, caller }: Context, id: LineageId): Lineage {
+  const found = lineageOf(state, id);
+  if (found !== undefined && (caller === undefined || ownsJob(caller, found.owner))) return found;
+  return refuse("NotFound", `no lineage ${id} is recorded`);
+}
+
+export function requireLive(id: LineageId, { isSuperseded }: Lineage): void {
+  if (isSuperseded === true) refuse("VersionConflict", `job ${id} was replaced by a newer version`);
+}
+
+/** Returns the lineage if attempt `epoch` is running. Otherwise fails with `Stale`. */
+export function requireAttempt(context: Context, id: LineageId, epoch: WriteId): Lineage {
+  const record = requireLineage(context, id);
+  if (record.running?.epoch !== epoch) refuse("Stale", `attempt ${epoch} is no longer running`);
+  return record;
+}
+
+/** Returns the lineage with its running attempt, if any, moved into the history. */
+export function ended(
+  record: Lineage,
+  { durationMs, exitCode, error, log }: Partial<LineageAttempt>,
+): Lineage {
+  if (record.running === undefined) return record;
+  const attempt = { ...record.running, durationMs, exitCode, error, log };
+  const attempts = [...record.attempts, attempt].slice(-maxAttemptHistory);
+  return { ...record, state: record.committed ? "done" : "recorded", running: undefined, attempts };
+}
+
+/**
+ * Sets the live versions of the job to which lineage `id` belongs, or removes the job. Marks the
+ * versions that are no longer listed as superseded.
+ */
+export function setVersions(context: Context, id: LineageId, now: JobVersions | undefined): void {
+  const { state } = context;
+  const record = lineageOf(state, id)!;
+  const origin = originOf(id, record);
+  const live = idsOf(now);
+  for (const each of idsOf(versionsOf(state, id, record))) {
+    const { name, replacedBy } = lineageOf(state, each)!;
+    if (name !== undefined) state.delete(jobNameKey(record.owner, name));
+    const successor = each === live.at(-1) ? undefined : live.at(-1);
+    if (successor !== replacedBy) patchLineage(context, each, { replacedBy: successor });
+    if (live.includes(each)) continue;
+    patchLineage(context, each, { isSuperseded: true });
+    state.put(supersededKey(each), presence);
+  }
+  for (const name of new Set(live.map((each) => lineageOf(state, each)!.name))) {
+    if (name === undefined) continue;
+    requireFreeName(context, record, name);
+    state.write(storedId, jobNameKey(record.owner, name), origin);
+  }
+  if (now === undefined) state.delete(jobVersionsKey(origin));
+  else state.write(jobVersions, jobVersionsKey(origin), now);
+}
+
+function idsOf(versions: JobVersions | undefined): LineageId[] {
+  return [versions?.current, versions?.pending].filter((id) => id !== undefined);
+}
+
+function requireFreeName({ state }: Context, { owner }: Lineage, name: string): void {
+  if (name.length > maxNameLength || /^\d*$|^\/|\p{Cc}/u.test(name)) {
+    const expected = `up to ${maxNameLength} printable characters that are neither a number nor an absolute path`;
+    refuse("InvalidArgument", `the job's name is invalid, expected ${expected}`);
+  }
+  const other = lineageByName(state, owner, name);
+  if (other !== undefined) refuse("AlreadyExists", `job ${other} is already named "${name}"`);
+}

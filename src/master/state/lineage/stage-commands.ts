@@ -1,0 +1,180 @@
+/**
+ * Receives the files of a running attempt in bounded batches.
+ *
+ * Invariant: once a file of a manifest has a hash, it accepts only content with that hash.
+ */
+import type { InodeId, LineageId, WorkerId, WriteId } from "../../../lib/ids.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import { maxOutputBatch, maxOutputFiles } from "../../../rpc/protocol/job-outputs.ts";
+import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
+import { type BlockFileName, retireInode, setHolders } from "../content/block-files.ts";
+import { setContent } from "../content/content.ts";
+import { reachOf, validationErrorOf } from "../content/extents.ts";
+import { type Context, refuse, requireAtMost, requireDirectory, requireValid } from "../core/context.ts";
+import { outputEntryKey } from "../core/keys.ts";
+import type { Inode, Lineage, Link } from "../core/model.ts";
+import { blockFileOf, inodeOf } from "../core/queries.ts";
+import { depthOfName, maxDepth } from "../namespace/depths.ts";
+import { requireEdge, requireFree } from "../namespace/links.ts";
+import { defaultsBelow } from "../policies/path-policies.ts";
+import { persistFile } from "../writeback/queue.ts";
+import { finishStaging, stagingOf } from "../writeback/staging.ts";
+import { requireStorableName } from "../writeback/ufs-limits.ts";
+import { attach, createHidden, createHiddenDirectory, createOutput, inheritRights } from "./hidden-outputs.ts";
+import { manifestEntry } from "./output-rows.ts";
+import { patchTree } from "./output-work.ts";
+import { isOfJob, needsContent, occupantOf, outputTreeOf, placeOf, stagedOutputOf } from "./outputs.ts";
+import { putLineage, requireAttempt } from "./records.ts";
+import { requirePlace } from "./switch.ts";
+
+type AttemptOutput = CommandOf<"fillOutputs">["files"][number];
+
+export function stageOutputs(context: Context, command: CommandOf<"stageOutputs">): CommandResult {
+  const { lineage: id, epoch, output: index, from, entries } = command;
+  const record = requireAttempt(context, id, epoch);
+  const declared = record.outputs[index];
+  if (declared === undefined || (declared.kind === undefined && !record.committed)) {
+    refuse("InvalidArgument", `output ${index} cannot be staged`);
+  }
+  requireAtMost(entries.length, maxOutputBatch, "entries");
+  const place = placeOf(context.state, record, index);
+  const parent = requirePlace(context, declared, place);
+  const hidden = record.hidden ?? createHiddenDirectory(context);
+  let output = stagedOutputOf(record, index);
+  if (output === undefined) {
+    const kind = declared.kind ?? "file";
+    const inode = createHidden(context, hidden, { kind, owner: record.owner, parent });
+    attach(context, id, inode);
+    const old = occupantOf(context.state, place);
+    if (old?.kind === kind && isOfJob(context.state, id, record, old)) inheritRights(context, inode, old);
+    output = { ...declared, inode, size: undefined, hash: undefined, files: undefined };
+  }
+  if (output.kind === "directory") {
+    const known = outputTreeOf(context.state, output.inode)!.entries;
+    if (from > known) refuse("InvalidArgument", `got entry ${from}, expected entry ${known}`);
+    output = addEntries(context, { id, record, output, place }, entries.slice(known - from));
+  }
+  const others = record.staged?.outputs.filter((each) => each.index !== index) ?? [];
+  const staged = { epoch, outputs: [...others, { index, output }] };
+  putLineage(context, id, { ...record, hidden, staged });
+  return { ok: true };
+}
+
+/** Appends entries to a staged directory and its manifest. Returns the updated output. */
+function addEntries(
+  context: Context,
+  { id, record, output, place }: { id: LineageId; record: Lineage; output: LineageOutput; place: Link },
+  entries: CommandOf<"stageOutputs">["entries"],
+): LineageOutput {
+  const { state } = context;
+  const root = output.inode;
+  const tree = outputTreeOf(state, root)!;
+  const added = entries.filter(({ kind }) => kind === "file").length;
+  const files = (output.files ?? 0) + added;
+  const total = tree.entries + entries.length;
+  requireAtMost(files, maxOutputFiles, `files in "${output.path}"`);
+  requireAtMost(total - files, maxOutputFiles, `directories in "${output.path}"`);
+  const policy = defaultsBelow(state, occupantOf(state, place)?.id ?? place.parent).owner;
+  for (const [i, { path, kind }] of entries.entries()) {
+    const names = path.split("/");
+    const name = names.pop()!;
+    let parent = requireDirectory(context, root);
+    let depth = context.depths.of(place.parent)! + depthOfName(place.name) + depthOfName(name);
+    for (const each of names) {
+      parent = requireDirectory(context, requireEdge(context, parent, each).child);
+      depth += depthOfName(each);
+    }
+    if (depth > maxDepth) refuse("NameTooLong", `"${output.path}" is nested too deeply`);
+    requireFree(context, parent, name);
+    // The inode has no path yet, so check its name and its future path separately.
+    for (const each of [name, `${place.name}/${path}`]) {
+      const future = { parent: place.parent, name: each };
+      requireStorableName(state, { mountId: parent.mountId, kind, target: undefined }, future);
+    }
+    const index = tree.entries + i;
+    const fields = { link: { parent: parent.id, name }, lineageId: id, part: { root, index } };
+    const inode = createOutput(context, { kind, owner: record.owner, parent, policy }, fields);
+    const entry = { path, kind, inode, size: undefined, hash: undefined };
+    state.add(manifestEntry, outputEntryKey(root, index), entry);
+  }
+  const [unfilled, unpersistedFiles] = [tree.unfilled + added, tree.unpersistedFiles + added];
+  patchTree(context, root, { entries: total, unfilled, unpersistedFiles });
+  return { ...output, files };
+}
+
+export function fillOutputs(context: Context, command: CommandOf<"fillOutputs">): CommandResult {
+  const { lineage: id, epoch: writeId, files } = command;
+  const { state, blockSizeBytes } = context;
+  const record = requireAttempt(context, id, writeId);
+  requireAtMost(files.length, maxOutputBatch, "files");
+  const staged = new Set<InodeId>(record.staged?.outputs.map(({ output }) => output.inode));
+  const declared = new Set(record.outputs.map(({ inode }) => inode));
+  for (const output of files) {
+    const file = inodeOf(state, output.inode);
+    if (!needsContent(file, id) || blockFileOf(state, file.id, writeId) !== undefined) continue;
+    const isStaged = staged.has(file.part?.root ?? file.id);
+    if (!isStaged && !(file.part !== undefined && declared.has(file.part.root))) {
+      refuse("InvalidArgument", `inode ${file.id} was not staged by this attempt`);
+    }
+    requireValid(validationErrorOf(output.extents, { writeId, size: output.size, blockSizeBytes }));
+    recordHash(context, file, output);
+    // Neither a differing result nor that of a nondeterministic job can be recomputed.
+    const isUnique = record.job.deterministic === false || (isStaged && record.committed);
+    const wanted = isUnique ? 2 : command.wanted;
+    const version = isStaged ? filledVersion : file.version;
+    storeContent(context, file, output, { writeId, worker: record.running!.worker, wanted, version });
+  }
+  return { ok: true };
+}
+
+/** The version of a staged file that has its content. */
+const filledVersion = 2;
+
+/** Fails unless every file of a staged output has its content. */
+export function requireFilled({ state }: Context, { inode, kind, path }: LineageOutput): void {
+  const isFilled =
+    kind === "directory"
+      ? outputTreeOf(state, inode)!.unfilled === 0
+      : inodeOf(state, inode)?.version === filledVersion;
+  if (!isFilled) refuse("InvalidArgument", `output "${path}" is incomplete`);
+}
+
+/** Enters a file's hash in its manifest, or compares it with the one that is there. */
+function recordHash(context: Context, { part }: Inode, { size, hash }: AttemptOutput): void {
+  if (part?.index === undefined) return;
+  const key = outputEntryKey(part.root, part.index);
+  const entry = context.state.read(manifestEntry, key)!;
+  if (entry.hash === undefined) {
+    const { unfilled, unpersistedBytes } = outputTreeOf(context.state, part.root)!;
+    requireAtMost(unpersistedBytes + size, Number.MAX_SAFE_INTEGER, "bytes");
+    context.state.write(manifestEntry, key, { ...entry, size, hash });
+    patchTree(context, part.root, { unfilled: unfilled - 1 });
+  } else if (entry.hash !== hash || entry.size !== size) {
+    refuse("Corrupt", `"${entry.path}" differs from the output of the first attempt`);
+  }
+}
+
+/** Makes the block file that an attempt wrote the content of an output file. */
+export function storeContent(
+  context: Context,
+  file: Inode,
+  output: AttemptOutput,
+  attempt: { writeId: WriteId; worker: WorkerId; wanted: number | undefined; version: number },
+): void {
+  const { writeId, worker, wanted, version } = attempt;
+  const id: BlockFileName = { inode: file.id, writeId };
+  if (output.extents.length > 0) {
+    const size = reachOf(output.extents, context.blockSizeBytes);
+    setHolders(context, id, { holders: [worker], size, wanted });
+  }
+  setContent(context, file, { ...output, version });
+  if (output.staged !== undefined) {
+    const path = stagingOf(context.state, id)?.path ?? "";
+    finishStaging(context, { ...id, path, fingerprint: output.staged });
+    if (file.nlink > 0) persistFile(context, inodeOf(context.state, file.id)!);
+  }
+  // If the output is unlinked, it was recomputed only as input for other jobs. Mark it as garbage
+  // again, so that its data is reclaimed afterwards.
+  retireInode(context, file.id);
+}

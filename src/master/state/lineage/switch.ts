@@ -1,0 +1,122 @@
+/**
+ * Moves a hidden output to its path in constant time, replacing the job's previous output.
+ *
+ * Invariants
+ * 1. Only unmodified outputs of the same job are replaced. The leader searches a directory for other
+ *    files beforehand, and the switch fails if the directory has changed since.
+ * 2. A replaced directory is renamed in the UFS before anything is written at its path. The reaper
+ *    then deletes its objects one by one, so objects unknown to Weir are never deleted.
+ * 3. The job's owner must still be allowed to make the change.
+ */
+import type { LineageId, WritebackOpId } from "../../../lib/ids.ts";
+import { exchangePath } from "../../../lib/reserved-names.ts";
+import { permission } from "../../../rpc/posix/access.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
+import { requireRemovable, requireWriteIn } from "../access/permissions.ts";
+import { requireNoOtherLease } from "../content/leases.ts";
+import { type Context, patchInode, refuse } from "../core/context.ts";
+import { type Inode, type Lineage, type Link, trashInodeId } from "../core/model.ts";
+import { inodeOf, nextId, ufsPathOfLink } from "../core/queries.ts";
+import { dropDirectory, requireWritableDirectory } from "../namespace/commands.ts";
+import { requireDepthToMove } from "../namespace/heights.ts";
+import { dropFileLink, moveLink } from "../namespace/links.ts";
+import { putPolicy } from "../policies/commands.ts";
+import { ownPolicy } from "../policies/path-policies.ts";
+import { requireWithinQuota } from "../quotas/quotas.ts";
+import { moveToTrash } from "../tree-ops/removal.ts";
+import { queue, queueAttributes, queueCreate, ufsMayHold } from "../writeback/queue.ts";
+import { inheritRights } from "./hidden-outputs.ts";
+import { callerOf, requireAccess } from "./input-commands.ts";
+import { persistOutput } from "./output-work.ts";
+import { foreignFileReason, isHiddenOutput, isOfJob, occupantOf, outputTreeOf, placeOf } from "./outputs.ts";
+
+/** Returns the directory in which an output is to be published. */
+export function requirePlace(context: Context, { path }: { path: string }, place: Link): Inode {
+  if (context.depths.of(place.parent) === undefined) {
+    refuse("NotFound", `the directory of output "${path}" was removed; record the job again`);
+  }
+  return inodeOf(context.state, place.parent)!;
+}
+
+/** Publishes `output` in the place of the record's output number `index`. */
+export function switchOutput(
+  context: Context,
+  { lineage: id, checked }: { lineage: LineageId } & Pick<CommandOf<"acceptOutputs">, "checked">,
+  record: Lineage,
+  { index, output }: { readonly index: number; readonly output: LineageOutput },
+): void {
+  const { state } = context;
+  const { path, inode } = output;
+  const to = placeOf(state, record, index);
+  const parent = requirePlace(context, output, to);
+  const node = inodeOf(state, inode);
+  if (node?.link === undefined || !isHiddenOutput(node)) {
+    refuse("NotFound", `the new version of "${path}" was removed`);
+  }
+  if (node.mountId !== parent.mountId) refuse("CrossMount", `"${path}" is now on another mount`);
+  const asOwner = { ...context, caller: callerOf(record) };
+  requireAccess(asOwner, { inode: parent.id, path }, permission.execute);
+  requireWriteIn(asOwner, requireWritableDirectory(asOwner, parent.id));
+  requireDepthToMove(context, node, node.link, to);
+  const old = occupantOf(state, to);
+  if (old !== undefined) {
+    if (old.kind === node.kind && isVacant(old)) requireWriteIn(asOwner, old);
+    else if (!isOfJob(state, id, record, old)) refuse("AlreadyExists", foreignFileReason(path));
+    requireRemovable(asOwner, parent, old);
+    requireNoOtherLease(context, old);
+    const checkedIndex = checked?.find(({ root }) => root === old.id)?.index ?? -1;
+    if (old.childCount > 0 && outputTreeOf(state, old.part!.root)!.changedIndex > checkedIndex) {
+      refuse("Busy", `"${path}" changed while it was being replaced`);
+    }
+    if (old.kind === node.kind) inherit(context, output, old);
+    remove(context, old, to);
+  }
+  moveLink(context, inodeOf(state, inode)!, { from: node.link, to, isShown: true });
+  const wasInUfs = old !== undefined && ufsMayHold(old);
+  const hadData = old?.kind === "file" || old?.childCount !== 0;
+  // Checkpoints upload files, so they would never create a directory that has none.
+  const mustPersist = record.committed || record.job.deterministic === false || output.files === 0;
+  if (mustPersist || (wasInUfs && hadData)) persistOutput(context, output);
+  else if (wasInUfs && node.kind === "directory") queueCreate(context, inodeOf(state, inode)!);
+}
+
+/** Returns whether the inode is an empty directory that belongs to no job. */
+function isVacant({ loaded, childCount, mountPoint, lineageId }: Inode): boolean {
+  return loaded && childCount === 0 && !mountPoint && lineageId === undefined;
+}
+
+function inherit(context: Context, { inode, path }: LineageOutput, old: Inode): void {
+  inheritRights(context, inode, old);
+  const policy = ownPolicy(context.state, old);
+  if (policy === undefined) return;
+  const node = inodeOf(context.state, inode)!;
+  const usage = context.usage.totalOf(node);
+  if (policy.quota !== undefined) requireWithinQuota(path, policy.quota, usage);
+  putPolicy(context, node, policy);
+}
+
+function remove(context: Context, old: Inode, link: Link): void {
+  if (old.kind !== "directory") dropFileLink(context, old, link);
+  else if (old.childCount === 0) dropDirectory(context, old, link);
+  else {
+    if (ufsMayHold(old)) moveAsideInUfs(context, old, link);
+    moveToTrash(context, old, link);
+  }
+}
+
+/** Queues a move to the mount's root, where later renames of ancestors cannot affect the tree. */
+function moveAsideInUfs(context: Context, old: Inode, link: Link): void {
+  // There, the permissions of its former ancestors no longer protect it.
+  queueAttributes(context, old, { mode: 0o700, uid: undefined, gid: undefined, mtime: undefined });
+  const from = ufsPathOfLink(context.state, link)!;
+  const to = exchangePath("", nextId(context.state, "WritebackOp") as WritebackOpId);
+  queue(context, {
+    mountId: old.mountId,
+    action: { kind: "rename", from, to, inode: old.id, of: "directory" },
+    directories: [link.parent, trashInodeId],
+    tombstone: link,
+    moves: true,
+  });
+  patchInode(context, old.id, { trashPath: to });
+}

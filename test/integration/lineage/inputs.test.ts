@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { mkdir, writeFile } from "node:fs/promises";
+import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { text } from "node:stream/consumers";
 import { WeirClient } from "../../../src/client/client.ts";
@@ -25,13 +26,15 @@ describe("jobs with directory and glob inputs", () => {
 
   before(async () => {
     const overrides = { master: { workerTimeoutMs: 3000 } };
-    cluster = await LocalCluster.start({ masters: 1, workers: 1, overrides });
+    const directory = await mkdtemp(join(tmpdir(), "weir-inputs-"));
+    cluster = await LocalCluster.start({ directory, masters: 1, workers: 1, overrides });
     client = await WeirClient.connect({ config: cluster.config, logger: silentLogger, name: "t" });
   });
 
   after(async () => {
     await client.close();
     await cluster.close();
+    await rm(cluster.directory, { recursive: true, force: true });
   });
 
   it("load a tree that exists only in the UFS", async () => {
@@ -40,7 +43,7 @@ describe("jobs with directory and glob inputs", () => {
     for (const name of ["a.csv", "b.txt", "deep/er/c.csv"]) {
       await writeFile(join(directory, name), `${name};`);
     }
-    await client.mounts.add({ path: "/outside", uri: `file://${directory}` });
+    await client.mounts.add("/outside", `file://${directory}`);
     await record("/outside", "/loaded");
     assert.equal(await read("/loaded"), "a.csv;b.txt;deep/er/c.csv;");
   });

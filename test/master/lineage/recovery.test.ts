@@ -796,7 +796,7 @@ describe("the recovery of lost files", () => {
     overwrite("/in");
     await cluster.loseHolders("/a");
     assert.deepEqual(await cluster.recover("/a"), { jobs: 1 });
-    assert.equal(cluster.ran.at(-1)!.inputs[0]!.layout.status.version, version);
+    assert.equal(cluster.ran.at(-1)!.inputs[0]!.layout!.status.version, version);
     cluster.machine.settle();
     await cluster.loseHolders("/a");
     await assert.rejects(cluster.recover("/a"), rejected("Lost", /"\/in", and it is at version/));
@@ -809,7 +809,7 @@ describe("the recovery of lost files", () => {
     cluster.machine.done({ kind: "punch", inode, from: 10, to: 20 }, cluster.session);
     await cluster.loseHolders("/a");
     assert.deepEqual(await cluster.recover("/a"), { jobs: 1 });
-    assert.equal(cluster.ran.at(-1)!.inputs[0]!.layout.status.version, version);
+    assert.equal(cluster.ran.at(-1)!.inputs[0]!.layout!.status.version, version);
   });
 
   it("reads the recorded input version if another job produced it", async () => {

@@ -1,8 +1,8 @@
 import multiprocessing
-import os
 import pickle
 import threading
 from itertools import product
+from random import Random
 
 import numpy as np
 import pytest
@@ -10,7 +10,7 @@ import pytest
 from weir import WeirError, WeirFileSystem, reading
 from weir.mount_table import find_mount
 
-DATA = os.urandom(2**20 + 17)
+DATA = Random(1).randbytes(2**20 + 17)
 
 
 @pytest.fixture(params=["mount", "rest"])

@@ -52,7 +52,8 @@ class WeirError(OSError):
         return OSError.__new__(_class_for(_ERRNO.get(code, errno.EIO)))
 
     def __init__(self, code: str, message: str, outcome: Outcome = "notApplied") -> None:
-        super().__init__(_ERRNO.get(code, errno.EIO), message)
+        # OSError.__init__ does nothing in a subclass that defines __new__.
+        self.args = self.errno, self.strerror = _ERRNO.get(code, errno.EIO), message
         self.code = code
         self.outcome = outcome
 

@@ -157,13 +157,13 @@ class Version:
         return response.data
 
     def _is_same(self, file: io.FileIO) -> bool:
-        """Compares with the ETag (src/gateway/http/conditions.ts). libfuse has only milliseconds."""
+        """Compares with the ETag (src/gateway/http/conditions.ts)."""
         stat = os.fstat(file.fileno())
         try:
             inode, _, seconds, nanoseconds = (int(n, 36) for n in self.etag.strip('"').split("-"))
         except ValueError:
             return False
-        mtime_ms = seconds * 1000 + nanoseconds // 10**6
+        mtime_ms = seconds * 1000 + nanoseconds // 10**6  # libfuse has only milliseconds.
         return (stat.st_ino, stat.st_size, stat.st_mtime_ns // 10**6) == (inode, self.size, mtime_ms)
 
 

@@ -30,7 +30,9 @@ spectrum = cube.sum(axis=(0, 1))
 
 
 def s3fs_options(server):
-    return dict(endpoint_url=server["endpoint"], key=server["accessKey"], secret=server["secretKey"])
+    return dict(
+        endpoint_url=server["endpoint"], key=server["accessKey"], secret=server["secretKey"]
+    )
 
 
 def rate(url, options):
@@ -47,7 +49,9 @@ def measure(cluster, server, uri, local):
     rates = defaultdict(list)
     for number in range(ROUNDS + 1):
         path = f"/{uuid4().hex}"
-        cluster.client.request("POST", "/mounts", json={"path": path, "uri": uri, "options": server})
+        cluster.client.request(
+            "POST", "/mounts", json={"path": path, "uri": uri, "options": server}
+        )
         peers = [("s3fs", uri, s3fs_options(server)), ("disk", local, None)]
         ours = [
             ("cold", f"weir://{path}", weir),

@@ -47,7 +47,10 @@ def local_share(name, total):
 
 
 hub, hosts = sys.argv[1], json.loads(sys.argv[2])
-with LocalCluster(n_workers=0, host=hub, dashboard_address=None) as cluster, Client(cluster) as client:
+with (
+    LocalCluster(n_workers=0, host=hub, dashboard_address=None) as cluster,
+    Client(cluster) as client,
+):
     workers = [
         subprocess.Popen(
             [*host["command"], "env", "DASK_LOGGING__DISTRIBUTED=error", "dask", "worker"]

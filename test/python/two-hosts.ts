@@ -28,7 +28,10 @@ const hosts = [1, 2].map((number): Host => {
   const otherTiers = join(directory, `worker-${3 - number}`);
   mkdirSync(otherTiers);
   const enter = ["sh", "-c", `hostname ${name} && mount -t tmpfs hidden "$0" && exec "$@"`];
-  return { address, command: ["ip", "netns", "exec", name, "unshare", "-mu", ...enter, otherTiers] };
+  return {
+    address,
+    command: ["ip", "netns", "exec", name, "unshare", "-mu", ...enter, otherTiers],
+  };
 });
 
 const cluster = await LocalCluster.start({

@@ -164,7 +164,11 @@ class Version:
         except ValueError:
             return False
         mtime_ms = seconds * 1000 + nanoseconds // 10**6  # libfuse has only milliseconds.
-        return (stat.st_ino, stat.st_size, stat.st_mtime_ns // 10**6) == (inode, self.size, mtime_ms)
+        return (stat.st_ino, stat.st_size, stat.st_mtime_ns // 10**6) == (
+            inode,
+            self.size,
+            mtime_ms,
+        )
 
 
 class ReadFile(AbstractBufferedFile):

@@ -1,11 +1,13 @@
 /** Parses a YAML pipeline file into jobs in dependency order. Errors include line numbers. */
-import { isMap, isScalar, isSeq, LineCounter, parseDocument } from "yaml";
+import { isMap, isScalar, isSeq, LineCounter, parseDocument, visit } from "yaml";
 import * as z from "zod";
 import { atMountPoint } from "../client/admin/lineages.ts";
+import { inDependencyOrder, Producers } from "../client/jobs/producers.ts";
 import { WeirError } from "../lib/errors.ts";
 import { validateJob } from "../rpc/protocol/job-validation.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
 import { parsePath } from "./paths.ts";
+import { type Place, Template, type ValidationError } from "./pipeline-template.ts";
 import { parseDuration, parseSize } from "./units.ts";
 
 /** A named job. Its inputs and outputs are namespace paths. */
@@ -14,23 +16,29 @@ export interface PipelineJob {
   readonly inputs: readonly string[];
   readonly outputs: readonly string[];
   readonly job: Job;
+  /** Local files and directories to snapshot, relative to the pipeline file. */
+  readonly code: readonly string[];
+  /** The key under `jobs` that defines the job. */
+  readonly key: string;
 }
 
 const defaultTimeoutMs = 600_000;
 
 const path = z.string().transform((text, context) => {
   try {
-    return parsePath(text);
+    return text.endsWith("/") ? parsePath(text).replace(/\/?$/, "/") : parsePath(text);
   } catch {
     context.addIssue("expected an absolute path, such as /logs/monday");
     return z.NEVER;
   }
 });
 const expectedPaths = "expected a path, or a list of them";
-const paths = z.preprocess(
-  (value) => (typeof value === "string" ? [value] : value),
-  z.array(path, expectedPaths),
-);
+const oneOrMore = <T extends z.ZodType>(item: T) =>
+  z.preprocess(
+    (value) => (typeof value === "string" ? [value] : value),
+    z.array(item, expectedPaths),
+  );
+const paths = oneOrMore(path);
 /** A schema for values with units, such as `90s` or `2GiB`. */
 const measure = (parse: (text: string) => number) =>
   z
@@ -54,8 +62,10 @@ const options = z.strictObject({
   directory: z.string().optional(),
   mountPoint: z.string().optional(),
   deterministic: z.boolean().optional(),
-  attempts: z.number().int().min(1).max(100).optional(),
-  cpus: z.number().min(0.01).optional(),
+  checkpoint: z.enum(["eager", "lazy"]).optional(),
+  code: oneOrMore(z.string()).optional(),
+  attempts: z.coerce.number().int().min(1).max(100).optional(),
+  cpus: z.coerce.number().min(0.01).optional(),
   memory: measure(parseSize).optional(),
 });
 const jobSchema = options.extend({
@@ -67,30 +77,34 @@ const jobSchema = options.extend({
   ),
 });
 const file = z.strictObject({
-  defaults: options.default({}),
+  name: z.string().min(1).optional(),
+  params: z.record(z.string(), z.unknown()).default({}),
+  defaults: z.unknown().default({}),
   jobs: z
-    .record(z.string().min(1), jobSchema)
+    .record(z.string().min(1), z.unknown())
     .refine((jobs) => Object.keys(jobs).length > 0, "expected at least one named job"),
 });
 
-type Place = readonly PropertyKey[];
-interface ValidationError {
-  readonly place: Place;
-  readonly message: string;
-}
-
 /**
- * Returns a pipeline's jobs in topological order. `source` names the file in errors.
+ * Returns a pipeline's jobs in topological order. `source` names the file in errors, and
+ * `overrides` replace the values of its `params`.
  * @throws WeirError `InvalidArgument` with one line per problem
  */
-export function parsePipeline(text: string, source: string): readonly PipelineJob[] {
+export function parsePipeline(
+  text: string,
+  source: string,
+  overrides: Readonly<Record<string, string>> = {},
+): readonly PipelineJob[] {
   const lines = new LineCounter();
   const document = parseDocument(text, { lineCounter: lines, prettyErrors: false });
   const refuse = (
     validationErrors: readonly { readonly line: number; readonly message: string }[],
   ) => {
     const details = validationErrors.map(({ line, message }) => `  line ${line}: ${message}`);
-    return new WeirError("InvalidArgument", `Cannot use "${source}":\n${details.join("\n")}`);
+    return new WeirError(
+      "InvalidArgument",
+      `Cannot use "${source}":\n${[...new Set(details)].join("\n")}`,
+    );
   };
   if (document.errors.length > 0) {
     throw refuse(
@@ -99,18 +113,53 @@ export function parsePipeline(text: string, source: string): readonly PipelineJo
   }
   const offsetOf = (place: Place) => lines.linePos(keyOffset(document.contents, place)).line;
   const withLine = ({ place, message }: ValidationError) => ({ line: offsetOf(place), message });
-  const parsed = file.safeParse(document.toJS(), { reportInput: true });
-  if (!parsed.success)
-    throw refuse(parsed.error.issues.map((issue) => withLine(validationErrorOf(issue))));
-  const { jobs, defaults } = parsed.data;
-  const all = Object.entries(jobs).map(([name, job]) => jobOf(name, job, defaults));
-  const validationErrors = [...validateJobs(all), ...validateOutputs(all)];
-  if (validationErrors.length > 0) throw refuse(validationErrors.map(withLine));
-  const { ordered, waiting } = inOrder(all);
-  if (waiting.length === 0) return ordered;
-  const names = waiting.map(({ name }) => `"${name}"`).join(", ");
+  // Keep numbers such as 01 and 3.10 as they were written, since they end up in paths and commands.
+  visit(document, {
+    Scalar(_, node) {
+      if (typeof node.value === "number" && String(node.value) !== node.source)
+        node.value = node.source;
+    },
+  });
+  const { jobs, errors } = expand(document.toJS(), overrides);
+  const producers = new Producers<PipelineJob>();
+  errors.push(...validateJobs(jobs), ...addOutputs(jobs, producers));
+  if (errors.length > 0) throw refuse(errors.map(withLine));
+  // A job may write into a directory that it reads, but not read its own output by name.
+  const parentsOf = (job: PipelineJob) =>
+    producers
+      .of(job.inputs)
+      .filter((each) => each !== job || job.inputs.some((input) => job.outputs.includes(input)));
+  const { ordered, blocked } = inDependencyOrder(new Map(jobs.map((job) => [job, parentsOf(job)])));
+  if (blocked.length === 0) return ordered;
+  const names = blocked.map(({ name }) => `"${name}"`).join(", ");
   const message = `the jobs ${names} are blocked by a dependency cycle`;
-  throw refuse([withLine({ place: ["jobs", waiting[0]!.name], message })]);
+  throw refuse([withLine({ place: ["jobs", blocked[0]!.key], message })]);
+}
+
+/** Substitutes the parameters and loops of a file, and checks the result against the schemas. */
+function expand(
+  content: unknown,
+  overrides: Readonly<Record<string, string>>,
+): { jobs: PipelineJob[]; errors: ValidationError[] } {
+  const errors: ValidationError[] = [];
+  const check = <T>(schema: z.ZodType<T>, value: unknown, place: Place) => {
+    const { data, error } = schema.safeParse(value, { reportInput: true });
+    for (const issue of error?.issues ?? [])
+      errors.push(validationErrorOf({ ...issue, path: [...place, ...issue.path] }));
+    return data;
+  };
+  const top = check(file, content, []);
+  if (top === undefined) return { jobs: [], errors };
+  const template = new Template(top.params, overrides);
+  const prefix = top.name === undefined ? "" : String(template.fill(`${top.name}.`, ["name"]));
+  const defaults = check(options, template.fill(top.defaults, ["defaults"]), ["defaults"]) ?? {};
+  const jobs = Object.entries(top.jobs).flatMap(([key, body]) =>
+    template.jobs(key, body).flatMap(({ name, definition }) => {
+      const checked = check(jobSchema, definition, ["jobs", key]);
+      return checked === undefined ? [] : jobOf({ key, name: prefix + name }, checked, defaults);
+    }),
+  );
+  return { jobs, errors: [...template.errors, ...errors] };
 }
 
 function validationErrorOf(issue: z.core.$ZodIssue): ValidationError {
@@ -146,7 +195,7 @@ function keyOffset(contents: unknown, place: Place): number {
 }
 
 function jobOf(
-  name: string,
+  { key, name }: Pick<PipelineJob, "key" | "name">,
   definition: z.infer<typeof jobSchema>,
   defaults: z.infer<typeof options>,
 ): PipelineJob {
@@ -156,7 +205,8 @@ function jobOf(
     ...own,
   };
   return {
-    ...{ name, inputs, outputs },
+    ...{ key, name, inputs, outputs },
+    code: [...(defaults.code ?? []), ...(own.code ?? [])],
     job: {
       argv: typeof run === "string" ? [run] : run,
       environment: { ...defaults.env, ...own.env },
@@ -164,55 +214,38 @@ function jobOf(
       captureStdout: stdout ?? false,
       shell: typeof run === "string" ? true : undefined,
       ...{ directory, attempts, memoryBytes: memory },
+      checkpoint: own.checkpoint ?? defaults.checkpoint,
       ...atMountPoint(mountPoint),
       deterministic: deterministic === false ? false : undefined,
       cpuMillis: cpus === undefined ? undefined : Math.round(1000 * cpus),
-      labels: { job: name, ...defaults.labels, ...own.labels },
+      labels: { job: key, ...defaults.labels, ...own.labels },
     },
   };
 }
 
 function validateJobs(jobs: readonly PipelineJob[]): ValidationError[] {
-  return jobs.flatMap(({ name, job }) => {
-    const validationError = validateJob(job);
+  const names = new Set<string>();
+  return jobs.flatMap(({ key, name, job }) => {
+    const validationError = names.has(name) ? "two jobs have this name" : validateJob(job);
+    names.add(name);
     return validationError === undefined
       ? []
-      : [{ place: ["jobs", name], message: `"${name}": ${validationError}` }];
+      : [{ place: ["jobs", key], message: `"${name}": ${validationError}` }];
   });
 }
 
-function validateOutputs(jobs: readonly PipelineJob[]): ValidationError[] {
-  const producers = new Map<string, string>();
-  return jobs.flatMap(({ name, outputs }) =>
-    outputs.flatMap((output) => {
-      const other = producers.get(output);
-      producers.set(output, name);
+/** Indexes the jobs by their outputs, and reports outputs that overlap. */
+function addOutputs(
+  jobs: readonly PipelineJob[],
+  producers: Producers<PipelineJob>,
+): ValidationError[] {
+  return jobs.flatMap((job) =>
+    job.outputs.flatMap((output) => {
+      const [other] = producers.overlapping(output);
+      producers.add(job, [output]);
       if (other === undefined) return [];
-      const message = `"${name}" and "${other}" both produce "${output}"`;
-      return [{ place: ["jobs", name, "out"], message }];
+      const message = `"${job.name}" and "${other.name}" both produce "${output}"`;
+      return [{ place: ["jobs", job.key, "out"], message }];
     }),
   );
-}
-
-/**
- * Orders jobs so that each follows the jobs that produce its inputs, keeping the file's order where
- * possible. `waiting` lists the jobs blocked by a dependency cycle.
- */
-function inOrder(jobs: readonly PipelineJob[]): {
-  readonly ordered: readonly PipelineJob[];
-  readonly waiting: readonly PipelineJob[];
-} {
-  const pendingOutputs = new Set(jobs.flatMap(({ outputs }) => outputs));
-  const ordered: PipelineJob[] = [];
-  let waiting = jobs;
-  for (let before = Infinity; waiting.length > 0 && waiting.length < before; ) {
-    before = waiting.length;
-    waiting = waiting.filter((job) => {
-      if (job.inputs.some((input) => pendingOutputs.has(input))) return true;
-      for (const output of job.outputs) pendingOutputs.delete(output);
-      ordered.push(job);
-      return false;
-    });
-  }
-  return { ordered, waiting };
 }

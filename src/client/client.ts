@@ -29,6 +29,7 @@ import { openSnapshot, replaceFile, type ReplaceOptions } from "./files/whole-fi
 import type { Published } from "./metadata/inode-commands.ts";
 import type { InodeClient } from "./inode-client.ts";
 import { Lineages } from "./admin/lineages.ts";
+import { Jobs } from "./jobs/jobs.ts";
 import { Mounts } from "./admin/mounts.ts";
 import { Processes } from "./admin/processes.ts";
 import { splitPath } from "./path-names.ts";
@@ -70,6 +71,7 @@ export class WeirClient {
   readonly treeOps: TreeOps;
   readonly dataPolicies: DataPolicies;
   readonly lineages: Lineages;
+  readonly jobs: Jobs;
   readonly users: Users;
   readonly #connection: Connection;
   readonly #paths: Paths;
@@ -88,6 +90,7 @@ export class WeirClient {
     this.treeOps = new TreeOps(paths);
     this.dataPolicies = new DataPolicies(paths, this.treeOps);
     this.lineages = new Lineages(paths);
+    this.jobs = new Jobs(paths, this.lineages);
     this.users = new Users(paths);
   }
 

@@ -1,6 +1,9 @@
 import assert from "node:assert/strict";
 import { recordAll } from "../../src/cli/commands/lineage/pipeline.ts";
 import { parsePipeline, type PipelineJob } from "../../src/cli/pipeline.ts";
+import type { Lineages } from "../../src/client/admin/lineages.ts";
+import { Jobs } from "../../src/client/jobs/jobs.ts";
+import type { Paths } from "../../src/client/paths.ts";
 import { WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, LineageId } from "../../src/lib/ids.ts";
 import type { LineageInfo } from "../../src/rpc/protocol/namespace.ts";
@@ -49,6 +52,7 @@ jobs:
       ...{ argv: ['split -n l/2 "$WEIR_IN_0"'], shell: true, directory: "parts" },
       ...{ environment: { LC_ALL: "C", N: "2" }, timeoutMs: 120_000, captureStdout: false },
       ...{ deterministic: false, attempts: 5, cpuMillis: 1500, memoryBytes: 2 ** 31 },
+      checkpoint: undefined,
       labels: { job: "split", of: "logs" },
     });
     const { argv, shell, timeoutMs, captureStdout } = jobs[1]!.job;
@@ -56,6 +60,52 @@ jobs:
       [argv, shell, timeoutMs, captureStdout],
       [["sort", "-m", "{in}"], undefined, 3_600_000, true],
     );
+  });
+
+  it("substitutes parameters and repeats a job for each item", () => {
+    const text = `
+name: v\${params.version}
+params: { version: 3.10, days: [01, 02], cpus: 1.0 }
+defaults: { cpus: "\${params.cpus}" }
+jobs:
+  all: { in: "/days/*/part", out: /all, run: [echo, "\${params.days}", "\${HOME}"] }
+  day: { foreach: "\${params.days}", out: "/days/\${item}/", run: "true" }
+  fit: { foreach: { small: { n: 1 } }, out: "/\${key}", run: "seq \${item.n}" }
+`;
+    assert.deepEqual(
+      parse(text).map(({ name, outputs, job }) =>
+        [name, ...outputs, ...job.argv, job.cpuMillis].join(" "),
+      ),
+      [
+        "v3.10.day@01 /days/01/ true 1000",
+        "v3.10.day@02 /days/02/ true 1000",
+        "v3.10.fit@small /small seq 1 1000",
+        "v3.10.all /all echo 01 02 ${HOME} 1000",
+      ],
+    );
+    const names = (overrides: Record<string, string>) =>
+      parsePipeline(text, "p", overrides).map(({ name }) => name);
+    assert.deepEqual(names({ version: "4", days: "x,y" }), [
+      "v4.day@x",
+      "v4.day@y",
+      "v4.fit@small",
+      "v4.all",
+    ]);
+    assert.throws(() => names({ dais: "x" }), /line 3: "dais" is not a parameter/);
+    assert.throws(() => names({ days: "x,x" }), /line 7: .*two jobs have this name/);
+    assert.match(refusal(text.replace("item.n", "item.m")), /line 8: \$\{item.m\} has no value/);
+    assert.match(refusal(text.replace("out: /all", "out: /days/01/x")), /both produce/);
+  });
+
+  it("orders jobs by the directories and globs that they read", () => {
+    const waits = (input: string, output: string) =>
+      parse(`jobs: { a: { in: "${input}", out: /a, run: x }, b: { out: "${output}", run: x } }`)[0]!
+        .name === "b";
+    for (const input of ["/", "/d", "/d/e/f", "/d/e/*.csv", "/d/*", "/d/**/x", "/*/e/x"])
+      assert(waits(input, "/d/e/"), input);
+    for (const input of ["/d/ee", "/d/*.csv", "/d/[ab].csv", "/d/x*/y", "/d/["])
+      assert(!waits(input, "/d/e/"), input);
+    assert(waits("/d/*.csv", "/d/x.csv"));
   });
 
   it("is rejected with the line and the expected value of each error", () => {
@@ -112,12 +162,20 @@ jobs:
   ) {
     const recorded = new Map<LineageId, LineageInfo>();
     const lineages = {
-      record: async ({ inputs, outputs, job }: Omit<PipelineJob, "name">) => {
+      record: async ({ name, inputs, outputs, job }: PipelineJob) => {
         const id = (recorded.size + 1) as LineageId;
         const file = (path: string) => ({ path, inode: 1 as InodeId, version: 1 });
         const made = outputs.map((path) => ({ ...file(path), size: undefined, hash: undefined }));
         const owner = { uid: 0, gid: 0, groups: [], isAdmin: true };
-        const plain = { id, job, owner, state: "recorded", attempts: [], failures: 0 } as const;
+        const plain = {
+          id,
+          name,
+          job,
+          owner,
+          state: "recorded",
+          attempts: [],
+          failures: 0,
+        } as const;
         if (id === 2) recording();
         recorded.set(id, { ...plain, inputs: inputs.map(file), outputs: made });
         if (id === 2) throw lostAnswer;
@@ -130,11 +188,11 @@ jobs:
         return [];
       },
     };
-    const stat = async (path: string) => {
-      const maker = [...recorded.values()].find(({ outputs }) => outputs[0]?.path === path);
-      return { lineageId: maker?.id };
-    };
-    return { recorded, client: { stat, lineages } };
+    const read = async (_: unknown, request: { name: string }) => ({
+      lineage: [...recorded.values()].find(({ name }) => name === request.name)?.id,
+    });
+    const jobs = new Jobs({ read } as unknown as Paths, lineages as unknown as Lineages);
+    return { recorded, client: { jobs, lineages } };
   }
 
   it("are all recorded even if a response is lost", async () => {

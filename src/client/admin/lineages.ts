@@ -84,7 +84,10 @@ export class Lineages {
    * Yields the files that a job produced, with their original paths, sizes and SHA-256 hashes.
    * With `diverged`, yields those of a differing rerun instead; they can be opened by inode.
    */
-  async *manifest(lineage: LineageId, { diverged = false }: { readonly diverged?: boolean | undefined } = {}): AsyncGenerator<LineageOutput> {
+  async *manifest(
+    lineage: LineageId,
+    { diverged = false }: { readonly diverged?: boolean | undefined } = {},
+  ): AsyncGenerator<LineageOutput> {
     const info = await this.get(lineage);
     const outputs = diverged ? info.diverged?.outputs.map(({ output }) => output) : info.outputs;
     for (const output of outputs ?? []) {
@@ -93,9 +96,14 @@ export class Lineages {
     }
   }
 
+  /** Returns a page of the files of the directory output `root`. Pass `next` as `from` to go on. */
+  manifestPage(lineage: LineageId, root: InodeId, from: number) {
+    return this.#paths.read(masterApi.lineageManifest, { lineage, root, from });
+  }
+
   async *#filesOf(lineage: LineageId, root: InodeId): AsyncGenerator<LineageOutput> {
     for (let from = 0; ; ) {
-      const page = await this.#paths.read(masterApi.lineageManifest, { lineage, root, from });
+      const page = await this.manifestPage(lineage, root, from);
       yield* page.files;
       if (page.next === undefined) return;
       from = page.next;
@@ -121,7 +129,8 @@ export class Lineages {
     } catch (error) {
       // A call that was repeated after a failover is refused if the first one has taken effect.
       const { outputs } = await this.get(lineage);
-      if (diverged.outputs.some(({ index, output }) => outputs[index]?.inode !== output.inode)) throw error;
+      if (diverged.outputs.some(({ index, output }) => outputs[index]?.inode !== output.inode))
+        throw error;
     }
     return lineage;
   }
@@ -279,7 +288,10 @@ export class Lineages {
       const command = {
         ...{ kind: "invalidateLineage" as const, lineage: each },
         inputs: await Promise.all(
-          inputs.map(async (input) => (await declareInput(this.#paths, input.path).catch(ifMissing)) ?? input),
+          inputs.map(
+            async (input) =>
+              (await declareInput(this.#paths, input.path).catch(ifMissing)) ?? input,
+          ),
         ),
         outputs: outputs.map(({ inode }) => inode),
         placeholders: placeholders.get(each),
@@ -313,7 +325,10 @@ export class Lineages {
       if (owner.isAdmin !== isAdmin || (!isAdmin && owner.uid !== uid)) continue;
       if (records.some(({ id }) => id === replacedBy)) continue;
       const placeholders = await placeholdersOf(this.#paths, record);
-      const mount = job.mount?.trace && { ...job.mount, trace: { ...job.mount.trace, placeholders } };
+      const mount = job.mount?.trace && {
+        ...job.mount,
+        trace: { ...job.mount.trace, placeholders },
+      };
       const id = await this.record({
         inputs: record.inputs.map(({ path }) => path),
         outputs: record.outputs.map(({ path, kind }) => (kind === undefined ? path : `${path}/`)),

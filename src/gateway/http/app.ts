@@ -21,6 +21,7 @@ import { dataJobRoutes } from "./routes/data-jobs.ts";
 import { writebackRoutes } from "./routes/writeback.ts";
 import { lineageRoutes } from "./routes/lineage.ts";
 import { recoveryRoutes } from "./routes/recovery.ts";
+import { reproRoutes } from "./routes/repro.ts";
 import { clusterRoutes } from "./routes/cluster.ts";
 import { downloadRoutes } from "./routes/downloads.ts";
 import { fileRoutes } from "./routes/files.ts";
@@ -41,6 +42,7 @@ const areas: readonly ((api: Api, gateway: Gateway) => void)[] = [
   writebackRoutes,
   lineageRoutes,
   recoveryRoutes,
+  reproRoutes,
   clusterRoutes,
 ];
 
@@ -53,6 +55,8 @@ export async function buildApp(gateway: Gateway, server: Server): Promise<Fastif
     frameworkErrors: onError,
     exposeHeadRoutes: false,
     routerOptions: {
+      // Job names appear in paths.
+      maxParamLength: 4096,
       querystringParser: (query) =>
         parse(query, "&", "=", { decodeURIComponent: decodeQueryValue }),
     },

@@ -76,6 +76,8 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   clusterMembers: viewers,
   lineageOf: viewers,
   inputChanges: viewers,
+  outputChanges: viewers,
+  findLineage: viewers,
   lineages: viewers,
   lineageManifest: viewers,
   lineageGraph: viewers,

@@ -10,9 +10,16 @@ import { graphOf, maxNodes, nodeOf } from "../lineage/graph.ts";
 import { type Inspection, jobStatuses, newestJobs } from "../lineage/job-statuses.ts";
 import { lossImpactOf } from "../lineage/loss-impact.ts";
 import { TimeSlice } from "../runtime/time-slice.ts";
-import { maySee, type Viewer, viewerOf, visibleLineage, withRedactedError } from "../lineage/visibility.ts";
+import {
+  maySee,
+  type Viewer,
+  viewerOf,
+  visibleLineage,
+  withRedactedError,
+} from "../lineage/visibility.ts";
 import { lineagesPage } from "../reads/listings.ts";
 import { type MasterParts, readBarrier, confirmedLeader } from "./context.ts";
+import { serveJobLookup } from "./job-lookup.ts";
 import { serveLineageOutputs } from "./lineage-outputs.ts";
 import { requireReachable, requireReadable, requireSuperuser } from "../auth/read-permissions.ts";
 
@@ -25,6 +32,7 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
 
   serveLineageOutputs(server, parts);
   const time = new TimeSlice(parts.clock, inspectionSliceMs);
+  serveJobLookup(server, parts, time);
 
   const infoOf = (id: LineageId, viewer: Viewer): LineageInfo =>
     lineageInfoOf(id, visibleLineage(metastore, viewer, id));
@@ -67,7 +75,10 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
       throw new WeirError("InvalidArgument", "Cannot show a graph: expected a file or a lineage");
     }
     const start = lineage === undefined ? { inode: inode! } : { lineage };
-    return { appliedIndex, nodes: await graphOf(metastore, start, viewer, () => time.rest(signal)) };
+    return {
+      appliedIndex,
+      nodes: await graphOf(metastore, start, viewer, () => time.rest(signal)),
+    };
   });
 
   const inspect = async (signal: AbortSignal): Promise<Inspection> => {
@@ -113,7 +124,9 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     requireReachable(metastore, caller, inode, "any");
     requireRecoverable(inode, caller);
     const files = await recovery.survey.targetsOf(inode, caller);
-    const plan = await withRedactedError(metastore, viewer, files, () => recovery.survey.plan(files));
+    const plan = await withRedactedError(metastore, viewer, files, () =>
+      recovery.survey.plan(files),
+    );
     const steps = plan.steps.flatMap(({ lineage, after }) => {
       const record = lineageOf(metastore, lineage);
       return maySee(viewer, record) ? nodeOf(metastore, viewer, lineage, record!, after) : [];

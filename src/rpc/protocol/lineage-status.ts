@@ -67,3 +67,12 @@ export const lossImpact = struct({
   more: boolean,
 });
 export type LossImpact = Infer<typeof lossImpact>;
+
+/** The files that a job produced and that are no longer at their paths as it left them. */
+export const outputChanges = struct({
+  /** The first differences. */
+  changes: list(struct({ path: name, change: word("removed", "modified") })),
+  /** The number of all differences. */
+  count: unsigned(),
+});
+export type OutputChanges = Infer<typeof outputChanges>;

@@ -33,7 +33,7 @@ import { leaseGrant, leaseMode, leaseRecall } from "./directory-leases.ts";
 import { fsckItem } from "./fsck-items.ts";
 import { blockFileId, inodeId as inode, sessionId as session, writeId } from "./ids.ts";
 import { inputChanges } from "./lineage-inputs.ts";
-import { jobStatus, lossImpact, recoveryInfo } from "./lineage-status.ts";
+import { jobStatus, lossImpact, outputChanges, recoveryInfo } from "./lineage-status.ts";
 import { jobFileMethods } from "./job-files.ts";
 import { fileLock } from "../posix/locks.ts";
 import { problem } from "./problems.ts";
@@ -620,6 +620,22 @@ export const masterApi = {
     struct({ lineage: unsigned<LineageId>(), caller: optionalCaller }),
     inputChanges,
   ),
+  /** Lists the files of a job that were removed or modified. Lost files are not among them. */
+  outputChanges: method(
+    "outputChanges",
+    struct({ lineage: unsigned<LineageId>(), caller: optionalCaller }),
+    outputChanges,
+  ),
+  /** Finds the newest version of the caller's job that has `name`, or else one of `outputs`. */
+  findLineage: method(
+    "findLineage",
+    struct({ name: optional(text), outputs: list(name), caller: optionalCaller }),
+    struct({
+      lineage: optional(unsigned<LineageId>()),
+      /** The caller after the masters' user mapping. Absent for an admin. */
+      caller: optionalCaller,
+    }),
+  ),
   lineages: method(
     "lineages",
     struct({
@@ -702,7 +718,12 @@ export const masterApi = {
   /** Lists the files of the directory output `root`, starting at manifest index `from`. */
   lineageManifest: method(
     "lineageManifest",
-    struct({ lineage: unsigned<LineageId>(), root: inode, from: unsigned(), caller: optionalCaller }),
+    struct({
+      lineage: unsigned<LineageId>(),
+      root: inode,
+      from: unsigned(),
+      caller: optionalCaller,
+    }),
     struct({ files: list(lineageOutput), next: optional(unsigned()) }),
   ),
   /** Publishes the outputs of rerun `epoch`, which differed from the recorded ones. */

@@ -79,16 +79,16 @@ describe("Recorded jobs", function () {
 `,
     );
     const apply = (...more: string[]) =>
-      weirJson<{ name: string; id: number; isNew: boolean }[]>(
+      weirJson<{ name: string; id: number; action: string }[]>(
         ...([cluster.configPath, "lineage", "apply", file, ...more] as const),
       );
     const first = await apply("--run");
     assert.deepEqual(
-      first.map(({ name, isNew }) => [name, isNew]),
+      first.map(({ name, action }) => [name, action]),
       [
-        ["up", true],
-        ["down", true],
-        ["both", true],
+        ["up", "recorded"],
+        ["down", "recorded"],
+        ["both", "recorded"],
       ],
     );
     assert.equal(await contentOf("/both"), "a\nb\nb\na\n");
@@ -97,7 +97,7 @@ describe("Recorded jobs", function () {
     const again = await apply();
     assert.deepEqual(
       again,
-      first.map((each) => ({ ...each, isNew: false })),
+      first.map((each) => ({ ...each, action: "unchanged" })),
     );
     const found: number[] = [];
     for await (const { id } of client.lineages.all({ job: "down" })) found.push(id);
@@ -106,10 +106,10 @@ describe("Recorded jobs", function () {
       await writeFile(file, `jobs:\n${jobs}`);
       return (await weir(cluster.configPath, "lineage", "apply", file)).stderr;
     };
-    const other = "  up: { in: /in, out: /up, run: [cp, '{in}', '{out}'] }\n";
+    const other = "  up: { in: /in, out: /elsewhere, run: [cp, '{in}', '{out}'] }\n";
     assert.match(
       await refused(other),
-      /^Cannot record "up": lineage \d+ already produces "\/up" with a different job definition/,
+      /^Cannot record "up": .*lineage \d+ is named "up" and produces "\/up"/,
     );
     const fine = "  fine: { out: /fine, run: date > $WEIR_OUT_0 }\n";
     const wrong = "  wrong: { in: [/fine, /nowhere], out: /wrong, run: [cat, '{in}'] }\n";

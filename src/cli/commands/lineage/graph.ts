@@ -46,8 +46,9 @@ function nodeValue(node: LineageNode): Record<string, unknown> {
   return { ...node, path: showPath(node.path) };
 }
 
-function labelOf({ path, outputs }: LineageNode): string {
-  return outputs === 1 ? showPath(path) : `${showPath(path)} and ${outputs - 1} more`;
+function labelOf({ name, path, outputs }: LineageNode): string {
+  const files = outputs === 1 ? showPath(path) : `${showPath(path)} and ${outputs - 1} more`;
+  return name === undefined ? files : `${files} (${name})`;
 }
 
 function nodeTable(nodes: readonly LineageNode[]): string {

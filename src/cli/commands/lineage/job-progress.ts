@@ -1,7 +1,10 @@
 /** Measures the progress of running or recomputing jobs. */
 import type { WeirClient } from "../../../client/client.ts";
+import type { ReproStep } from "../../../client/jobs/jobs.ts";
+import type { SurveyOptions } from "../../../client/jobs/survey.ts";
 import type { LineageId } from "../../../lib/ids.ts";
-import type { Task } from "../../progress/progress.ts";
+import type { CliContext, CommonOptions } from "../../context.ts";
+import { type Task, withProgress } from "../../progress/progress.ts";
 import { estimateOf } from "./graph.ts";
 
 /**
@@ -25,4 +28,21 @@ export function jobsTask(label: string, client: WeirClient, goal: string | Linea
     progress.update({ leftMs: leftMs > 0 ? leftMs : undefined });
   };
   return { label, unit: "jobs", poll };
+}
+
+/** Brings the selected jobs up to date, counting those that have finished. */
+export function reproWithProgress(
+  context: CliContext,
+  options: CommonOptions,
+  client: WeirClient,
+  selection: SurveyOptions,
+): Promise<ReproStep[]> {
+  return withProgress(context, options, { label: "Running", unit: "jobs" }, (progress) => {
+    let done = 0;
+    progress.update({ done });
+    return client.jobs.repro({
+      ...selection,
+      onStep: (_, total) => progress.update({ done: ++done, total }),
+    });
+  });
 }

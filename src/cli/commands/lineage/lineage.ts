@@ -1,7 +1,6 @@
 /** `weir lineage`: records the jobs that produce files, so that lost files can be recomputed. */
 import type { Command } from "commander";
-import { WeirError } from "../../../lib/errors.ts";
-import type { LineageId } from "../../../lib/ids.ts";
+import { declaredPath } from "../../../client/jobs/definition.ts";
 import type { Job, LineageInfo, RecoveryBound } from "../../../rpc/protocol/namespace.ts";
 import {
   type CliContext,
@@ -25,6 +24,8 @@ import { parsePath, showPath } from "../../paths.ts";
 import { type JobOptions, lineageOf, withJobOptions } from "./job-options.ts";
 import { registerLineageGraph } from "./graph.ts";
 import { registerApply } from "./pipeline.ts";
+import { registerOutputs } from "./outputs.ts";
+import { registerRepro } from "./repro.ts";
 import { collectPairs } from "../mounts/ufs-options.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { persistingTask } from "../../progress/tasks.ts";
@@ -42,7 +43,7 @@ export function registerLineage(program: Command, context: CliContext): void {
   withJobOptions(
     command(
       "record <argv...>",
-      "Record a job without running it; {in}, {out}, {in:N} and {out:N} expand to its file paths",
+      "Record or update a job without running it; {in}, {out}, {in:N} and {out:N} expand to its file paths",
       [
         "record --in /logs --out /logs.sorted -- sort -o {out} {in}",
         "record --in /logs --out /logs.gz --stdout -- gzip -n -c {in}",
@@ -51,18 +52,25 @@ export function registerLineage(program: Command, context: CliContext): void {
   ).action(async (argv: string[], options: JobOptions) => {
     const lineage = lineageOf(argv, options);
     await withClient(context, options, async (client, output) => {
-      const id = await withProgress(context, options, { label: "Persisting inputs" }, () =>
-        client.lineages.record(lineage),
+      const { id, action } = await withProgress(
+        context,
+        options,
+        { label: "Persisting inputs" },
+        () => client.jobs.submit(lineage),
       );
       const recorded = await client.lineages.get(id);
-      printResult(output, lineageValue(recorded), () => `Recorded as lineage ${id}`);
+      const verb = { recorded: "Recorded", updated: "Updated", unchanged: "Already recorded" }[
+        action
+      ];
+      printResult(output, { ...lineageValue(recorded), action }, () => `${verb} as lineage ${id}`);
     });
   });
-  command("run <id>", "Run a recorded job, first computing any missing inputs", ["run 1"]).action(
-    (id: string, options: CommonOptions) =>
+  command("run <job>", "Run a recorded job, first computing any missing inputs", ["run 1"]).action(
+    (job: string, options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
-        const task = jobsTask("Running", client, parseId(id));
-        const run = () => client.lineages.run(parseId(id));
+        const id = await client.jobs.resolve(job);
+        const task = jobsTask("Running", client, id);
+        const run = () => client.lineages.run(id);
         printLineage(output, await withProgress(context, options, task, run));
       }),
   );
@@ -74,38 +82,43 @@ export function registerLineage(program: Command, context: CliContext): void {
         for await (const each of client.lineages.all(options.label)) all.push(each);
         printResult(output, all.map(lineageValue), () =>
           table(
-            ["LINEAGE", "STATE", "OUTPUTS", "INPUTS", "JOB"],
+            ["LINEAGE", "STATE", "OUTPUTS", "INPUTS", "NAME", "JOB"],
             all.map((each) => [
               each.id,
               each.state,
-              each.outputs.map(({ path }) => showPath(path)).join(" "),
-              each.inputs.map(({ path }) => showPath(path)).join(" ") || "-",
+              each.outputs.map(declaredPath).map(showPath).join(" "),
+              each.inputs.map(declaredPath).map(showPath).join(" ") || "-",
+              each.name ?? "-",
               each.job.argv.join(" "),
             ]),
           ),
         );
       }),
     );
-  command("show <id>", "Show a recorded job with its attempts", ["show 1"]).action(
-    (id: string, options: CommonOptions) =>
+  command("show <job>", "Show a recorded job with its attempts", ["show 1", "show sort"]).action(
+    (job: string, options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
-        printLineage(output, await client.lineages.get(parseId(id)));
+        const id = await client.jobs.resolve(job);
+        printLineage(output, await client.lineages.get(id));
       }),
   );
-  command("recover <path>", "Recompute a file if it is lost", ["recover /logs.sorted"]).action(
-    (path: string, options: CommonOptions) =>
-      withClient(context, options, async (client, output) => {
-        const jobs = await attempt(["recover", path], () =>
-          withProgress(context, options, jobsTask("Recomputing", client, parsePath(path)), () =>
-            client.lineages.recover(parsePath(path)),
-          ),
-        );
-        printResult(output, { path, jobs }, () =>
-          jobs === 0 ? "Nothing was lost" : `Recomputed by ${countOf(jobs, "job")}`,
-        );
-      }),
+  command("recover <path>", "Recompute a lost file, or the lost files of a directory", [
+    "recover /logs.sorted",
+  ]).action((path: string, options: CommonOptions) =>
+    withClient(context, options, async (client, output) => {
+      const jobs = await attempt(["recover", path], () =>
+        withProgress(context, options, jobsTask("Recomputing", client, parsePath(path)), () =>
+          client.lineages.recover(parsePath(path)),
+        ),
+      );
+      printResult(output, { path, jobs }, () =>
+        jobs === 0 ? "Nothing was lost" : `Recomputed by ${countOf(jobs, "job")}`,
+      );
+    }),
   );
   registerApply(command, context);
+  registerRepro(command, context);
+  registerOutputs(command, context);
   registerLineageGraph(command, context);
   command("recovery-time", "Estimate the longest time needed to recompute an unpersisted output", [
     "recovery-time",
@@ -116,16 +129,20 @@ export function registerLineage(program: Command, context: CliContext): void {
     }),
   );
   command(
-    "invalidate <id>",
+    "invalidate <job>",
     "Mark a job's outputs and everything downstream for recomputation from the current inputs",
     ["invalidate 1"],
-  ).action((id: string, options: CommonOptions) =>
+  ).action((job: string, options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
+      const id = await client.jobs.resolve(job);
       const lineages = await withProgress(context, options, { label: "Invalidating" }, () =>
-        client.lineages.invalidate(parseId(id)),
+        client.lineages.invalidate(id),
       );
-      printResult(output, { id: Number(id), invalidated: lineages }, () => {
-        return `Will run again when the outputs are read: lineage ${lineages.join(", ")}`;
+      printResult(output, { id, invalidated: lineages }, () => {
+        const result = lineages.includes(id)
+          ? "Will run again when the outputs are read"
+          : "Recomputed";
+        return `${result}: lineage ${lineages.join(", ")}`;
       });
     }),
   );
@@ -142,7 +159,7 @@ export function registerLineage(program: Command, context: CliContext): void {
       printResult(output, { path, files }, () => `${countOf(files, "file")} persisted`);
     }),
   );
-  command("rm <id>", "Remove a recorded job; its outputs remain as ordinary files", [
+  command("rm <job>", "Remove a recorded job; its outputs remain as ordinary files", [
     "rm 1",
     "rm 1 --cascade",
   ])
@@ -150,17 +167,14 @@ export function registerLineage(program: Command, context: CliContext): void {
       "--cascade",
       "Remove the job even if recovery still needs it: persist its outputs, and remove the jobs that read its deleted or unproduced outputs",
     )
-    .action((id: string, options: CommonOptions & { readonly cascade?: true }) =>
+    .action((job: string, options: CommonOptions & { readonly cascade?: true }) =>
       withClient(context, options, async (client, output) => {
+        const id = await client.jobs.resolve(job);
         const cascade = options.cascade === true;
         const removed = await withProgress(context, options, { label: "Removing" }, () =>
-          client.lineages.delete(parseId(id), { cascade }),
+          client.lineages.delete(id, { cascade }),
         );
-        printResult(
-          output,
-          { id: Number(id), removed },
-          () => `Removed lineage ${removed.join(", ")}`,
-        );
+        printResult(output, { id, removed }, () => `Removed lineage ${removed.join(", ")}`);
       }),
     );
 }
@@ -189,19 +203,20 @@ export function lineageSheet(lineage: LineageInfo): string {
   const head = sheet([
     ["lineage", lineage.id],
     ["state", lineage.state],
+    ...versionRows(lineage),
     ["owner", lineage.owner.isAdmin ? "admin" : `uid ${lineage.owner.uid}`],
     ["job", lineage.job.argv.join(" ")],
     ...jobRows(lineage.job),
     ...lineage.inputs.map(
-      ({ path, version }) => ["input", `${showPath(path)} (version ${version})`] as const,
+      ({ path, kind, version }) =>
+        ["input", `${showPath(path)} (${kind ?? `version ${version}`})`] as const,
     ),
-    ...lineage.outputs.map(
-      ({ path, size, hash }) =>
-        [
-          "output",
-          `${showPath(path)}${hash === undefined ? "" : ` (${String(size)} bytes, sha256 ${hash})`}`,
-        ] as const,
-    ),
+    ...lineage.outputs.map((output) => {
+      const { size, hash, files } = output;
+      const count = files === undefined ? "" : `${countOf(files, "file")}, `;
+      const content = hash === undefined ? "" : ` (${count}${String(size)} bytes, sha256 ${hash})`;
+      return ["output", showPath(declaredPath(output)) + content] as const;
+    }),
   ]);
   if (lineage.attempts.length === 0) return head;
   const attempts = table(
@@ -220,6 +235,16 @@ export function lineageSheet(lineage: LineageInfo): string {
   return `${head}\n${attempts}${log === undefined ? "" : `\nJob output:\n${log}`}`;
 }
 
+function versionRows({ id, name, replaces, replacedBy, diverged }: LineageInfo) {
+  const rows: (readonly [string, string | number])[] = [];
+  if (name !== undefined) rows.push(["name", name]);
+  if (replaces !== undefined) rows.push(["replaces", replaces]);
+  if (replacedBy !== undefined) rows.push(["next version", replacedBy]);
+  if (diverged !== undefined)
+    rows.push(["rerun", `gave a different result; keep it with weir lineage accept ${id}`]);
+  return rows;
+}
+
 /** Returns display rows for the job's timeout and any optional settings. */
 function jobRows(job: Job): (readonly [string, string | number])[] {
   const { timeoutMs, shell, directory, labels = {}, deterministic, attempts } = job;
@@ -228,8 +253,11 @@ function jobRows(job: Job): (readonly [string, string | number])[] {
   if (shell === true) rows.push(["shell", "/bin/sh"]);
   if (mount !== undefined) rows.push(["mount point", mount.point]);
   if (directory !== undefined) rows.push(["directory", directory]);
+  for (const { path, hash } of job.code?.files ?? [])
+    rows.push(["code", `${path} (sha256 ${hash.slice(0, 12)})`]);
   for (const [key, value] of Object.entries(labels)) rows.push(["label", `${key}=${value}`]);
   if (deterministic === false) rows.push(["outputs", "nondeterministic: never recomputed"]);
+  if (job.checkpoint === "lazy") rows.push(["checkpoint", "lazy"]);
   if (attempts !== undefined) rows.push(["attempts", `${attempts} at most`]);
   if (cpuMillis !== undefined) rows.push(["processors", `${cpuMillis / 1000} at most`]);
   if (memoryBytes !== undefined) rows.push(["memory", `${bytesText(memoryBytes)} at most`]);
@@ -248,13 +276,4 @@ function boundSheet(bound: RecoveryBound): string {
     ["job slots", slots],
     ...(bound.isComplete ? [] : [["note", "the new leader has not scanned all jobs yet"] as const]),
   ]);
-}
-
-function parseId(text: string): LineageId {
-  const id = Number(text);
-  if (Number.isSafeInteger(id) && id >= 1) return id as LineageId;
-  throw new WeirError(
-    "InvalidArgument",
-    `Cannot find lineage "${text}": expected a numeric id from weir lineage ls`,
-  );
 }

@@ -1,10 +1,11 @@
 /** Routes that record, run and inspect jobs. Ordinary users see only their own. */
 import { atMountPoint } from "../../../client/admin/lineages.ts";
+import { WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
-import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
+import type { LineageInfo, LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import type { Api } from "../api.ts";
+import { codeBodyLimit, describeCode, uploadedCode } from "../job-code.ts";
 import { fromApiPath, toApiPath } from "../paths.ts";
-import { idParams } from "../schemas/fields.ts";
 import * as schemas from "../schemas/lineage.ts";
 import { describeIn } from "./describe.ts";
 import { waitFor } from "./recovery.ts";
@@ -28,44 +29,58 @@ export function lineageRoutes(api: Api): void {
 
   api.post(
     "/lineage/jobs",
-    describe("recordJob", "Record a job without running it", {
-      body: schemas.newLineageJob,
-      response: { 201: schemas.lineageJob },
-    }),
-    async ({ client, body: { inputs, outputs, mountPoint, maxAttempts, ...settings } }, reply) => {
-      const id = await client.lineages.record({
+    {
+      bodyLimit: codeBodyLimit,
+      ...describe("recordJob", "Record or update a job without running it", {
+        body: schemas.newLineageJob,
+        response: { 200: schemas.submittedJob, 201: schemas.submittedJob },
+      }),
+    },
+    async ({ client, body }, reply) => {
+      const { name, inputs, outputs, mountPoint, maxAttempts, ...rest } = body;
+      const { code: files, workingDirectory, declaredCode, ...settings } = rest;
+      const code = uploadedCode({ code: files, workingDirectory, declaredCode });
+      const { id, action } = await client.jobs.submit({
+        name,
         inputs: inputs.map(fromApiPath),
         outputs: outputs.map(fromApiPath),
-        job: { ...settings, ...atMountPoint(mountPoint), attempts: maxAttempts },
+        job: { ...settings, ...atMountPoint(mountPoint), attempts: maxAttempts, code },
       });
-      return reply.code(201).send(jobOf(await client.lineages.get(id)));
+      const job = jobOf(await client.lineages.get(id));
+      return reply.code(action === "unchanged" ? 200 : 201).send({ ...job, action });
     },
   );
 
   api.get(
     "/lineage/jobs/:id",
-    describe("getJob", "Show a job", { params: idParams, response: { 200: schemas.lineageJob } }),
-    async ({ client, params }) => jobOf(await client.lineages.get(params.id as LineageId)),
+    describe("getJob", "Show a job", {
+      params: schemas.jobParams,
+      response: { 200: schemas.lineageJob },
+    }),
+    async ({ client, params }) =>
+      jobOf(await client.lineages.get(await client.jobs.resolve(params.id))),
   );
 
   api.get(
     "/lineage/jobs/:id/logs",
     describe("getJobLogs", "Show a job's last eight attempts with their output", {
-      params: idParams,
+      params: schemas.jobParams,
       response: { 200: schemas.jobLogs },
     }),
-    async ({ client, params }) => logsOf(await client.lineages.get(params.id as LineageId)),
+    async ({ client, params }) =>
+      logsOf(await client.lineages.get(await client.jobs.resolve(params.id))),
   );
 
   api.post(
     "/lineage/jobs/:id/run",
     describe("runJob", "Run a job, first computing any missing inputs", {
-      params: idParams,
+      params: schemas.jobParams,
       querystring: schemas.waitQuery,
       response: { 200: schemas.runResult },
     }),
-    async ({ client: { lineages }, params, query }, reply) => {
-      const id = params.id as LineageId;
+    async ({ client, params, query }, reply) => {
+      const { lineages } = client;
+      const id = await client.jobs.resolve(params.id);
       const done = await waitFor(reply, query.waitMs, (signal) => lineages.run(id, signal));
       return { finished: done !== undefined, job: jobOf(done ?? (await lineages.get(id))) };
     },
@@ -74,42 +89,87 @@ export function lineageRoutes(api: Api): void {
   api.post(
     "/lineage/jobs/:id/invalidate",
     describe("invalidateJob", "Mark a job and its dependents to run again on the current inputs", {
-      params: idParams,
+      params: schemas.jobParams,
       response: { 200: schemas.affectedJobs },
     }),
     async ({ client, params }) => ({
-      ids: [...(await client.lineages.invalidate(params.id as LineageId))],
+      ids: [...(await client.lineages.invalidate(await client.jobs.resolve(params.id)))],
     }),
+  );
+
+  api.get(
+    "/lineage/jobs/:id/manifest",
+    describe("getJobManifest", "List the files of one of a job's outputs", {
+      params: schemas.jobParams,
+      querystring: schemas.manifestQuery,
+      response: { 200: schemas.manifestPage },
+    }),
+    async ({ client, params, query }) => {
+      const { id, outputs, diverged } = await client.lineages.get(
+        await client.jobs.resolve(params.id),
+      );
+      const output = query.diverged
+        ? diverged?.outputs.find(({ index }) => index === query.output)?.output
+        : outputs[query.output];
+      if (output === undefined) {
+        const reason = `it has no ${query.diverged ? "differing " : ""}output ${query.output}`;
+        throw new WeirError("NotFound", `Cannot list the files of lineage ${id}: ${reason}`);
+      }
+      if (output.kind === undefined) return { files: [fileOf(output)] };
+      const page = await client.lineages.manifestPage(id, output.inode, Number(query.after ?? 0));
+      return { files: page.files.map(fileOf), next: page.next?.toString() };
+    },
+  );
+
+  api.post(
+    "/lineage/jobs/:id/accept",
+    describe("acceptJob", "Replace a job's lost outputs with the result of a rerun that differed", {
+      params: schemas.jobParams,
+      response: { 200: schemas.lineageJob },
+    }),
+    async ({ client, params }) => {
+      const id = await client.lineages.accept(await client.jobs.resolve(params.id));
+      return jobOf(await client.lineages.get(id));
+    },
   );
 
   api.delete(
     "/lineage/jobs/:id",
     describe("deleteJob", "Remove a job; its outputs remain as ordinary files", {
-      params: idParams,
+      params: schemas.jobParams,
       querystring: schemas.cascadeQuery,
       response: { 200: schemas.affectedJobs },
     }),
     async ({ client, params, query }) => ({
-      ids: [...(await client.lineages.delete(params.id as LineageId, query))],
+      ids: [...(await client.lineages.delete(await client.jobs.resolve(params.id), query))],
     }),
   );
 }
 
-function jobOf({
-  job,
-  owner,
-  inputs,
-  outputs,
-  id,
-  state,
-  failures,
-}: LineageInfo): schemas.LineageJob {
+function fileOf({ path, size, hash }: Pick<LineageOutput, "path" | "size" | "hash">) {
+  return { path: toApiPath(path), size, sha256: hash };
+}
+
+function jobOf(lineage: LineageInfo): schemas.LineageJob {
+  const { job, owner, inputs, outputs, id, name, state, failures, replaces, replacedBy } = lineage;
   const { environment, shell = false, deterministic = true, labels = {}, ...settings } = job;
   return {
     ...settings,
-    ...{ id, state, failures, shell, deterministic, labels },
-    inputs: inputs.map(({ path, version }) => ({ path: toApiPath(path), version })),
-    outputs: outputs.map(({ path, size, hash }) => ({ path: toApiPath(path), size, sha256: hash })),
+    ...{ id, name, state, failures, replaces, replacedBy, shell, deterministic, labels },
+    ...describeCode(job.code),
+    superseded: lineage.isSuperseded === true,
+    diverged: lineage.diverged !== undefined,
+    checkpoint: job.checkpoint ?? "eager",
+    inputs: inputs.map(({ path, kind, version }) => ({
+      path: toApiPath(path),
+      kind: kind ?? "file",
+      version,
+    })),
+    outputs: outputs.map((each) => ({
+      ...fileOf(each),
+      kind: each.kind ?? "file",
+      files: each.files,
+    })),
     argv: [...job.argv],
     mountPoint: job.mount?.point,
     maxAttempts: job.attempts,

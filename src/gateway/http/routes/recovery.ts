@@ -1,7 +1,6 @@
 /** Routes for the lineage graph, and for planning, starting and watching recoveries. */
 import type { FastifyReply } from "fastify";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
-import type { LineageId } from "../../../lib/ids.ts";
 import type { LossImpact } from "../../../rpc/protocol/lineage-status.ts";
 import type { LineageNode } from "../../../rpc/protocol/namespace.ts";
 import type { Api } from "../api.ts";
@@ -28,7 +27,8 @@ export function recoveryRoutes(api: Api): void {
           'Cannot show a graph: expected "path" or "job", not both',
         );
       }
-      const start = { path: path && fromApiPath(path), lineage: job as LineageId | undefined };
+      const lineage = job === undefined ? undefined : await client.jobs.resolve(job);
+      const start = { path: path && fromApiPath(path), lineage };
       const { jobs, more } = await client.lineages.statuses({ ...start, limit });
       const ids = new Set(jobs.map(({ node }) => node.id));
       const nodes = jobs.map(({ node, condition, command, worker }) => {
@@ -52,7 +52,7 @@ export function recoveryRoutes(api: Api): void {
 
   api.post(
     "/lineage/recover",
-    describe("recoverFile", "Recompute a file if it is lost", {
+    describe("recoverFile", "Recompute a lost file, or the lost files of a directory", {
       querystring: schemas.waitQuery,
       body: pathQuery,
       response: { 200: schemas.recoverResult },

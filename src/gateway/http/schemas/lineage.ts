@@ -1,32 +1,34 @@
 /** Schemas for recorded jobs, their graph and the recovery of lost files. */
 import * as z from "zod";
 import { queryFlag, apiPath } from "./common.ts";
-import {
-  count,
-  epochMs,
-  idText,
-  nextCursor,
-  pageLimit,
-  shownPath,
-  textMap,
-  totalBytes,
-} from "./fields.ts";
+import { count, epochMs, nextCursor, pageLimit, shownPath, textMap, totalBytes } from "./fields.ts";
 
 export const jobReference = z.string().min(1).max(255).describe("The id or name of a job");
 export const jobParams = z.object({ id: jobReference });
 
 const codePath = z.string().max(4096).regex(/^\//).describe("Its path on the author's machine");
-export const codeFiles = z.array(z.object({ path: codePath, sha256: z.string() }));
-export const codeUploads = z
-  .array(
-    z.strictObject({
-      path: codePath,
-      content: z.base64(),
-      mode: z.int().min(0).max(0o777).optional(),
-    }),
-  )
-  .max(10_000)
-  .default([]);
+export const codeUpload = z.strictObject({
+  path: codePath,
+  content: z.base64(),
+  mode: z.int().min(0).max(0o777).optional().describe("Only the execute bits are used"),
+});
+export type CodeUpload = z.infer<typeof codeUpload>;
+
+export const recordedCode = {
+  code: z.array(z.object({ path: z.string(), sha256: z.string() })),
+  workingDirectory: z.string().optional(),
+  declaredCode: z.array(z.string()),
+};
+
+const outputFile = z.object({
+  path: shownPath,
+  size: count.optional(),
+  sha256: z.string().optional(),
+});
+const offset = z
+  .string()
+  .regex(/^[0-9]{1,15}$/)
+  .optional();
 
 const settings = {
   argv: z.array(z.string()).describe("{in}, {out}, {in:N} and {out:N} stand for the files"),
@@ -40,6 +42,10 @@ const settings = {
     .describe("Directory under which the job sees its inputs and outputs at their Weir paths"),
   labels: textMap.default({}),
   deterministic: z.boolean().default(true).describe("If false, outputs are never recomputed"),
+  checkpoint: z
+    .enum(["eager", "lazy"])
+    .default("eager")
+    .describe("`eager` eventually persists every output"),
   maxAttempts: z.int().min(1).max(100).optional(),
   cpuMillis: z.int().min(10).optional().describe("Limit in thousandths of a core"),
   memoryBytes: z
@@ -48,24 +54,37 @@ const settings = {
     .optional(),
 };
 
-/** Body of `POST /lineage/jobs`, which records a job without running it. */
+/** Body of `POST /lineage/jobs`, which records or updates a job without running it. */
 export const newLineageJob = z.strictObject({
-  inputs: z.array(apiPath).max(10_000).default([]),
-  outputs: z.array(apiPath).min(1).max(10_000),
+  name: z.string().min(1).max(255).optional().describe("Unique among the caller's jobs"),
+  inputs: z.array(apiPath).max(10_000).default([]).describe("Files, directories and globs"),
+  outputs: z.array(apiPath).min(1).max(10_000).describe("A directory ends in /"),
   ...settings,
   argv: settings.argv.min(1),
   timeoutMs: z.int().min(1).max(86_400_000).default(600_000),
   environment: textMap.default({}),
+  code: z.array(codeUpload).max(10_000).default([]).describe("The scripts that the job runs"),
+  workingDirectory: codePath.optional().describe("The job starts in a copy that holds only `code`"),
+  declaredCode: z.array(codePath).default([]).describe("Directories whose new files count as code"),
 });
+export type NewLineageJob = z.infer<typeof newLineageJob>;
 
 /** `GET /lineage/jobs/{id}` */
 export const lineageJob = z.object({
   id: count,
   state: z.enum(["recorded", "running", "done", "failed"]),
-  inputs: z.array(z.object({ path: shownPath, version: count })),
-  outputs: z.array(
-    z.object({ path: shownPath, size: count.optional(), sha256: z.string().optional() }),
+  name: z.string().optional(),
+  replaces: count.optional().describe("The previous version"),
+  replacedBy: count.optional().describe("The next version, which may not have run yet"),
+  superseded: z.boolean().describe("A later version has taken over"),
+  diverged: z.boolean().describe("A rerun gave a different result, which can be accepted"),
+  inputs: z.array(
+    z.object({ path: shownPath, kind: z.enum(["file", "directory", "glob"]), version: count }),
   ),
+  outputs: z.array(
+    outputFile.extend({ kind: z.enum(["file", "directory"]), files: count.optional() }),
+  ),
+  ...recordedCode,
   ...settings,
   environmentNames: z.array(z.string()).describe("The values may be secrets and are not shown"),
   uid: count.optional().describe("The user who recorded it; absent for an admin"),
@@ -73,13 +92,25 @@ export const lineageJob = z.object({
 });
 export type LineageJob = z.infer<typeof lineageJob>;
 
+/** Response of `POST /lineage/jobs` */
+export const submittedJob = lineageJob.extend({
+  action: z.enum(["recorded", "updated", "unchanged"]),
+});
+export type SubmittedJob = z.infer<typeof submittedJob>;
+
+/** `GET /lineage/jobs/{id}/manifest` */
+export const manifestQuery = z.strictObject({
+  output: z.coerce.number().int().min(0).default(0).describe("The index of a declared output"),
+  diverged: queryFlag.describe("List the result of a rerun that differed"),
+  after: offset,
+});
+export const manifestPage = z.object({ files: z.array(outputFile), next: nextCursor });
+export type ManifestPage = z.infer<typeof manifestPage>;
+
 /** `GET /lineage/jobs` */
 export const lineageJobQuery = z.strictObject({
   label: z.string().regex(/=/).optional().describe("Only jobs with this label, as key=value"),
-  after: z
-    .string()
-    .regex(/^[0-9]{1,15}$/)
-    .optional(),
+  after: offset,
   limit: pageLimit,
 });
 export const lineageJobPage = z.object({ jobs: z.array(lineageJob), next: nextCursor });
@@ -124,6 +155,7 @@ export const cascadeQuery = z.strictObject({
 
 const step = z.object({
   id: count,
+  name: z.string().optional(),
   parents: z.array(count).describe("The jobs that produce its inputs"),
   path: shownPath.describe("Its first output"),
   outputs: count,
@@ -162,7 +194,7 @@ export type GraphNode = z.infer<typeof node>;
 /** `GET /lineage/graph`: all jobs, or those upstream and downstream of a file or job */
 export const graphQuery = z.strictObject({
   path: apiPath.optional(),
-  job: idText.optional(),
+  job: jobReference.optional(),
   limit: z.coerce.number().int().min(1).max(10_000).default(2000),
 });
 export const lineageGraph = z.object({

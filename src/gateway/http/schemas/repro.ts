@@ -2,7 +2,7 @@
 import * as z from "zod";
 import { apiPath } from "./common.ts";
 import { count, shownPath } from "./fields.ts";
-import { codeFiles, codeUploads, jobReference } from "./lineage.ts";
+import { codeUpload, recordedCode, jobReference } from "./lineage.ts";
 
 /** `GET /lineage/status`: all jobs, or those that a path or job depends on */
 export const statusQuery = z.strictObject({
@@ -13,7 +13,11 @@ export const statusQuery = z.strictObject({
 /** Body of `POST /lineage/status` and `POST /lineage/repro` */
 export const reproRequest = statusQuery.extend({
   job: z.union([jobReference, z.int().min(1)]).optional(),
-  code: codeUploads.describe("Edited code files. Files that are not listed count as unchanged."),
+  code: z
+    .array(codeUpload.extend({ job: count.optional().describe("Adds a new file to this job") }))
+    .max(10_000)
+    .default([])
+    .describe("Edited code files. Files that are not listed count as unchanged."),
 });
 export type ReproRequest = z.infer<typeof reproRequest>;
 
@@ -39,7 +43,7 @@ export const lineageStatus = z.object({
         stale: z.boolean(),
         own: z.boolean().describe("False for another user's job, which `repro` does not run"),
         parents: z.array(count).describe("The jobs that produce its inputs"),
-        code: codeFiles,
+        ...recordedCode,
       }),
     )
     .describe("In dependency order"),

@@ -1,0 +1,102 @@
+/** `weir lineage status|repro`: show which jobs are stale, and run them. */
+import type { Command } from "commander";
+import type { WeirClient } from "../../../client/client.ts";
+import { withCurrentCode } from "../../../client/code/snapshot.ts";
+import type { JobSummary } from "../../../client/jobs/jobs.ts";
+import type { SurveyOptions } from "../../../client/jobs/survey.ts";
+import { WeirError } from "../../../lib/errors.ts";
+import { type AddCommand, type CliContext, withClient } from "../../context.ts";
+import { countOf, printResult, table } from "../../output.ts";
+import { parsePath, showPath } from "../../paths.ts";
+import { withProgress } from "../../progress/progress.ts";
+import { reproWithProgress } from "./job-progress.ts";
+import { loadPipeline, type PipelineOptions, withParams } from "./pipeline.ts";
+
+interface GoalOptions extends PipelineOptions {
+  readonly job?: string;
+  readonly file?: string;
+  readonly recordedCode?: true;
+}
+
+export function registerRepro(command: AddCommand, context: CliContext): void {
+  const selectionOf = async (
+    client: WeirClient,
+    path: string | undefined,
+    options: GoalOptions,
+  ): Promise<SurveyOptions> => {
+    const { job, file, param, recordedCode } = options;
+    if (param !== undefined && file === undefined) {
+      throw new WeirError("InvalidArgument", "Cannot use --param: expected a pipeline in --file");
+    }
+    return {
+      path: path === undefined ? undefined : parsePath(path),
+      job: job === undefined ? undefined : await client.jobs.resolve(job),
+      definitions: file === undefined ? undefined : await loadPipeline(context, file, options),
+      currentCode: recordedCode === true ? undefined : withCurrentCode,
+    };
+  };
+
+  withGoalOptions(
+    command(
+      "status [path]",
+      "Show which jobs are stale and why; with a path, only those that it depends on",
+      ["status", "status --file pipeline.yaml --param top=5"],
+    ),
+  ).action((path: string | undefined, options: GoalOptions) =>
+    withClient(context, options, async (client, output) => {
+      const selection = await selectionOf(client, path, options);
+      const jobs = await withProgress(context, options, { label: "Checking jobs" }, () =>
+        client.jobs.status(selection),
+      );
+      printResult(output, jobs.map(jsonOf), () => {
+        const stale = jobs.filter((job) => job.stale);
+        return `${reasonTable(stale)}${countOf(stale.length, "job")} stale, ${jobs.length - stale.length} up to date`;
+      });
+    }),
+  );
+
+  withGoalOptions(
+    command("repro [path]", "Run the stale jobs, stopping where an output comes out unchanged", [
+      "repro /summary",
+      "repro --file pipeline.yaml",
+    ]),
+  ).action((path: string | undefined, options: GoalOptions) =>
+    withClient(context, options, async (client, output) => {
+      const steps = await reproWithProgress(
+        context,
+        options,
+        client,
+        await selectionOf(client, path, options),
+      );
+      printResult(output, steps.map(jsonOf), () => {
+        const having = (result: string) => steps.filter((step) => step.result === result);
+        const [ran, skipped] = [having("ran"), having("skipped").length];
+        const others = skipped === 0 ? "" : `, ${skipped} stale but owned by other users`;
+        return `${reasonTable(ran)}${countOf(ran.length, "job")} ran, ${having("unchanged").length} up to date${others}`;
+      });
+    }),
+  );
+}
+
+function withGoalOptions(command: Command): Command {
+  return withParams(
+    command
+      .option("--job <job>", "Select this job, by id or name, and those that it depends on")
+      .option("--recorded-code", "Ignore local edits to the scripts of recorded jobs")
+      .option("--file <file>", "Select the jobs of a pipeline file, as it defines them now"),
+  );
+}
+
+function jsonOf(job: JobSummary): JobSummary {
+  return { ...job, path: showPath(job.path) };
+}
+
+/** Formats one row per reason, or nothing if there are no jobs. */
+function reasonTable(jobs: readonly JobSummary[]): string {
+  const rows = jobs.flatMap(({ id, name, path, reasons }) =>
+    reasons.map(({ message }, i) =>
+      i === 0 ? [String(id ?? "-"), name ?? "-", showPath(path), message] : ["", "", "", message],
+    ),
+  );
+  return rows.length === 0 ? "" : table(["LINEAGE", "NAME", "OUTPUT", "REASON"], rows);
+}

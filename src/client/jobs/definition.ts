@@ -1,0 +1,69 @@
+/** Compares a job's definition with a recorded version. */
+import { isDeepStrictEqual } from "node:util";
+import { changedCode } from "../../rpc/protocol/job-code.ts";
+import type { Job, LineageInfo } from "../../rpc/protocol/namespace.ts";
+import type { LineageDefinition } from "../admin/lineages.ts";
+import { plainPath } from "./producers.ts";
+
+export type JobDefinition = Pick<LineageDefinition, "name" | "inputs" | "outputs" | "job">;
+
+/** Why a job is stale. Its strings are Unicode text, for display. */
+export interface StaleReason {
+  readonly kind: "new" | "input" | "code" | "parameter" | "output" | "upstream";
+  readonly message: string;
+  /** The file that changed. */
+  readonly path?: string | undefined;
+  /** The id of the stale upstream job. */
+  readonly job?: number | undefined;
+}
+
+/** Returns the path of an input or output, with a final slash if it is a directory. */
+export function declaredPath({ path, kind }: { path: string; kind?: string | undefined }): string {
+  return kind === "directory" ? path.replace(/\/?$/, "/") : path;
+}
+
+export function definitionOf({ name, inputs, outputs, job }: LineageInfo): JobDefinition {
+  return { name, inputs: inputs.map(({ path }) => path), outputs: outputs.map(declaredPath), job };
+}
+
+/** Lists the changes to a job's code and parameters. Omits values, which may be secrets. */
+export function definitionChanges(record: LineageInfo, wanted: JobDefinition): StaleReason[] {
+  const before = parametersOf(definitionOf(record));
+  const after = parametersOf({ ...wanted, name: wanted.name ?? record.name });
+  const parameters = Object.keys({ ...before, ...after })
+    .filter((key) => !isDeepStrictEqual(before[key], after[key]))
+    .map((key): StaleReason => ({ kind: "parameter", message: `changed ${key}` }));
+  const code = changedCode(record.job.code, wanted.job.code).map(
+    (path): StaleReason => ({ kind: "code", message: `changed code "${path}"`, path }),
+  );
+  return [...code, ...parameters];
+}
+
+/** Returns everything that defines a job except its code, with defaults filled in. */
+function parametersOf({ name, inputs, outputs, job }: JobDefinition): Record<string, unknown> {
+  const { argv, shell = false, environment, labels = {}, mount, code, ...rest } = job;
+  const { deterministic = true, checkpoint = "eager", ...limits } = rest;
+  const usesDirectory = mount !== undefined || (code?.files.length ?? 0) > 0;
+  return {
+    name,
+    command: [shell, ...argv],
+    "list of inputs": inputs.map(plainPath),
+    "list of outputs": outputs.map((path) => [plainPath(path), path.endsWith("/")]),
+    "working directory": usesDirectory ? code?.directory : undefined,
+    "mount point": mountOf(mount),
+    ...prefixed("variable", environment),
+    ...prefixed("label", labels),
+    ...prefixed("setting", { ...limits, deterministic, checkpoint }),
+  };
+}
+
+/** Leaves out a traced job's placeholders, which are refreshed for each version. */
+function mountOf(mount: Job["mount"]): unknown {
+  return mount && [mount.point, mount.directories, mount.trace?.listed, mount.trace?.made];
+}
+
+function prefixed(prefix: string, values: Readonly<Record<string, unknown>>) {
+  return Object.fromEntries(
+    Object.entries(values).map(([key, value]) => [`${prefix} ${key}`, value]),
+  );
+}

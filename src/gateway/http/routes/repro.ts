@@ -1,0 +1,95 @@
+/** Routes that report stale jobs and bring them up to date. */
+import type { WeirClient } from "../../../client/client.ts";
+import type { JobSummary, ReproStep } from "../../../client/jobs/jobs.ts";
+import type { SurveyOptions } from "../../../client/jobs/survey.ts";
+import { undefinedOn } from "../../../lib/errors.ts";
+import type { Api } from "../api.ts";
+import { codeBodyLimit, describeCode, withEdits } from "../job-code.ts";
+import { fromApiPath, toApiPath } from "../paths.ts";
+import { waitQuery } from "../schemas/lineage.ts";
+import * as schemas from "../schemas/repro.ts";
+import { describeIn } from "./describe.ts";
+
+const describe = describeIn("lineage");
+
+export function reproRoutes(api: Api): void {
+  api.get(
+    "/lineage/status",
+    describe("getJobStatus", "Show which jobs are stale, and why", {
+      querystring: schemas.statusQuery,
+      response: { 200: schemas.lineageStatus },
+    }),
+    ({ client, query }) => statusOf(client, { ...query, code: [] }),
+  );
+
+  api.post(
+    "/lineage/status",
+    {
+      bodyLimit: codeBodyLimit,
+      ...describe("checkJobStatus", "Show which jobs are stale, given edited code files", {
+        body: schemas.reproRequest,
+        response: { 200: schemas.lineageStatus },
+      }),
+    },
+    ({ client, body }) => statusOf(client, body),
+  );
+
+  api.post(
+    "/lineage/repro",
+    {
+      bodyLimit: codeBodyLimit,
+      ...describe("reproduce", "Run the stale jobs in dependency order", {
+        querystring: waitQuery,
+        body: schemas.reproRequest,
+        response: { 200: schemas.reproResult },
+      }),
+    },
+    async ({ client, query, body }, reply) => {
+      const options = await optionsOf(client, body);
+      const soFar: ReproStep[] = [];
+      const waiting = new AbortController();
+      let timer: NodeJS.Timeout | undefined;
+      reply.raw.once("close", () => waiting.abort());
+      const all = await client.jobs
+        .repro({
+          ...options,
+          signal: waiting.signal,
+          // If checking the jobs counted too, repeated requests might never get to run one.
+          onRun: () => void (timer ??= setTimeout(() => waiting.abort(), query.waitMs)),
+          onStep: (step) => void soFar.push(step),
+        })
+        .catch(undefinedOn("Cancelled"))
+        .finally(() => clearTimeout(timer));
+      return { finished: all !== undefined, steps: (all ?? soFar).map(summaryOf) };
+    },
+  );
+}
+
+async function optionsOf(
+  client: WeirClient,
+  { path, job, code }: schemas.ReproRequest,
+): Promise<SurveyOptions> {
+  return {
+    path: path && fromApiPath(path),
+    job: job === undefined ? undefined : await client.jobs.resolve(job),
+    currentCode: withEdits(code),
+  };
+}
+
+async function statusOf(
+  client: WeirClient,
+  request: schemas.ReproRequest,
+): Promise<schemas.LineageStatus> {
+  const jobs = await client.jobs.status(await optionsOf(client, request));
+  return {
+    jobs: jobs.map((job) => ({
+      ...summaryOf(job),
+      ...describeCode(job.code),
+      parents: [...job.parents],
+    })),
+  };
+}
+
+function summaryOf<T extends JobSummary>({ id, path, reasons, ...rest }: T) {
+  return { ...rest, id: id!, path: toApiPath(path), reasons: [...reasons] };
+}

@@ -28,6 +28,10 @@ import type { RecoveryWait } from "./read/layouts.ts";
 import { atMountPoint } from "./admin/lineages.ts";
 import type { FileHandle, RenameOptions } from "./file-system.ts";
 import type { MountChanges, MountOptions, UnionOptions } from "./admin/mount-options.ts";
+import { withCurrentCode, withLocalCode } from "./code/snapshot.ts";
+import type { JobDefinition } from "./jobs/definition.ts";
+import type { JobFreshness, ReproStep } from "./jobs/jobs.ts";
+import type { SurveyOptions } from "./jobs/survey.ts";
 import { fromText, toText } from "./path-names.ts";
 
 export { type ErrorCode, type Outcome, WeirError } from "../lib/errors.ts";
@@ -49,7 +53,7 @@ export type {
   MountOptions,
   UnionOptions,
 } from "./admin/mount-options.ts";
-export type { Problem, RecoveryWait };
+export type { JobFreshness, Problem, RecoveryWait, ReproStep };
 
 export interface ConnectOptions {
   /** Path of the configuration file. Default: searched for as described at `connect`. */
@@ -117,6 +121,31 @@ export interface JobOptions {
   readonly cpuMillis?: number | undefined;
   /** Memory limit for all of the job's processes, in bytes. Default: no limit of its own. */
   readonly memoryBytes?: number | undefined;
+}
+
+export interface LineageOptions {
+  /** Unique among the caller's jobs, and accepted in place of a lineage id. Default: none. */
+  readonly name?: string | undefined;
+  /** Files, directories and globs. */
+  readonly inputs: readonly string[];
+  /** Files, and directories, which end in "/". */
+  readonly outputs: readonly string[];
+  readonly job: JobOptions;
+  /**
+   * Local files and directories to snapshot. If given, even as an empty list, the job also records
+   * the scripts in `argv`, the working directory and the Python environment, as `weir run` does.
+   */
+  readonly code?: readonly string[] | undefined;
+}
+
+/** Selects jobs together with their upstream jobs. Default: all jobs. */
+export interface JobSelection {
+  /** A file or directory that the jobs produce, or that contains their outputs. */
+  readonly path?: string | undefined;
+  /** A lineage id or job name. */
+  readonly job?: number | string | undefined;
+  /** Ignore local edits to the jobs' scripts. Default: false. */
+  readonly recordedCode?: boolean | undefined;
 }
 
 /**
@@ -426,32 +455,61 @@ export class Weir {
    * await weir.runLineage(id);
    * ```
    */
-  recordLineage(lineage: {
-    inputs: readonly string[];
-    outputs: readonly string[];
-    job: JobOptions;
-  }): Promise<number> {
-    const { environment, timeoutMs, captureStdout, mountPoint, ...job } = lineage.job;
-    return this.#client.lineages.record({
-      inputs: lineage.inputs.map(fromText),
-      outputs: lineage.outputs.map(fromText),
-      job: {
-        ...job,
-        ...atMountPoint(mountPoint),
-        environment: environment ?? {},
-        timeoutMs: timeoutMs ?? 3_600_000,
-        captureStdout: captureStdout ?? false,
-      },
-    });
+  async recordLineage(lineage: LineageOptions): Promise<number> {
+    return this.#client.lineages.record(await definitionOf(lineage));
   }
 
   /**
-   * Runs the job with this lineage id, after any jobs it needs. Waits up to 24 hours for the
+   * Like `recordLineage`, but if the caller has a job with this name or these outputs, records a
+   * new version of it, or does nothing if it is up to date. Returns the id to run.
+   * @throws WeirError as `recordLineage`
+   */
+  async submitLineage(
+    lineage: LineageOptions,
+  ): Promise<{ id: number; action: "recorded" | "updated" | "unchanged" }> {
+    const { id, action } = await this.#client.jobs.submit(await definitionOf(lineage));
+    return { id, action };
+  }
+
+  /**
+   * Reports which jobs are stale and why, in dependency order.
+   * @throws WeirError `NotFound` if no job matches the selection
+   */
+  async lineageStatus(selection: JobSelection = {}): Promise<JobFreshness[]> {
+    return decodePaths(await this.#client.jobs.status(await this.#select(selection)));
+  }
+
+  /**
+   * Runs the stale jobs, stopping where an output comes out unchanged. Returns a step for each job.
+   * @throws WeirError `NotFound`, `JobFailed`
+   */
+  async repro(selection: JobSelection = {}): Promise<ReproStep[]> {
+    return decodePaths(await this.#client.jobs.repro(await this.#select(selection)));
+  }
+
+  async #select({ path, job, recordedCode }: JobSelection): Promise<SurveyOptions> {
+    return {
+      path: path === undefined ? undefined : fromText(path),
+      job: job === undefined ? undefined : await this.#client.jobs.resolve(job),
+      currentCode: recordedCode === true ? undefined : withCurrentCode,
+    };
+  }
+
+  /**
+   * Replaces a job's lost outputs with the result of a rerun that differed from them.
+   * @throws WeirError `NotFound`; `InvalidArgument` if no rerun has differed
+   */
+  async acceptLineage(lineage: number | string): Promise<void> {
+    await this.#client.lineages.accept(await this.#client.jobs.resolve(lineage));
+  }
+
+  /**
+   * Runs the job with this id or name, after any jobs it needs. Waits up to 24 hours for the
    * outputs and returns the updated record.
    * @throws WeirError `NotFound`, `JobFailed`
    */
-  runLineage(lineage: number): Promise<LineageInfo> {
-    return this.#client.lineages.run(lineage as LineageInfo["id"]).then(decodeLineage);
+  async runLineage(lineage: number | string): Promise<LineageInfo> {
+    return this.#client.lineages.run(await this.#client.jobs.resolve(lineage)).then(decodeLineage);
   }
 
   /** Yields the recorded jobs that have all of `labels` (default: every job), ordered by id. */
@@ -463,9 +521,9 @@ export class Weir {
     for await (const lineage of this.#client.lineages.all(labels)) yield decodeLineage(lineage);
   }
 
-  /** Returns the job with this lineage id and its attempts. @throws WeirError `NotFound` */
-  lineage(lineage: number): Promise<LineageInfo> {
-    return this.#client.lineages.get(lineage as LineageInfo["id"]).then(decodeLineage);
+  /** Returns the job with this id or name and its attempts. @throws WeirError `NotFound` */
+  async lineage(lineage: number | string): Promise<LineageInfo> {
+    return this.#client.lineages.get(await this.#client.jobs.resolve(lineage)).then(decodeLineage);
   }
 
   /** Returns the jobs upstream and downstream of a file, in dependency order. */
@@ -487,11 +545,11 @@ export class Weir {
    * @throws WeirError `NotFound`; `NotEmpty` without `cascade` if a file still needs the job;
    *   `NotPermitted`
    */
-  deleteLineage(
-    lineage: number,
+  async deleteLineage(
+    lineage: number | string,
     options: { readonly cascade?: boolean } = {},
   ): Promise<readonly number[]> {
-    return this.#client.lineages.delete(lineage as LineageInfo["id"], options);
+    return this.#client.lineages.delete(await this.#client.jobs.resolve(lineage), options);
   }
 
   /**
@@ -500,8 +558,8 @@ export class Weir {
    * @throws WeirError `NotFound`; `InvalidArgument` if a traced job must be recorded again;
    *   `NotPermitted`, `Busy`
    */
-  invalidateLineage(lineage: number): Promise<readonly number[]> {
-    return this.#client.lineages.invalidate(lineage as LineageInfo["id"]);
+  async invalidateLineage(lineage: number | string): Promise<readonly number[]> {
+    return this.#client.lineages.invalidate(await this.#client.jobs.resolve(lineage));
   }
 
   /**
@@ -528,6 +586,32 @@ export class Weir {
   close(): Promise<void> {
     return this.#client.inodes.flushAll().finally(() => this.#client.close());
   }
+}
+
+async function definitionOf({
+  name,
+  inputs,
+  outputs,
+  job: options,
+  code,
+}: LineageOptions): Promise<JobDefinition> {
+  const {
+    environment = {},
+    timeoutMs = 3_600_000,
+    captureStdout = false,
+    mountPoint,
+    ...rest
+  } = options;
+  const job = { ...rest, ...atMountPoint(mountPoint), environment, timeoutMs, captureStdout };
+  return {
+    name,
+    inputs: inputs.map(fromText),
+    outputs: outputs.map(fromText),
+    job:
+      code === undefined
+        ? job
+        : await withLocalCode(job, { cwd: process.cwd(), code, env: process.env }),
+  };
 }
 
 /** Converts the paths in a response from latin1 strings of bytes to text. */

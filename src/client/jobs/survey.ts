@@ -51,6 +51,7 @@ export async function survey(
 ): Promise<SurveyedJob[]> {
   const catalog = await catalogOf(context, options.definitions ?? []);
   const found = new Set(await goalsOf(context, catalog, options));
+  const confirmed = new Map<SurveyedJob, ReadonlySet<SurveyedJob>>();
   const inspect = async (job: SurveyedJob) => {
     const { record, wanted } = job;
     if (record && job.own && options.currentCode && !catalog.defined.has(job)) {
@@ -61,6 +62,7 @@ export async function survey(
     // producers of missing files.
     const actual = producers.flatMap((id) => catalog.byId.get(id) ?? []);
     const parents = new Set([...actual, ...catalog.producers.of(wanted.inputs)]);
+    confirmed.set(job, new Set(actual));
     parents.delete(job);
     job.reasons = reasons;
     job.parents = [...parents];
@@ -71,19 +73,34 @@ export async function survey(
     level = [...parents].filter((job) => !found.has(job));
     for (const job of level) found.add(job);
   }
+  return sorted(found, confirmed);
+}
+
+/**
+ * Returns the jobs in dependency order. Declared paths form a cycle if a job writes into a
+ * directory that its parent reads. Cycles lose their unconfirmed edges, and then those to newer jobs.
+ */
+function sorted(
+  found: ReadonlySet<SurveyedJob>,
+  confirmed: ReadonlyMap<SurveyedJob, ReadonlySet<SurveyedJob>>,
+): SurveyedJob[] {
   const idOf = (job: SurveyedJob) => job.record?.id ?? Number.MAX_SAFE_INTEGER;
-  const oldestFirst = [...found].sort((a, b) => idOf(a) - idOf(b));
-  const { ordered, blocked } = inDependencyOrder(
-    new Map(oldestFirst.map((job) => [job, job.parents])),
-  );
-  // Paths can form a cycle, as when a job writes into a directory that its parent reads. Such jobs
-  // keep the order in which they were recorded.
-  const earlier = new Set(ordered);
-  for (const job of blocked) {
-    job.parents = job.parents.filter((parent) => earlier.has(parent));
-    earlier.add(job);
-  }
-  return [...earlier];
+  const jobs = [...found].sort((a, b) => idOf(a) - idOf(b));
+  const order = () => inDependencyOrder(new Map(jobs.map((job) => [job, job.parents])));
+  const breakCycles = (keeps: (job: SurveyedJob, parent: SurveyedJob) => boolean) => {
+    for (const job of order().blocked) {
+      job.parents = job.parents.filter((parent) => keeps(job, parent) || !dependsOn(parent, job));
+    }
+  };
+  breakCycles((job, parent) => confirmed.get(job)!.has(parent));
+  breakCycles((job, parent) => idOf(parent) < idOf(job));
+  return order().ordered;
+}
+
+function dependsOn(job: SurveyedJob, other: SurveyedJob): boolean {
+  const upstream = new Set(job.parents);
+  for (const each of upstream) for (const parent of each.parents) upstream.add(parent);
+  return upstream.has(other);
 }
 
 interface Catalog {

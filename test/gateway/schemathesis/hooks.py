@@ -53,7 +53,7 @@ def known_ids(route):
         return PROCESSES
     if "/lineage/jobs/" in route:
         job = {**JOB, "outputs": [f"/output-{next(serial)}"]}
-        return [call("POST", "/lineage/jobs", json=job).json()["id"]]
+        return [str(call("POST", "/lineage/jobs", json=job).json()["id"])]
     if "/data-jobs/" in route:
         return [job["id"] for job in call("GET", "/data-jobs").json()["jobs"]]
     return [1, 2]

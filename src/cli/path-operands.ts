@@ -59,7 +59,9 @@ export async function translateOperands(context: CliContext, command: Command): 
       // Leave an empty operand alone. It usually comes from an unset shell variable, and
       // translating it would yield the working directory.
       else if (text !== "" && mounts.some(isWeirMount)) {
-        set(await attempt(["use", text], () => translate(operand)));
+        const path = await attempt(["use", text], () => translate(operand));
+        // A final slash declares a job's output to be a directory.
+        set("out" in command.opts() && text.endsWith("/") ? path.replace(/\/?$/, "/") : path);
       }
     }
   } finally {

@@ -2,22 +2,21 @@
 import { chmod, chown, type FileHandle, lchown, lstat, mkdir, open, readdir } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { WeirError } from "../lib/errors.ts";
+import { defaultJobPath } from "../rpc/protocol/job-validation.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
+import { withCopiedPaths, workingDirectoryOf } from "./code-tree.ts";
 import type { JobStart } from "./confinement.ts";
 import { hostPath, mountTreeOf, seenPath } from "./mount-tree.ts";
 import { commandOf, fileVariables } from "./placeholders.ts";
 import { removeTrees } from "./remove-trees.ts";
 import type { JobUser, JobAttempt, JobFile, JobOutcome } from "./runner.ts";
 
-/** PATH of jobs that do not set their own. */
-const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-
 /**
  * Builds a job's command, directory and environment, without resolving the program's path.
  * @throws WeirError `InvalidArgument` for a missing program name or an unmatched placeholder
  */
 export function startOf(attempt: JobAttempt): JobStart & { readonly searchPath: string } {
-  const { job } = attempt;
+  const job = withCopiedPaths(attempt);
   const mount = mountTreeOf(attempt);
   const files = {
     in: attempt.inputs.map(({ path, glob }) => join(seenPath(path, mount), glob?.pattern ?? "")),
@@ -29,16 +28,13 @@ export function startOf(attempt: JobAttempt): JobStart & { readonly searchPath: 
   };
   // Fixed defaults make results reproducible on any machine. The job can override them.
   const environment = {
-    PATH: defaultPath,
+    PATH: defaultJobPath,
     ...{ HOME: attempt.directory, TMPDIR: attempt.directory, LANG: "C.UTF-8", TZ: "UTC" },
     ...job.environment,
   };
   return {
     command: commandOf(job, files),
-    directory:
-      job.directory === undefined
-        ? attempt.directory
-        : join(mount?.point ?? attempt.directory, job.directory),
+    directory: workingDirectoryOf(attempt),
     mount,
     ...{ environment, variables: fileVariables(files), searchPath: environment.PATH },
   };

@@ -18,6 +18,8 @@ export interface JobView {
   readonly paths: readonly string[];
   /** Files and directories that appear empty even if they are below `paths`. */
   readonly hidden?: readonly string[];
+  /** Python environments, mounted read-only if the job's user owns them and can reach them. */
+  readonly environments?: readonly string[];
   readonly network: boolean;
 }
 
@@ -84,9 +86,9 @@ export function requirePermittedProgram(
 }
 
 /** Returns whether sandboxed jobs can see a host path. Does not resolve symbolic links. */
-export function isInView(path: string, { paths, hidden = [] }: JobView): boolean {
+export function isInView(path: string, { paths, environments = [], hidden = [] }: JobView): boolean {
   const contains = (directory: string) => pathBelow(directory, path) !== undefined;
-  return paths.some(contains) && !hidden.some(contains);
+  return [...paths, ...environments].some(contains) && !hidden.some(contains);
 }
 
 /** Returns whether an absolute path matches one of the patterns. */
@@ -123,7 +125,7 @@ export function confined(
     command:
       user === undefined || view === undefined
         ? withMount(run, mount, isUnprivileged)
-        : inView(run, { root, mount }, view),
+        : inView(run, { root, mount, user }, view),
     directory: "/",
     environment: { ...variables, PATH: systemPath, [exportsName]: exportsOf(own) },
   };
@@ -156,12 +158,13 @@ function withMount(
 
 function inView(
   command: readonly string[],
-  { root, mount }: { readonly root: string; readonly mount: MountTree | undefined },
+  { root, mount, user }: { root: string; mount: MountTree | undefined; user: JobUser },
   view: JobView,
 ): ProcessStart["command"] {
   const paths = view.network ? [...view.paths, resolverPath] : view.paths;
   const shown = [mount?.tree ?? "", mount?.point ?? "", ...paths, "--", ...(view.hidden ?? [])];
-  const narrowed = ["/bin/sh", "-c", narrowView, root, ...shown, "--", ...command];
+  const owned = [String(user.uid), asUser([], user).join(" "), ...(view.environments ?? [])];
+  const narrowed = ["/bin/sh", "-c", narrowView, root, ...shown, "--", ...owned, "--", ...command];
   return inNamespaces(narrowed, view);
 }
 
@@ -200,9 +203,12 @@ const joinGroup = 'echo 0 > "$0/cgroup.procs" && exec "$@"';
 
 /**
  * Builds the chroot, as root in new mount and PID namespaces. Arguments: the attempt's directory
- * (`$0`), a tree and its mount point (or empty strings), visible paths, `--`, hidden paths, `--`
- * and the command. The shell remains as PID 1, because a job with that PID would ignore unhandled
- * signals.
+ * (`$0`), a tree and its mount point (or empty strings), visible paths, `--`, hidden paths, `--`,
+ * the job's uid, a command prefix that switches to it, Python environments, `--` and the command.
+ * The shell remains as PID 1, because a job with that PID would ignore unhandled signals.
+ *
+ * An environment is checked and mounted as ".", because its owner could replace its path with a
+ * link at any moment. It is mounted last, so that root never follows a link inside it.
  */
 const narrowView = `
 set -e
@@ -231,7 +237,8 @@ while [ "$1" != -- ]; do
   fi
   shift
 done
-shift
+uid=$2 as_user=$3
+shift 3
 mkdir -p "$new/proc" "$new/dev/shm" "$new$0"
 chmod 1777 "$new/dev/shm"
 mount -t proc -o hidepid=2 weir "$new/proc"
@@ -241,6 +248,19 @@ if [ -n "$tree" ]; then
   mkdir -p "$new$point"
   mount --bind "$tree" "$new$point"
 fi
+while [ "$1" != -- ]; do
+  if cd -P "$1" && [ "$PWD" = "$1" ] && [ "$(stat -c %u .)" = "$uid" ] &&
+    $as_user test "$1" -ef . && ls -d pyvenv.cfg conda-meta lib/python3*/os.py 2>/dev/null | grep -q .
+  then
+    mkdir -p "$new$1"
+    mount --no-canonicalize -o bind,ro . "$new$1"
+  else
+    echo "weir: $1 is not a Python environment of user $uid, or its path has a symbolic link" >&2
+    exit 1
+  fi
+  shift
+done
+shift
 [ -e "$new/tmp" ] || ln -s "$0/work" "$new/tmp"
 trap - EXIT
 chroot "$new" "$@" || exit $?

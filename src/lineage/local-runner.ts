@@ -18,11 +18,13 @@ import {
   throwIfCancelled,
   startOf,
 } from "./attempt-steps.ts";
+import { codePathsOf } from "./code-tree.ts";
 import { confined, type Confinement, inGroup, requirePermittedProgram } from "./confinement.ts";
 import { findProgram } from "./find-program.ts";
 import { locateHidden } from "./hidden-paths.ts";
 import { hasLimits, type JobGroup, type JobGroups } from "./job-groups.ts";
 import { type ProcessStart, runProcess } from "./job-process.ts";
+import { environmentsOf } from "./python-environment.ts";
 import type { JobAttempt, JobOutcome, JobRunner } from "./runner.ts";
 import { rerunOptions } from "./trace/strace-log.ts";
 import { findStrace } from "./trace/traced-run.ts";
@@ -86,17 +88,21 @@ export class LocalRunner implements JobRunner {
     return conclude(attempt, outcome);
   }
 
-  async #confinementOf({ user = this.#confinement.user }: JobAttempt): Promise<Confinement> {
+  async #confinementOf(attempt: JobAttempt): Promise<Confinement> {
+    const { user = this.#confinement.user } = attempt;
     const { programs, view } = this.#confinement;
     const isUnprivileged = process.getuid?.() !== 0;
-    return { programs, user, isUnprivileged, view: user && view && (await locateHidden(view)) };
+    if (user === undefined || view === undefined) return { programs, user, isUnprivileged };
+    const environments = await environmentsOf(attempt, user, view);
+    return { programs, user, isUnprivileged, view: { ...(await locateHidden(view)), environments } };
   }
 
   /** Prepares the job's files and returns its sandboxed command. */
   async #startOf(attempt: JobAttempt, confinement: Confinement): Promise<ProcessStart> {
     const start = startOf(attempt);
     const [program, ...args] = start.command;
-    const search = { ...start, view: confinement.view, inputs: attempt.inputs };
+    const inputs = [...attempt.inputs, ...codePathsOf(attempt).map((path) => ({ path }))];
+    const search = { ...start, view: confinement.view, inputs };
     const found = await findProgram(program, search);
     requirePermittedProgram(found, confinement, attempt.job.environment);
     await prepareDirectory(attempt, start.directory, confinement.user);

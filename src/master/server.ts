@@ -40,6 +40,7 @@ import { serveNatsLogins } from "./handlers/nats.ts";
 import { serveProblems } from "./handlers/problems.ts";
 import { serveWriteback } from "./handlers/writeback.ts";
 import { serveJobFiles } from "./handlers/job-files.ts";
+import { serveJobCode } from "./handlers/job-code.ts";
 import { serveLineage } from "./handlers/lineage.ts";
 import { serveNamespace } from "./handlers/namespace.ts";
 import { servePrefetch } from "./handlers/prefetch.ts";
@@ -342,6 +343,7 @@ async function start(
   serveSync(server, parts);
   serveWorkers(server, parts);
   serveJobFiles(server, parts);
+  serveJobCode(server, parts);
   serveLineage(server, parts);
   serveCluster(server, parts);
   serveNatsLogins(server, parts);

@@ -2,7 +2,7 @@
  * A job recorded with `weir run --trace` may list directories. This module collects their current
  * entries, so that the job sees the same names when it runs again on new inputs.
  */
-import { dirname, join } from "node:path";
+import { dirname, join, relative } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { LineageInfo } from "../../rpc/protocol/namespace.ts";
@@ -23,16 +23,17 @@ const maxPlaceholders = 5000;
  */
 export async function placeholdersOf(
   paths: Paths,
-  { id, job: { mount }, inputs, outputs, owner: { isAdmin, ...owner } }: LineageInfo,
+  { id, job: { mount, code }, inputs, outputs, owner: { isAdmin, ...owner } }: LineageInfo,
 ): Promise<string[] | undefined> {
   if (mount?.trace === undefined) return undefined;
   const { listed, made } = mount.trace;
   const refusal = (reason: string) =>
     new WeirError(
       "InvalidArgument",
-      `Cannot invalidate lineage ${id}: ${reason}; record it again with weir run --trace`,
+      `Cannot invalidate lineage ${id}: ${reason}; remove its outputs and record it again with weir run --trace`,
     );
   const own = new Set([...made, ...[...inputs, ...outputs].map(({ path }) => toText(path))]);
+  for (const { path } of code?.files ?? []) own.add(`/${relative(mount.point, path)}`);
   const unseen = new Set(inputs.map(({ path }) => toText(path)));
   const placeholders: string[] = [];
   // List the directories with the permissions of the job's owner. The owner can read the result,

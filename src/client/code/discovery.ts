@@ -10,7 +10,7 @@ const installedPath =
   /^\/(usr(?!\/src\/)|s?bin|lib\w*|etc|nix|snap)\/|\/(node_modules|site-packages|shims)\//;
 
 /** Returns whether a file belongs to the system or to a Python environment. */
-export async function isInstalled(path: string): Promise<boolean> {
+async function isInstalled(path: string): Promise<boolean> {
   if (installedPath.test(path)) return true;
   return dirname(path).endsWith("/bin") && isEnvironment(dirname(dirname(path)));
 }
@@ -32,10 +32,10 @@ export async function namedFiles(job: Job, startsIn: string): Promise<string[]> 
   }
   const command = job.argv.join(" ");
   const roots = [startsIn, ...pythonPath(job, startsIn)];
-  for (const [, name] of command.matchAll(/python[\d.]* (?:-\w+ )*-m ?([\w.]+)/g)) {
+  for (const [, name] of command.matchAll(/python[\d.]*'? (?:-\w+ )*-m ?([\w.]+)/g)) {
     found.push(...(await pythonModule(`${name}.__main__`, roots)));
   }
-  const inline = /python[\d.]* (?:-\w+ )*-c ["']?(.*)/s.exec(command)?.[1] ?? "";
+  const inline = /python[\d.]*'? (?:-\w+ )*-c ["']?(.*)/s.exec(command)?.[1] ?? "";
   return [...found, ...(await pythonImports(inline, startsIn, roots))];
 }
 

@@ -1,7 +1,7 @@
 /** Takes snapshots of a job's code on this machine. */
 import { createHash } from "node:crypto";
 import { readFile, stat } from "node:fs/promises";
-import { join, resolve } from "node:path";
+import { resolve } from "node:path";
 import { deflateSync } from "node:zlib";
 import { WeirError } from "../../lib/errors.ts";
 import {
@@ -11,10 +11,10 @@ import {
   type JobCode,
   validateCode,
 } from "../../rpc/protocol/job-code.ts";
-import { defaultJobPath } from "../../rpc/protocol/job-validation.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
-import { importRoots, isInstalled, namedFiles } from "./discovery.ts";
+import { importRoots, namedFiles } from "./discovery.ts";
 import { importedFiles } from "./imports.ts";
+import { withInterpreter } from "./interpreter.ts";
 import { filesBelow, kindAt } from "./local-files.ts";
 
 export interface LocalCodeOptions {
@@ -43,9 +43,7 @@ export async function withLocalCode(job: Job, options: LocalCodeOptions): Promis
   for (const path of declared) {
     if ((await kindAt(path)) === undefined) throw refusal(`"${path}" is not a file or directory`);
   }
-  const environment = { ...pythonVariables(env), ...job.environment };
-  const argv = await withInstalledPaths(job, cwd);
-  return snapshot({ ...job, argv, environment }, { directory: resolve(cwd), declared, files: [] });
+  return snapshot(await withInterpreter(job, cwd, env), { directory: resolve(cwd), declared, files: [] });
 }
 
 /**
@@ -57,22 +55,6 @@ export async function withLocalCode(job: Job, options: LocalCodeOptions): Promis
  */
 export async function withCurrentCode(job: Job): Promise<Job> {
   return job.code === undefined || job.code.files.length === 0 ? job : snapshot(job, job.code);
-}
-
-/** Makes a program such as `.venv/bin/python` absolute, because the snapshot does not contain it. */
-async function withInstalledPaths({ argv, shell }: Job, cwd: string): Promise<readonly string[]> {
-  const [first = "", ...rest] = argv;
-  const program = shell === true ? first.split(" ")[0]! : first;
-  const path = resolve(cwd, program);
-  if (!/^[^/].*\//.test(program) || !(await isInstalled(path))) return argv;
-  const word = shell === true ? `'${path.replaceAll("'", "'\\''")}'` : path;
-  return [word + first.slice(program.length), ...rest];
-}
-
-function pythonVariables(env: NonNullable<LocalCodeOptions["env"]>): Record<string, string> {
-  const name = ["VIRTUAL_ENV", "CONDA_PREFIX"].find((each) => env[each]?.startsWith("/"));
-  if (name === undefined) return {};
-  return { [name]: resolve(env[name]!), PATH: `${join(env[name]!, "bin")}:${defaultJobPath}` };
 }
 
 async function snapshot(job: Job, base: JobCode): Promise<Job> {

@@ -31,6 +31,8 @@ export interface Rerun {
   /** Host paths: the strace log, and the job's first working directory. */
   readonly log: string;
   readonly startsIn: string;
+  /** As for `eventsOf`. */
+  readonly aliases: ReadonlyMap<string, string>;
   readonly inputs: ReadonlySet<string>;
   /** All files and directories that the job started with. */
   readonly staged: ReadonlySet<string>;
@@ -44,7 +46,7 @@ export interface Rerun {
 /** Returns the error for a job whose file accesses differ from the recorded ones. */
 export function differsFromRecord(action: string): WeirError {
   const hint =
-    "record it again with weir run --trace, and use --in for files that it checks but never reads";
+    "remove its outputs and record it again with weir run --trace, and use --in for files that it checks but never reads";
   return new WeirError("JobFailed", `Cannot use the outputs of the job: it ${action}; ${hint}`);
 }
 
@@ -78,6 +80,7 @@ async function* eventsOnMount({
   mount: { point },
   log,
   startsIn,
+  aliases,
 }: Rerun): AsyncGenerator<{ kind: FileEvent["kind"]; path: string }> {
   // The log has paths with symlinks resolved. Resolve only the parent of the mount point, because
   // the mount itself may be dead or missing on this machine.
@@ -87,7 +90,7 @@ async function* eventsOnMount({
   );
   const lines = await linesOf(log);
   let count = 0;
-  for (const event of eventsOf(lines, Buffer.from(startsIn).toString("latin1"))) {
+  for (const event of eventsOf(lines, Buffer.from(startsIn).toString("latin1"), aliases)) {
     if (++count % eventsPerYield === 0) await setImmediate();
     for (const bytes of "from" in event ? [event.from, event.path] : [event.path]) {
       const text = Buffer.from(bytes, "latin1").toString();

@@ -61,8 +61,11 @@ interface Call {
   readonly result: string;
 }
 
-/** Yields a log's events in order. `startsIn` is the first process's working directory. */
-export function* eventsOf(lines: readonly string[], startsIn: string): Generator<FileEvent> {
+/**
+ * Yields a log's events in order. `startsIn` is the first process's working directory. `aliases`
+ * maps known symbolic links to their targets.
+ */
+export function* eventsOf(lines: readonly string[], startsIn: string, aliases: ReadonlyMap<string, string> = new Map()): Generator<FileEvent> {
   const calls = lines.flatMap(callOf);
   // Index all forks first. A child inherits its parent's working directory, but its calls may be
   // logged before the parent's fork returns.
@@ -81,9 +84,15 @@ export function* eventsOf(lines: readonly string[], startsIn: string): Generator
     }
     return directories.get(pid)!;
   };
+  const followed = (path: string) => {
+    for (const [link, target] of aliases) {
+      if (`${path}/`.startsWith(`${link}/`)) return target + path.slice(link.length);
+    }
+    return path;
+  };
   for (const { pid, kind, args, result } of calls) {
     const directory = directoryOf(pid);
-    const [path = "", second = ""] = pathsIn(kind === "open" ? result : args, directory.path);
+    const [path = "", second = ""] = pathsIn(kind === "open" ? result : args, directory.path).map(followed);
     if (kind === "enter") directory.path = path;
     if (kind === "fork") directoryOf(result);
     else if (kind === "open") yield { kind: kindOfOpen(args), path };

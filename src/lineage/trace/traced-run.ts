@@ -9,6 +9,7 @@ import { join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
 import { programOf, throwIfCancelled, startOf } from "../attempt-steps.ts";
+import { mountAliases, stageCode } from "../code-tree.ts";
 import { findProgram } from "../find-program.ts";
 import { runProcess } from "../job-process.ts";
 import { removeTrees } from "../remove-trees.ts";
@@ -31,10 +32,12 @@ export async function traceJob(
   try {
     const attempt = { job, inputs: [], outputs: [], root, directory: join(root, "work"), signal };
     await mkdir(attempt.directory);
+    await stageCode(attempt, job.code?.files ?? [], new Date());
     const start = startOf(attempt);
     // Convert both paths to the form used in the strace log: latin1, with symlinks resolved.
     const startsIn = await realpath(start.directory, "latin1");
     const point = await realpath(job.mount.point, "latin1");
+    const aliases = await mountAliases(attempt, point);
     const log = join(root, "log");
     const command = [strace, ...straceOptions, "-o", log, "--", ...start.command] as const;
     const { exitCode, stderrTail } = await runProcess(
@@ -49,7 +52,8 @@ export async function traceJob(
         `Cannot trace "${programOf(job)}": it exited with status ${exitCode}${detail}`,
       );
     }
-    return touchedFiles(eventsOf((await readFile(log, "latin1")).split("\n"), startsIn), point);
+    const events = eventsOf((await readFile(log, "latin1")).split("\n"), startsIn, aliases);
+    return touchedFiles(events, point);
   } finally {
     await removeTrees(root);
   }

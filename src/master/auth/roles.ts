@@ -133,6 +133,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   areReserved: workers,
   handOff: workers,
   mountTargets: workers,
+  jobCode: workers,
 
   verifyToken: ["worker", "gateway"],
   tokenKey: ["gateway"],

@@ -117,6 +117,8 @@ export const facts = {
   usage: (directory: InodeId, part: keyof Usage) => `usage\0${directory}\0${part}`,
   /** Like `usage`, for a total of a directory output. */
   outputTotal: (root: InodeId, total: string) => `outputTotal\0${root}\0${total}`,
+  /** Cross-checks a code file's content, its reference count and the jobs that use it. */
+  code: (id: string, part: "content" | "references") => `code\0${id}\0${part}`,
   hold: (inode: InodeId) => `hold\0${inode}`,
   garbage: (inode: InodeId, writeId: WriteId) => `garbage\0${inode}\0${writeId}`,
   /**

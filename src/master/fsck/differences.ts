@@ -1,6 +1,7 @@
 /** Turns mismatches between indexes and primary records into fsck findings. Pure. */
 import type { InodeId } from "../../lib/ids.ts";
 import { formatKey } from "./check-context.ts";
+import { describeCodeDifference } from "./code-rows.ts";
 import type { Found } from "./finding.ts";
 import type { Difference } from "./relation.ts";
 
@@ -8,6 +9,10 @@ import type { Difference } from "./relation.ts";
 export function* describeDifferences(differences: readonly Difference[]): Generator<Found, void> {
   for (const { fact, excess } of differences) {
     const [kind, inode, ...rest] = fact.split("\0");
+    if (kind === "code") {
+      yield describeCodeDifference(inode!, rest[0]!, excess);
+      continue;
+    }
     const found = describe(kind!, rest, excess);
     yield { ...found, inode: Number(inode) as InodeId, subject: `inode ${inode!}` };
   }

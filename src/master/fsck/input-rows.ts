@@ -4,6 +4,7 @@ import { firstIdOf } from "../state/core/keys.ts";
 import { count, lineage } from "../state/core/model.ts";
 import { fileInputsOf, inputPage } from "../state/lineage/inputs.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
+import { countCodeReferences } from "./code-rows.ts";
 
 export const inputTables = ["lineage/", "inputgc/", "inputpage/"] as const;
 
@@ -24,6 +25,7 @@ export class InputRows {
       const record = recordOf({ ...context, report: () => undefined }, lineage, key, value);
       if (record === undefined) return;
       this.#addReader(fileInputsOf(record));
+      countCodeReferences(context, record);
       const { expansion } = record;
       if (expansion !== undefined) this.#addPages(expansion.manifest, -expansion.pages);
     } else if (table === 1) {

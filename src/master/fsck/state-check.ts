@@ -16,6 +16,7 @@ import { FactSet } from "./fact-set.ts";
 import type { Found } from "./finding.ts";
 import { type Holders, InodeRows, inodeTables } from "./inode-rows.ts";
 import { InputRows, inputTables } from "./input-rows.ts";
+import { checkCodeRow, codeTables } from "./code-rows.ts";
 import { describeDifferences } from "./differences.ts";
 import { OutputRows, outputTables } from "./output-rows.ts";
 import { Relation } from "./relation.ts";
@@ -56,6 +57,7 @@ const keyPrefixes = [
   "base/",
   "blockFile/",
   "clearing/",
+  ...codeTables,
   "compact/",
   "conflict/",
   "datapolicy/",
@@ -245,6 +247,7 @@ export class StateCheck {
     const inputs = new InputRows(this.#context);
     yield passOver(inputTables, (table, key, value) => inputs.row(table, key, value));
     inputs.end();
+    yield passOver(codeTables, (...row) => checkCodeRow(this.#context, ...row));
     yield passOver(sessionTables, (table, key, value) => this.#sessions.row(table, key, value));
     this.#sessions.end();
     yield passOver(["kept/", "short/"], (table, key) => {

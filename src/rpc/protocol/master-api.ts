@@ -59,6 +59,7 @@ import {
   writeType,
   recoveryBound,
 } from "./namespace.ts";
+import { codeFile } from "./job-code.ts";
 import { effectivePolicy, pathPolicy } from "./path-policy.ts";
 import {
   processApi,
@@ -635,6 +636,12 @@ export const masterApi = {
       /** The caller after the masters' user mapping. Absent for an admin. */
       caller: optionalCaller,
     }),
+  ),
+  /** Returns the code files of a running attempt, with their content. */
+  jobCode: method(
+    "jobCode",
+    struct({ lineage: unsigned<LineageId>(), epoch: unsigned<WriteId>() }),
+    struct({ files: list(codeFile) }),
   ),
   lineages: method(
     "lineages",

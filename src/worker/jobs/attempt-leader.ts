@@ -1,6 +1,7 @@
 /** The calls that a running attempt makes to the leader (rpc/protocol/job-files.ts). */
 import type { InodeId } from "../../lib/ids.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { CodeFile } from "../../rpc/protocol/job-code.ts";
 import type { InputLayout, OutputPage, StoredFile } from "../../rpc/protocol/job-files.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RunJobTask } from "./attempt.ts";
@@ -11,13 +12,15 @@ const deadlineMs = 60_000;
 export interface AttemptLeader {
   /** Yields the files of all directory and glob inputs. */
   inputFiles(): AsyncIterable<InputLayout>;
+  /** Returns the job's code files with their content, which tasks omit to stay small. */
+  codeFiles(): Promise<readonly CodeFile[]>;
   beginOutputs(page: OutputPage): Promise<readonly (InodeId | undefined)[]>;
   finishOutputs(files: readonly StoredFile[], durationMs: number): Promise<void>;
 }
 
 export function attemptLeader(
   masters: Pick<MasterConnection, "call">,
-  { lineage, epoch }: RunJobTask,
+  { lineage, epoch, job }: RunJobTask,
   signal: AbortSignal,
 ): AttemptLeader {
   const limits = { deadlineMs, idempotent: true, signal };
@@ -28,6 +31,10 @@ export function attemptLeader(
         yield* reply.files;
         if (reply.last) return;
       }
+    },
+    async codeFiles() {
+      if (job.code === undefined || job.code.files.length === 0) return [];
+      return (await masters.call(masterApi.jobCode, { lineage, epoch }, limits)).files;
     },
     async beginOutputs(page) {
       const request = { lineage, epoch, ...page };

@@ -4,13 +4,14 @@
  */
 import { join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
+import { stageCode } from "../../lineage/code-tree.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import type { FileLayout, Job } from "../../rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import { attemptLeader } from "./attempt-leader.ts";
 import { collectOutputs } from "./collect-outputs.ts";
 import { type OutputStorage, OutputStore } from "./output-store.ts";
-import { stageInputs } from "./stage-inputs.ts";
+import { inputTime, stageInputs } from "./stage-inputs.ts";
 import { type JobUsers, userFor } from "./job-user.ts";
 import { createJobDirectories } from "./staging-paths.ts";
 import { type JobTreeOptions, runInTree } from "./traced-job.ts";
@@ -47,6 +48,7 @@ export async function runJob(
     const leader = attemptLeader(options.masters, task, signal);
     const inputs = await stageInputs(task.inputs, places.inputs, { ...options, leader, signal });
     const attempt = { job, user, ...places, inputs, signal };
+    await stageCode(attempt, await leader.codeFiles(), inputTime);
     const hasChecksums = task.outputs.every(({ hash }) => hash !== undefined);
     const ran =
       job.mount === undefined

@@ -7,6 +7,7 @@ import { lstat, readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { hasCode } from "../../lib/errors.ts";
 import { startOf } from "../../lineage/attempt-steps.ts";
+import { mountAliases } from "../../lineage/code-tree.ts";
 import { mountTreeOf } from "../../lineage/mount-tree.ts";
 import type { JobAttempt, JobFile, JobOutcome, JobRunner } from "../../lineage/runner.ts";
 import { differsFromRecord, verifyRerun } from "../../lineage/trace/rerun.ts";
@@ -56,7 +57,8 @@ export async function runInTree(
     const trees = declared.flatMap(({ path, isDirectory, glob }) =>
       isDirectory === true && glob === undefined ? `${path.slice(tree.length)}/` : [],
     );
-    const files = { inputs, staged, made, trees };
+    const aliases = await mountAliases(attempt, Buffer.from(mount.point).toString("latin1"));
+    const files = { inputs, staged, made, trees, aliases };
     await verifyRerun({ existsInNamespace: exists, mount, log, startsIn, ...files });
   }
   if (outcome.exitCode !== 0) return outcome;

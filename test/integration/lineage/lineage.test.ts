@@ -339,12 +339,12 @@ sort ${mounted("/in")} > part; tac part > 'down ü'; mv part up; chmod 600 up
       assert.deepEqual(
         [inputs, outputs].map((files) => files.map(({ path }) => path)),
         [
-          ["/in", "/project/build"],
-          ["/project/out/down ü", "/project/out/up"],
+["/in"], ["/project/out"]
         ],
       );
       assert.equal((await trace("--shell", "cat out/* > all")).stderr, "");
       assert.equal((await client.stat("/project/out/up")).mode, 0o600);
+      await client.writeFile("/project/build", Buffer.from("exit 1"));
       await client.setAttributes("/project/build", { mode: 0o644 });
       await cluster.replaceWorkers();
       assert.equal(await contentOf("/project/out/up"), "a\nb\n");

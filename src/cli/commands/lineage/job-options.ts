@@ -1,17 +1,20 @@
 /** Command-line options for a job's inputs, outputs and execution. */
-import { type Command, InvalidArgumentError } from "commander";
-import type { WeirClient } from "../../../client/client.ts";
-import { atMountPoint } from "../../../client/admin/lineages.ts";
+import { type Command, InvalidArgumentError, Option } from "commander";
+import { atMountPoint, type LineageDefinition } from "../../../client/admin/lineages.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { Job } from "../../../rpc/protocol/namespace.ts";
-import type { CommonOptions } from "../../context.ts";
+import { type CliContext, type CommonOptions, configOf } from "../../context.ts";
 import { parsePath } from "../../paths.ts";
 import { parseSize, integerUpTo } from "../../units.ts";
 import { collectPairs } from "../mounts/ufs-options.ts";
+import { localJob, localMount, type LocalSetting } from "./local-job.ts";
 
 export interface JobOptions extends CommonOptions {
   readonly in?: readonly string[];
   readonly out?: readonly string[];
+  readonly code?: readonly string[];
+  readonly name?: string;
+  readonly checkpoint?: Job["checkpoint"];
   readonly env?: Record<string, string>;
   readonly timeout: number;
   readonly stdout?: true;
@@ -29,15 +32,17 @@ const collect = (text: string, before: readonly string[] = []) => [...before, te
 
 export function withJobOptions(command: Command): Command {
   return command
-    .option("--in <path>", "Input file (repeatable)", collect)
-    .option("--out <path>", "Output file (repeatable)", collect)
+    .option("--in <path>", "Input file, directory or quoted glob (repeatable)", collect)
+    .option("--out <path>", "Output file, or directory if it ends in / (repeatable)", collect)
+    .option("--code <file>", "Local file or directory to record with the scripts that the command names (repeatable)", collect)
+    .option("--name <name>", "Name by which other commands can refer to the job")
     .option("--env <key=value>", "Environment variable for the job (repeatable)", collectPairs)
     .option("--timeout <seconds>", "Maximum run time of the job", parseSeconds, 600)
     .option("--stdout", "Write standard output to the first output file")
     .option("--shell", 'Run the command with /bin/sh; paths are "$WEIR_IN_0", "$WEIR_OUT_0", …')
     .option(
       "--directory <dir>",
-      "Working directory, relative to --mount-point if given, else to the job's scratch directory",
+      "Working directory, relative to --mount-point if given, else to the job's copy of the current directory",
     )
     .option(
       "--mount-point <dir>",
@@ -48,6 +53,7 @@ export function withJobOptions(command: Command): Command {
       "--nondeterministic",
       "Declare that each run gives different output; outputs are persisted immediately and never recomputed",
     )
+    .addOption(new Option("--checkpoint <policy>", "Persist all outputs eventually (eager, the default), or only as recovery requires (lazy)").choices(["eager", "lazy"]))
     .option("--attempts <count>", "Maximum number of consecutive failed attempts", integerUpTo(100))
     .option("--cpus <count>", "CPU limit, such as 0.5", parseCpus)
     .option("--memory <size>", "Memory limit, such as 2GiB", parseSize);
@@ -55,12 +61,13 @@ export function withJobOptions(command: Command): Command {
 
 /**
  * Builds the lineage record (a job with its input and output paths) from the command line.
- * @throws WeirError `InvalidArgument` if no output is given
+ * @throws WeirError `InvalidArgument` if no output is given, or the code cannot be recorded
  */
-export function lineageOf(
+export async function lineageOf(
   argv: readonly string[],
   options: JobOptions,
-): Parameters<WeirClient["lineages"]["record"]>[0] {
+  context: CliContext,
+): Promise<LineageDefinition> {
   const { in: inputs = [], out: outputs = [] } = options;
   if (outputs.length === 0) {
     throw new WeirError(
@@ -68,11 +75,19 @@ export function lineageOf(
       "Cannot record a job without outputs: expected --out PATH",
     );
   }
-  return {
+  const declared = {
     inputs: inputs.map(parsePath),
-    outputs: outputs.map(parsePath),
+    outputs: outputs.map((text) => parsePath(text) + (text.endsWith("/") ? "/" : "")),
     job: jobOf(argv, options),
   };
+  const job = await localJob(declared, await settingOf(options, context));
+  return { ...declared, job, name: options.name };
+}
+
+export async function settingOf(options: JobOptions, context: CliContext): Promise<LocalSetting> {
+  const { cwd, environment } = context;
+  const mount = await localMount(cwd, configOf(context, options).fuse, options.mountPoint);
+  return { cwd, environment, mount, code: options.code };
 }
 
 /** Builds the job's execution settings, without its inputs and outputs. */
@@ -82,6 +97,7 @@ export function jobOf(argv: readonly string[], options: JobOptions): Job {
   return {
     ...{ argv, environment: env, timeoutMs: timeout * 1000, captureStdout: stdout === true },
     ...{ shell, directory, labels: label, attempts, memoryBytes: memory },
+    checkpoint: options.checkpoint,
     ...atMountPoint(mountPoint),
     cpuMillis: cpus === undefined ? undefined : Math.round(1000 * cpus),
     deterministic: nondeterministic === true ? false : undefined,

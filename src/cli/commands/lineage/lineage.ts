@@ -50,7 +50,7 @@ export function registerLineage(program: Command, context: CliContext): void {
       ],
     ),
   ).action(async (argv: string[], options: JobOptions) => {
-    const lineage = lineageOf(argv, options);
+    const lineage = await lineageOf(argv, options, context);
     await withClient(context, options, async (client, output) => {
       const { id, action } = await withProgress(
         context,

@@ -1,42 +1,84 @@
 /** `weir run --trace`: runs a program on the local mount and records the files it uses. */
-import { adopt, isUnchanged } from "../../../client/admin/adoption.ts";
+import { join } from "node:path";
+import { isDeepStrictEqual } from "node:util";
+import { adopt, isUnchanged, treeAt } from "../../../client/admin/adoption.ts";
+import type { LineageDefinition } from "../../../client/admin/lineages.ts";
 import type { WeirClient } from "../../../client/client.ts";
-import { WeirError } from "../../../lib/errors.ts";
-import { isWeirMount, mountAt } from "../../../lib/os/mount-table.ts";
+import { definitionOf } from "../../../client/jobs/definition.ts";
+import { fromText } from "../../../client/path-names.ts";
+import { undefinedOn, WeirError } from "../../../lib/errors.ts";
 import { pathBelow } from "../../../lineage/mount-tree.ts";
+import { ancestorsOf, inferDirectories, type Namespace } from "../../../lineage/trace/directories.ts";
+import type { TouchedFiles } from "../../../lineage/trace/touched-files.ts";
 import { traceJob } from "../../../lineage/trace/traced-run.ts";
 import { validateJob } from "../../../rpc/protocol/job-validation.ts";
-import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
+import type { Job, LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import { type CliContext, configOf } from "../../context.ts";
-import { pathInTable } from "../../fuse-mounts/list.ts";
 import { parsePath, showPath } from "../../paths.ts";
-import { jobOf, type JobOptions } from "./job-options.ts";
 import { withProgress } from "../../progress/progress.ts";
+import { jobOf, type JobOptions, settingOf } from "./job-options.ts";
+import { localJob, withoutCodeAt } from "./local-job.ts";
+
+type MountedJob = Job & { readonly mount: NonNullable<Job["mount"]> };
 
 /**
- * Runs a program on the local mount, detects the files it reads and writes, and records the job.
- * @throws WeirError `InvalidArgument` if nothing is mounted, or if the program writes no file or
- *   changes an input; also the errors of `traceJob` and `adopt`
+ * Builds the job to trace.
+ * @throws WeirError `InvalidArgument` if nothing is mounted, or the job is invalid
  */
-export async function runTraced(
-  argv: readonly string[],
-  options: JobOptions,
-  { client, context }: { readonly client: WeirClient; readonly context: CliContext },
-): Promise<LineageInfo> {
-  const { fuse } = configOf(context, options);
-  const point = options.mountPoint ?? fuse.mountPoint;
-  const realPoint = await pathInTable(context.cwd, point);
-  if (!isWeirMount(mountAt(realPoint)) || fuse.subdirectory !== "/") {
+export async function jobToTrace(argv: readonly string[], options: JobOptions, context: CliContext): Promise<MountedJob> {
+  const point = options.mountPoint ?? configOf(context, options).fuse.mountPoint;
+  const setting = await settingOf(options, context);
+  if (setting.mount === undefined) {
     throw recordError(`expected a mount of the whole namespace at "${point}" (weir fuse mount)`);
   }
-  const here = pathBelow(realPoint, context.cwd);
+  const here = pathBelow(setting.mount.realPoint, context.cwd);
   const directory = options.directory ?? (here === "" ? "." : here);
   const job = { ...jobOf(argv, options), directory, mount: { point, directories: undefined } };
   const validationError = validateJob(job);
   if (validationError !== undefined) throw recordError(validationError);
-  const named = (options.in ?? []).map(parsePath);
-  const before = await Promise.all(named.map((path) => client.stat(path)));
+  const inputs = (options.in ?? []).map(parsePath);
+  return { ...(await localJob({ job, inputs, outputs: [] }, setting)), mount: job.mount };
+}
 
+/**
+ * Returns the job with the files that an earlier trace of the same command found, so that it can be
+ * updated on a worker. Tracing again would overwrite its outputs in place. If they were removed,
+ * deletes the earlier job, unless other jobs need it.
+ */
+export async function tracedBefore(client: WeirClient, job: MountedJob, options: JobOptions): Promise<LineageDefinition | undefined> {
+  const commandOf = ({ argv, environment, directory, code }: Job) => [argv, environment, directory, code?.directory];
+  let found: LineageInfo | undefined;
+  for await (const each of client.lineages.all()) {
+    if (each.job.mount?.trace === undefined || !client.jobs.owns(each)) continue;
+    const isSame = isDeepStrictEqual(commandOf(each.job), commandOf(job));
+    if (options.name !== undefined && each.name !== undefined ? each.name === options.name : isSame) found = each;
+  }
+  if (found === undefined) return undefined;
+  const { inputs, outputs } = definitionOf(found);
+  if (!(await Promise.all(outputs.map((path) => client.exists(path)))).includes(true)) {
+    await client.lineages.delete(found.id).catch(undefinedOn("NotEmpty"));
+    return undefined;
+  }
+  return {
+    name: options.name,
+    inputs: [...new Set([...inputs, ...(options.in ?? []).map(parsePath)])],
+    outputs,
+    job: withoutCodeAt({ ...job, mount: found.job.mount }, outputs),
+  };
+}
+
+/**
+ * Runs a program on the local mount, detects the files it reads and writes, and records the job.
+ * @throws WeirError `InvalidArgument` if the program writes no file or changes an input; also the
+ *   errors of `traceJob` and `adopt`
+ */
+export async function runTraced(
+  job: MountedJob,
+  options: JobOptions,
+  { client, context }: { readonly client: WeirClient; readonly context: CliContext },
+): Promise<LineageInfo> {
+  const named = (options.in ?? []).map(parsePath);
+  const before = await Promise.all(named.map((path) => treeAt(client, path)));
   const signal = context.interruption();
   const touched = await traceJob(job, signal);
   const areSame = await Promise.all(named.map((path, i) => isUnchanged(client, path, before[i]!)));
@@ -44,19 +86,53 @@ export async function runTraced(
   if (changed !== undefined) {
     throw recordError(`it changed its input "${changed}", so it cannot be run again`);
   }
+  return withProgress(context, options, { label: "Recording" }, async () => {
+    const definition = await inferDefinition(client, job, touched, named);
+    return adopt(client, { ...definition, name: options.name }, signal);
+  });
+}
+
+async function inferDefinition(client: WeirClient, job: MountedJob, touched: TouchedFiles, named: readonly string[]): Promise<LineageDefinition> {
+  const { point } = job.mount;
   // Programs such as databases open their inputs for writing, which makes them look like outputs.
   // Files named with --in are therefore never counted as outputs.
-  const written = touched.outputs.filter((path) => !named.includes(path));
-  const outputs = await pathsOf(client, "file", written);
-  if (outputs.length === 0) throw recordError(`it wrote no file under "${point}"`);
-  const inputs = [...new Set([...named, ...(await pathsOf(client, "file", touched.inputs))])];
-  const opened = await pathsOf(client, "directory", touched.inputs);
-  const listed = (await pathsOf(client, "directory", touched.listed)).map(showPath);
-  const trace = { listed, made: touched.made.map(showPath), placeholders: undefined };
-  const mount = { point, directories: [...touched.directories, ...opened].map(showPath), trace };
-  return withProgress(context, options, { label: "Recording" }, () =>
-    adopt(client, { inputs, outputs, job: { ...job, mount } }, signal),
-  );
+  const written = await pathsOf(client, "file", outside(named, touched.outputs));
+  if (written.length === 0) throw recordError(`it wrote no file under "${point}"`);
+  const code = job.code!.files.flatMap(({ path }) => pathBelow(point, path) ?? []);
+  const read = outside([...named, ...code.map((path) => fromText(`/${path}`))], touched.inputs);
+  const files = await pathsOf(client, "file", read);
+  const startsIn = fromText(join("/", job.directory ?? ""));
+  const inferred = await inferDirectories({ ...touched, inputs: files, outputs: written, startsIn }, namespaceOf(client));
+  const [inputs, outputs] = [[...named, ...inferred.inputs], inferred.outputs];
+  const declared = [...inputs, ...outputs];
+  const opened = await pathsOf(client, "directory", outside(declared, read));
+  const listed = await pathsOf(client, "directory", outside(declared, touched.listed));
+  const made = outside(declared, touched.made).map(showPath);
+  const trace = { listed: listed.map(showPath), made, placeholders: undefined };
+  const directories = [...outside(inputs, touched.directories), ...opened].map(showPath);
+  const mount = { point, directories, trace };
+  return { inputs, outputs, job: withoutCodeAt({ ...job, mount }, outputs) };
+}
+
+/** Returns the paths that are neither one of `roots` nor below one. */
+function outside(roots: readonly string[], paths: readonly string[]): string[] {
+  const all = new Set(roots.map((root) => join(root, ".")));
+  return paths.filter((path) => ![path, ...ancestorsOf(path)].some((each) => all.has(each)));
+}
+
+function namespaceOf(client: WeirClient): Namespace {
+  return {
+    async *list(directory) {
+      for await (const { name, status } of client.list(directory)) {
+        yield { path: join(directory, name), isDirectory: status.kind === "directory" };
+      }
+    },
+    async isReplaceable(directory) {
+      const [own, parent] = await Promise.all([client.stat(directory), client.stat(join(directory, ".."))]);
+      if (own.mountId !== parent.mountId || own.hasAcl === true || own.hasXattrs === true) return false;
+      return Object.values((await client.policies.get(directory)).own).every((each) => each === undefined);
+    },
+  };
 }
 
 /** Returns the paths that exist and are of the given kind. */
@@ -67,7 +143,8 @@ async function pathsOf(
 ): Promise<string[]> {
   const found: string[] = [];
   for (const path of paths) {
-    if ((await client.exists(path)) && (await client.stat(path)).kind === kind) found.push(path);
+    const status = await client.stat(path).catch(undefinedOn("NotFound", "NotDirectory"));
+    if (status?.kind === kind) found.push(path);
   }
   return found;
 }

@@ -511,6 +511,14 @@ export function outputWorkKey(root: InodeId): string {
 }
 export const outputWorkRange = prefixRange("outputWork/");
 
+/** Keys of a code file's content and reference count. `codeId` is "<owner>/<hash>". */
+export function codeKey(codeId: string): string {
+  return `code/${codeId}`;
+}
+export function codeReferencesKey(codeId: string): string {
+  return `coderef/${codeId}`;
+}
+
 export function writebackOpKey(mount: MountId, op: WritebackOpId): string {
   return `ufsop/${id(mount)}/${id(op)}`;
 }

@@ -1,0 +1,131 @@
+/**
+ * Recreates a job's code snapshot for one attempt. Files keep their whole original path below a
+ * private directory, so that relative paths between them work. Files that were on the job's mount
+ * keep their path there. This needs no namespaces, so it works with every runner.
+ */
+import { createHash } from "node:crypto";
+import { chown, mkdir, realpath, symlink, utimes, writeFile } from "node:fs/promises";
+import { dirname, join } from "node:path";
+import { inflateSync } from "node:zlib";
+import { WeirError } from "../lib/errors.ts";
+import { type CodeFile, pathWord } from "../rpc/protocol/job-code.ts";
+import type { Job } from "../rpc/protocol/namespace.ts";
+import { hostPath, mountTreeOf, pathBelow } from "./mount-tree.ts";
+import type { JobAttempt } from "./runner.ts";
+
+type Place = Pick<JobAttempt, "job" | "root" | "directory">;
+
+/** Bytecode caches would be undeclared outputs, and random hashing changes the order of sets. */
+const pythonDefaults = { PYTHONDONTWRITEBYTECODE: "1", PYTHONHASHSEED: "0" };
+
+/** Returns the snapshot, unless nothing in the original working directory can matter to the job. */
+function codeOf({ code, mount }: Job): Job["code"] {
+  return code?.files.length === 0 && mount === undefined ? undefined : code;
+}
+
+/** Returns where the job sees an original path. */
+function copyOf({ job: { mount }, directory }: Place, path: string): string {
+  const isOnMount = mount !== undefined && pathBelow(mount.point, path) !== undefined;
+  return isOnMount ? path : join(directory, "code", path, ".");
+}
+
+/** Returns the directory in which the job starts, as the job sees it. */
+export function workingDirectoryOf(place: Place): string {
+  const { mount, directory } = place.job;
+  if (mount !== undefined && directory !== undefined) return join(mount.point, directory);
+  const code = codeOf(place.job);
+  if (code === undefined) return join(place.directory, directory ?? "");
+  return copyOf(place, join(code.directory, directory ?? ""));
+}
+
+/**
+ * Returns the job with the absolute paths of its code replaced by those of the copies.
+ * @throws WeirError `NotSupported` if the new path would need quoting in a shell command
+ */
+export function withCopiedPaths(place: Place): Job {
+  const { job } = place;
+  const code = codeOf(job);
+  if (code === undefined) return job;
+  const files = code.files.map(({ path }) => path);
+  const known = new Set([...files, ...code.declared]);
+  const moved = (path: string) => {
+    if (!path.startsWith("/") || !known.has(join(path, "."))) return path;
+    if (job.shell !== true || /^[\w/.+@-]*$/.test(place.directory)) return copyOf(place, path);
+    throw new WeirError(
+      "NotSupported",
+      `Cannot run the copy of "${path}" from a shell command: worker.scratchDir has special characters; use a relative path`,
+    );
+  };
+  const rewrite = (text: string) =>
+    moved(text)
+      .replace(/(["'])(\/.*?)\1/g, (_, quote: string, path: string) => quote + moved(path) + quote)
+      .replace(pathWord, moved);
+  const environment: Record<string, string> = { ...pythonDefaults };
+  for (const [name, value] of Object.entries(job.environment)) {
+    const hasCode = (entry: string) =>
+      entry.startsWith("/") && files.some((path) => pathBelow(entry, path) !== undefined);
+    const entries = value.split(":").map((each) => (hasCode(each) ? copyOf(place, each) : each));
+    environment[name] = name === "PYTHONPATH" ? entries.join(":") : rewrite(value);
+  }
+  return { ...job, argv: job.argv.map(rewrite), environment };
+}
+
+/** Returns the paths at which the job sees its code files. */
+export function codePathsOf(place: Place): string[] {
+  return place.job.code?.files.map(({ path }) => copyOf(place, path)) ?? [];
+}
+
+/**
+ * Writes the code files, which must have their `data`. Call it while only the worker can enter the
+ * job's directories, so that no path can lead through a link.
+ * @throws WeirError `JobFailed` if a file does not match its hash or cannot be placed
+ */
+export async function stageCode(
+  place: Place & Pick<JobAttempt, "user">,
+  files: readonly CodeFile[],
+  modifiedAt: Date,
+): Promise<void> {
+  if (codeOf(place.job) === undefined) return;
+  const { user, directory } = place;
+  const mount = mountTreeOf(place);
+  const created = new Set<string>();
+  const create = async (path: string) => {
+    await mkdir(path, { recursive: true });
+    for (let at = path; at.startsWith(`${directory}/`); at = dirname(at)) created.add(at);
+  };
+  try {
+    await create(hostPath(workingDirectoryOf(place), mount));
+    for (const file of files) {
+      const path = hostPath(copyOf(place, file.path), mount);
+      await create(dirname(path));
+      await writeFile(path, contentOf(file), { mode: file.isExecutable ? 0o700 : 0o600 });
+      await utimes(path, modifiedAt, modifiedAt);
+      created.add(path);
+    }
+    if (mount !== undefined) {
+      // Lets relative paths such as mnt/data reach the mount.
+      const link = join(directory, "code", mount.point, ".");
+      await create(dirname(link));
+      await symlink(mount.point, link);
+    }
+  } catch (cause) {
+    const reason = cause instanceof Error ? cause.message : String(cause);
+    throw new WeirError("JobFailed", `Cannot restore the job's code: ${reason}`, { cause });
+  }
+  if (user !== undefined) for (const path of created) await chown(path, user.uid, user.gid);
+}
+
+/**
+ * Maps the link by which the job's working directory reaches the mount to `point`. Paths are latin1,
+ * as in a trace.
+ */
+export async function mountAliases({ job, directory }: Place, point: string): Promise<Map<string, string>> {
+  const below = Buffer.from(join("code", job.mount!.point, ".")).toString("latin1");
+  return new Map([directory, await realpath(directory, "latin1")].map((each) => [join(each, below), point]));
+}
+
+function contentOf({ path, hash, size, data = new Uint8Array() }: CodeFile): Buffer {
+  const content = inflateSync(data, { maxOutputLength: size + 1 });
+  if (createHash("sha256").update(content).digest("hex") === hash) return content;
+  throw new WeirError("Corrupt", `"${path}" does not match its checksum`);
+}

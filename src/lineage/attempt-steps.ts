@@ -1,5 +1,14 @@
 /** Set-up and clean-up steps shared by all job runners. */
-import { chmod, chown, type FileHandle, lchown, lstat, mkdir, open, readdir } from "node:fs/promises";
+import {
+  chmod,
+  chown,
+  type FileHandle,
+  lchown,
+  lstat,
+  mkdir,
+  open,
+  readdir,
+} from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { WeirError } from "../lib/errors.ts";
 import { defaultJobPath } from "../rpc/protocol/job-validation.ts";
@@ -160,7 +169,11 @@ export function ownPaths(
   return [...paths].sort((one, other) => other.length - one.length);
 }
 
-async function requireOutput({ path, isDirectory = false }: JobFile, program: string, stderrTail: string): Promise<void> {
+async function requireOutput(
+  { path, isDirectory = false }: JobFile,
+  program: string,
+  stderrTail: string,
+): Promise<void> {
   const stat = await lstat(path).catch(() => undefined);
   if (isDirectory ? stat?.isDirectory() : stat?.isFile()) return;
   const expected = isDirectory ? "a directory" : "a regular file";

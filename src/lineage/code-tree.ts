@@ -119,9 +119,14 @@ export async function stageCode(
  * Maps the link by which the job's working directory reaches the mount to `point`. Paths are latin1,
  * as in a trace.
  */
-export async function mountAliases({ job, directory }: Place, point: string): Promise<Map<string, string>> {
+export async function mountAliases(
+  { job, directory }: Place,
+  point: string,
+): Promise<Map<string, string>> {
   const below = Buffer.from(join("code", job.mount!.point, ".")).toString("latin1");
-  return new Map([directory, await realpath(directory, "latin1")].map((each) => [join(each, below), point]));
+  return new Map(
+    [directory, await realpath(directory, "latin1")].map((each) => [join(each, below), point]),
+  );
 }
 
 function contentOf({ path, hash, size, data = new Uint8Array() }: CodeFile): Buffer {

@@ -86,7 +86,10 @@ export function requirePermittedProgram(
 }
 
 /** Returns whether sandboxed jobs can see a host path. Does not resolve symbolic links. */
-export function isInView(path: string, { paths, environments = [], hidden = [] }: JobView): boolean {
+export function isInView(
+  path: string,
+  { paths, environments = [], hidden = [] }: JobView,
+): boolean {
   const contains = (directory: string) => pathBelow(directory, path) !== undefined;
   return [...paths, ...environments].some(contains) && !hidden.some(contains);
 }

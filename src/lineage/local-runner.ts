@@ -94,7 +94,12 @@ export class LocalRunner implements JobRunner {
     const isUnprivileged = process.getuid?.() !== 0;
     if (user === undefined || view === undefined) return { programs, user, isUnprivileged };
     const environments = await environmentsOf(attempt, user, view);
-    return { programs, user, isUnprivileged, view: { ...(await locateHidden(view)), environments } };
+    return {
+      programs,
+      user,
+      isUnprivileged,
+      view: { ...(await locateHidden(view)), environments },
+    };
   }
 
   /** Prepares the job's files and returns its sandboxed command. */

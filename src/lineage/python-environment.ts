@@ -14,7 +14,11 @@ import type { JobAttempt, JobUser } from "./runner.ts";
  * Returns the job's environment and the Python installation on which it is based, if they belong to
  * `user` and are not visible yet. `view.hidden` has host paths, which they must not overlap.
  */
-export async function environmentsOf({ job, root }: JobAttempt, user: JobUser, view: JobView): Promise<string[]> {
+export async function environmentsOf(
+  { job, root }: JobAttempt,
+  user: JobUser,
+  view: JobView,
+): Promise<string[]> {
   const prefix = job.environment["VIRTUAL_ENV"] ?? job.environment["CONDA_PREFIX"];
   if (prefix?.startsWith("/") !== true) return [];
   const python = await realpath(join(prefix, "bin/python")).catch(() => undefined);

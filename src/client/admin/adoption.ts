@@ -33,7 +33,9 @@ export async function adopt(
   lineage: LineageDefinition,
   signal: AbortSignal,
 ): Promise<LineageInfo> {
-  const originals = await Promise.all(lineage.outputs.map((path) => originalAt(client, join(path, "."))));
+  const originals = await Promise.all(
+    lineage.outputs.map((path) => originalAt(client, join(path, "."))),
+  );
   const disposable = new Set(originals.map(({ trial }) => trial));
   const id = await client.lineages.record({ ...lineage, madeAt: [...disposable] });
   try {
@@ -45,7 +47,9 @@ export async function adopt(
     }
     return done;
   } catch (error) {
-    await Promise.allSettled([...disposable].map((path) => client.remove(path, { recursive: true })));
+    await Promise.allSettled(
+      [...disposable].map((path) => client.remove(path, { recursive: true })),
+    );
     await client.lineages.delete(id).catch(() => undefined);
     throw error;
   }
@@ -81,7 +85,11 @@ export async function treeAt(client: WeirClient, path: string): Promise<Tree> {
 }
 
 /** Returns whether `path` still has the same inodes, and its files the same versions. */
-export async function isUnchanged(client: WeirClient, path: string, before: Tree): Promise<boolean> {
+export async function isUnchanged(
+  client: WeirClient,
+  path: string,
+  before: Tree,
+): Promise<boolean> {
   const now = await treeAt(client, path);
   for (const [below, { inode, kind, version }] of now) {
     const old = before.get(below);
@@ -92,7 +100,11 @@ export async function isUnchanged(client: WeirClient, path: string, before: Tree
 
 async function requireSameContent(client: WeirClient, id: LineageId, originals: Original[]) {
   const differs = (path: string) =>
-    refusal("JobFailed", path, "a second run produced different content, so the job depends on more than its inputs (such as the time, random numbers or the previous output)");
+    refusal(
+      "JobFailed",
+      path,
+      "a second run produced different content, so the job depends on more than its inputs (such as the time, random numbers or the previous output)",
+    );
   const unseen = new Set<string>();
   for (const { path, tree } of originals) {
     for (const [below, { kind }] of tree) if (kind !== "directory") unseen.add(path + below);
@@ -113,7 +125,11 @@ async function copyAttributes(client: WeirClient, { trial, tree }: Original): Pr
 }
 
 /** Moves a trial output into place. `disposable` has the paths that a failure may remove. */
-async function replace(client: WeirClient, { path, trial, tree }: Original, disposable: Set<string>) {
+async function replace(
+  client: WeirClient,
+  { path, trial, tree }: Original,
+  disposable: Set<string>,
+) {
   const modified = "it was modified concurrently";
   if (!(await isUnchanged(client, path, tree))) throw refusal("Stale", path, modified);
   if (tree.get("")!.kind === "file") return client.rename(trial, path);

@@ -17,6 +17,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Paths } from "../paths.ts";
 import { splitGlob } from "../../rpc/protocol/lineage-inputs.ts";
 import { declareInput } from "./lineage-inputs.ts";
+import { placeOutput } from "./lineage-outputs.ts";
 import { placeholdersOf } from "./trace-placeholders.ts";
 
 /** Timeout for an explicitly requested run or recovery. */
@@ -57,7 +58,7 @@ export class Lineages {
       lineage.outputs.map(async (path, i) => ({
         path: path.replace(/(?<=[^/])\/+$/, ""),
         kind: path.endsWith("/") ? ("directory" as const) : undefined,
-        ...(await this.#paths.place(lineage.madeAt?.[i] ?? path)),
+        ...(await placeOutput(this.#paths, lineage.madeAt?.[i] ?? path)),
       })),
     );
     const operation = "Cannot record the lineage";

@@ -43,7 +43,11 @@ export async function withLocalCode(job: Job, options: LocalCodeOptions): Promis
   for (const path of declared) {
     if ((await kindAt(path)) === undefined) throw refusal(`"${path}" is not a file or directory`);
   }
-  return snapshot(await withInterpreter(job, cwd, env), { directory: resolve(cwd), declared, files: [] });
+  return snapshot(await withInterpreter(job, cwd, env), {
+    directory: resolve(cwd),
+    declared,
+    files: [],
+  });
 }
 
 /**

@@ -41,7 +41,8 @@ export async function inferDirectories(
   const written = new Set(traced.outputs.flatMap(ancestorsOf));
   const outputs = await collapse(traced.outputs, list, {
     suffix: "/",
-    mayContain: (directory) => made.has(directory) || (written.has(directory) && isReplaceable(directory)),
+    mayContain: (directory) =>
+      made.has(directory) || (written.has(directory) && isReplaceable(directory)),
     isWhole: (directory, files, children) =>
       (made.has(directory) || files > 1) && !reserved.has(directory) && !isOnlyParent(children),
   });

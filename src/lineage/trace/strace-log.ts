@@ -65,7 +65,11 @@ interface Call {
  * Yields a log's events in order. `startsIn` is the first process's working directory. `aliases`
  * maps known symbolic links to their targets.
  */
-export function* eventsOf(lines: readonly string[], startsIn: string, aliases: ReadonlyMap<string, string> = new Map()): Generator<FileEvent> {
+export function* eventsOf(
+  lines: readonly string[],
+  startsIn: string,
+  aliases: ReadonlyMap<string, string> = new Map(),
+): Generator<FileEvent> {
   const calls = lines.flatMap(callOf);
   // Index all forks first. A child inherits its parent's working directory, but its calls may be
   // logged before the parent's fork returns.
@@ -92,7 +96,9 @@ export function* eventsOf(lines: readonly string[], startsIn: string, aliases: R
   };
   for (const { pid, kind, args, result } of calls) {
     const directory = directoryOf(pid);
-    const [path = "", second = ""] = pathsIn(kind === "open" ? result : args, directory.path).map(followed);
+    const [path = "", second = ""] = pathsIn(kind === "open" ? result : args, directory.path).map(
+      followed,
+    );
     if (kind === "enter") directory.path = path;
     if (kind === "fork") directoryOf(result);
     else if (kind === "open") yield { kind: kindOfOpen(args), path };

@@ -31,7 +31,11 @@ describe("a code snapshot", () => {
     assert.deepEqual(await filesOf(`python ${cwd}/main.py`), ["main.py", ...pkg, "util.py"]);
     assert.deepEqual(await filesOf("python3 -u -m pkg.a"), pkg);
     assert.deepEqual(await filesOf("python -c 'import util'"), ["util.py"]);
-    assert.deepEqual(await filesOf("sh 'run it.sh' -p=params.yaml"), ["lib.sh", "params.yaml", "run it.sh"]);
+    assert.deepEqual(await filesOf("sh 'run it.sh' -p=params.yaml"), [
+      "lib.sh",
+      "params.yaml",
+      "run it.sh",
+    ]);
   });
 
   it("omits installed programs, data files and hidden files", async () => {
@@ -41,7 +45,10 @@ describe("a code snapshot", () => {
 
   it("resolves the interpreter of a virtual environment", async () => {
     const env = { VIRTUAL_ENV: join(cwd, "venv") };
-    for (const [program, options] of [["python", { cwd, env }], ["venv/bin/python", { cwd }]] as const) {
+    for (const [program, options] of [
+      ["python", { cwd, env }],
+      ["venv/bin/python", { cwd }],
+    ] as const) {
       const job = await withLocalCode(shellJob(program, { shell: false }), options);
       assert.deepEqual(job.argv, [join(cwd, "venv/bin/python")]);
       assert.equal(job.environment["VIRTUAL_ENV"], env.VIRTUAL_ENV);
@@ -61,7 +68,10 @@ describe("a code snapshot", () => {
 
   it("names a file that is missing or too large", async () => {
     await writeFiles(cwd, { big: randomBytes(700_000).toString("base64") });
-    await assert.rejects(filesOf("cat big"), /largest file is ".*big"\); store large files in Weir/);
+    await assert.rejects(
+      filesOf("cat big"),
+      /largest file is ".*big"\); store large files in Weir/,
+    );
     await assert.rejects(filesOf("true", "typo"), /typo" is not a file or directory/);
   });
 });

@@ -32,7 +32,11 @@ describe("a job's code", function () {
     await writeFiles(project, { "main.sh": "#!/bin/sh\n. ./lib.sh", "lib.sh": "echo one" });
     const overrides = { master: { workerTimeoutMs: 3000 } };
     cluster = await LocalCluster.start({ directory, masters: 1, workers: 1, overrides });
-    client = await WeirClient.connect({ config: cluster.config, logger: silentLogger, name: "test" });
+    client = await WeirClient.connect({
+      config: cluster.config,
+      logger: silentLogger,
+      name: "test",
+    });
     await client.setAttributes("/", { mode: 0o1777 });
     await client.writeFile("/in", Buffer.from("b\na\n"));
   });
@@ -118,7 +122,9 @@ describe("a job's code", function () {
 
     it("is traced with whole directories, and follows new files when repeated", async () => {
       await writeFiles(point, { "t/raw/1": "1\n", "t/raw/2": "2\n" });
-      await writeFiles(project, { "split.sh": `mkdir ${mnt}/t/parts; cat ${mnt}/t/raw/* | split -l1 - ${mnt}/t/parts/` });
+      await writeFiles(project, {
+        "split.sh": `mkdir ${mnt}/t/parts; cat ${mnt}/t/raw/* | split -l1 - ${mnt}/t/parts/`,
+      });
       const again = () => run(project, "--trace sh split.sh");
       const { id, inputs, outputs } = await again();
       assert.deepEqual(

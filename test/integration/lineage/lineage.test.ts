@@ -338,9 +338,7 @@ sort ${mounted("/in")} > part; tac part > 'down ü'; mv part up; chmod 600 up
       const { id, inputs, outputs } = JSON.parse(stdout) as LineageInfo;
       assert.deepEqual(
         [inputs, outputs].map((files) => files.map(({ path }) => path)),
-        [
-["/in"], ["/project/out"]
-        ],
+        [["/in"], ["/project/out"]],
       );
       assert.equal((await trace("--shell", "cat out/* > all")).stderr, "");
       assert.equal((await client.stat("/project/out/up")).mode, 0o600);

@@ -1,7 +1,11 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path";
 import { Readable } from "node:stream";
-import { ancestorsOf, inferDirectories, type TracedPaths } from "../../../src/lineage/trace/directories.ts";
+import {
+  ancestorsOf,
+  inferDirectories,
+  type TracedPaths,
+} from "../../../src/lineage/trace/directories.ts";
 
 function infer(given: Partial<TracedPaths>, ...others: string[]) {
   const traced = { inputs: [], outputs: [], listed: [], made: [], startsIn: "/", ...given };
@@ -10,7 +14,10 @@ function infer(given: Partial<TracedPaths>, ...others: string[]) {
     path,
     isDirectory: !files.includes(path),
   }));
-  return inferDirectories(traced, { isReplaceable: (at) => Promise.resolve(at !== "/bucket"), list: (at) => Readable.from(entries.filter(({ path }) => dirname(path) === at)) });
+  return inferDirectories(traced, {
+    isReplaceable: (at) => Promise.resolve(at !== "/bucket"),
+    list: (at) => Readable.from(entries.filter(({ path }) => dirname(path) === at)),
+  });
 }
 
 describe("directories of a traced program", () => {

@@ -15,6 +15,7 @@ import { rootInodeId, rootMountId } from "../../../src/lib/ids.ts";
 import { decode, encode, type Schema } from "../../../src/lib/codec/schema.ts";
 import type { Found } from "../../../src/master/fsck/finding.ts";
 import * as keys from "../../../src/master/state/core/keys.ts";
+import { codeReferences } from "../../../src/master/state/job-code.ts";
 import * as model from "../../../src/master/state/core/model.ts";
 import { type Acl, accessAclName, encodeAcl } from "../../../src/rpc/posix/acl.ts";
 import type { CheckName } from "../../../src/rpc/protocol/fsck-items.ts";
@@ -554,6 +555,12 @@ const damages: readonly Damage[] = [
     check: "lineages",
     inode: ({ output }) => output,
     plant: ({ rows, lineage }) => rows.delete(keys.lineageKey(lineage)),
+  },
+  {
+    what: "a reference count of code that is neither stored nor used",
+    check: "lineages",
+    plant: ({ rows }) =>
+      rows.set(keys.codeReferencesKey("1/ab"), encode(codeReferences, { count: 1 })),
   },
   {
     what: "a file that does not know which jobs read it",

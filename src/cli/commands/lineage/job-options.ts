@@ -34,7 +34,11 @@ export function withJobOptions(command: Command): Command {
   return command
     .option("--in <path>", "Input file, directory or quoted glob (repeatable)", collect)
     .option("--out <path>", "Output file, or directory if it ends in / (repeatable)", collect)
-    .option("--code <file>", "Local file or directory to record with the scripts that the command names (repeatable)", collect)
+    .option(
+      "--code <file>",
+      "Local file or directory to record with the scripts that the command names (repeatable)",
+      collect,
+    )
     .option("--name <name>", "Name by which other commands can refer to the job")
     .option("--env <key=value>", "Environment variable for the job (repeatable)", collectPairs)
     .option("--timeout <seconds>", "Maximum run time of the job", parseSeconds, 600)
@@ -53,7 +57,12 @@ export function withJobOptions(command: Command): Command {
       "--nondeterministic",
       "Declare that each run gives different output; outputs are persisted immediately and never recomputed",
     )
-    .addOption(new Option("--checkpoint <policy>", "Persist all outputs eventually (eager, the default), or only as recovery requires (lazy)").choices(["eager", "lazy"]))
+    .addOption(
+      new Option(
+        "--checkpoint <policy>",
+        "Persist all outputs eventually (eager, the default), or only as recovery requires (lazy)",
+      ).choices(["eager", "lazy"]),
+    )
     .option("--attempts <count>", "Maximum number of consecutive failed attempts", integerUpTo(100))
     .option("--cpus <count>", "CPU limit, such as 0.5", parseCpus)
     .option("--memory <size>", "Memory limit, such as 2GiB", parseSize);

@@ -32,7 +32,8 @@ export function registerRepro(command: AddCommand, context: CliContext): void {
       path: path === undefined ? undefined : parsePath(path),
       job: job === undefined ? undefined : await client.jobs.resolve(job),
       definitions: file === undefined ? undefined : await loadPipeline(context, file, options),
-      currentCode: recordedCode === true ? undefined : withCurrentCode,
+      // With --as, another user's job would choose which of the admin's local files are read.
+      currentCode: recordedCode === true || options.as !== undefined ? undefined : withCurrentCode,
     };
   };
 

@@ -34,7 +34,9 @@ Examples:
     .action(async (argv: string[], options: JobOptions & { readonly trace?: true }) => {
       if (options.trace !== true) {
         const definition = await lineageOf(argv, options, context);
-        return withClient(context, options, (client, output) => run(definition, options, { client, context, output }));
+        return withClient(context, options, (client, output) =>
+          run(definition, options, { client, context, output }),
+        );
       }
       const job = await jobToTrace(argv, options, context);
       return withClient(context, options, async (client, output) => {
@@ -51,9 +53,15 @@ async function run(
   { client, context, output }: { client: WeirClient; context: CliContext; output: Output },
 ): Promise<void> {
   let running: Task | undefined;
-  const task: Task = { label: "Running", unit: "jobs", poll: async (progress) => running?.poll?.(progress) };
+  const task: Task = {
+    label: "Running",
+    unit: "jobs",
+    poll: async (progress) => running?.poll?.(progress),
+  };
   const { id, action } = await withProgress(context, options, task, () =>
-    client.jobs.run(definition, { onSubmit: (job) => (running = jobsTask(task.label, client, job.id)) }),
+    client.jobs.run(definition, {
+      onSubmit: (job) => (running = jobsTask(task.label, client, job.id)),
+    }),
   );
   const lineage = await client.lineages.get(id);
   if (action !== "unchanged") printLineage(output, lineage);

@@ -8,11 +8,16 @@ import { definitionOf } from "../../../client/jobs/definition.ts";
 import { fromText } from "../../../client/path-names.ts";
 import { undefinedOn, WeirError } from "../../../lib/errors.ts";
 import { pathBelow } from "../../../lineage/mount-tree.ts";
-import { ancestorsOf, inferDirectories, type Namespace } from "../../../lineage/trace/directories.ts";
+import {
+  ancestorsOf,
+  inferDirectories,
+  type Namespace,
+} from "../../../lineage/trace/directories.ts";
 import type { TouchedFiles } from "../../../lineage/trace/touched-files.ts";
 import { traceJob } from "../../../lineage/trace/traced-run.ts";
 import { validateJob } from "../../../rpc/protocol/job-validation.ts";
-import type { Job, LineageInfo } from "../../../rpc/protocol/namespace.ts";
+import { masterApi } from "../../../rpc/protocol/master-api.ts";
+import { type Job, type LineageInfo, ownsJob } from "../../../rpc/protocol/namespace.ts";
 import { type CliContext, configOf } from "../../context.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
@@ -25,7 +30,11 @@ type MountedJob = Job & { readonly mount: NonNullable<Job["mount"]> };
  * Builds the job to trace.
  * @throws WeirError `InvalidArgument` if nothing is mounted, or the job is invalid
  */
-export async function jobToTrace(argv: readonly string[], options: JobOptions, context: CliContext): Promise<MountedJob> {
+export async function jobToTrace(
+  argv: readonly string[],
+  options: JobOptions,
+  context: CliContext,
+): Promise<MountedJob> {
   const point = options.mountPoint ?? configOf(context, options).fuse.mountPoint;
   const setting = await settingOf(options, context);
   if (setting.mount === undefined) {
@@ -45,13 +54,31 @@ export async function jobToTrace(argv: readonly string[], options: JobOptions, c
  * updated on a worker. Tracing again would overwrite its outputs in place. If they were removed,
  * deletes the earlier job, unless other jobs need it.
  */
-export async function tracedBefore(client: WeirClient, job: MountedJob, options: JobOptions): Promise<LineageDefinition | undefined> {
-  const commandOf = ({ argv, environment, directory, code }: Job) => [argv, environment, directory, code?.directory];
+export async function tracedBefore(
+  client: WeirClient,
+  job: MountedJob,
+  options: JobOptions,
+): Promise<LineageDefinition | undefined> {
+  const commandOf = ({ argv, environment, directory, code }: Job) => [
+    argv,
+    environment,
+    directory,
+    code?.directory,
+  ];
+  const limits = { deadlineMs: 30_000, idempotent: true };
+  const { caller } = await client.masters.call(
+    masterApi.findLineage,
+    { name: undefined, outputs: [] },
+    limits,
+  );
+  const isOwn = ({ owner }: LineageInfo) =>
+    caller === undefined ? owner.isAdmin : ownsJob(caller, owner);
   let found: LineageInfo | undefined;
   for await (const each of client.lineages.all()) {
-    if (each.job.mount?.trace === undefined || !client.jobs.owns(each)) continue;
+    if (each.job.mount?.trace === undefined || !isOwn(each)) continue;
     const isSame = isDeepStrictEqual(commandOf(each.job), commandOf(job));
-    if (options.name !== undefined && each.name !== undefined ? each.name === options.name : isSame) found = each;
+    if (options.name !== undefined && each.name !== undefined ? each.name === options.name : isSame)
+      found = each;
   }
   if (found === undefined) return undefined;
   const { inputs, outputs } = definitionOf(found);
@@ -92,7 +119,12 @@ export async function runTraced(
   });
 }
 
-async function inferDefinition(client: WeirClient, job: MountedJob, touched: TouchedFiles, named: readonly string[]): Promise<LineageDefinition> {
+async function inferDefinition(
+  client: WeirClient,
+  job: MountedJob,
+  touched: TouchedFiles,
+  named: readonly string[],
+): Promise<LineageDefinition> {
   const { point } = job.mount;
   // Programs such as databases open their inputs for writing, which makes them look like outputs.
   // Files named with --in are therefore never counted as outputs.
@@ -102,7 +134,10 @@ async function inferDefinition(client: WeirClient, job: MountedJob, touched: Tou
   const read = outside([...named, ...code.map((path) => fromText(`/${path}`))], touched.inputs);
   const files = await pathsOf(client, "file", read);
   const startsIn = fromText(join("/", job.directory ?? ""));
-  const inferred = await inferDirectories({ ...touched, inputs: files, outputs: written, startsIn }, namespaceOf(client));
+  const inferred = await inferDirectories(
+    { ...touched, inputs: files, outputs: written, startsIn },
+    namespaceOf(client),
+  );
   const [inputs, outputs] = [[...named, ...inferred.inputs], inferred.outputs];
   const declared = [...inputs, ...outputs];
   const opened = await pathsOf(client, "directory", outside(declared, read));
@@ -128,9 +163,15 @@ function namespaceOf(client: WeirClient): Namespace {
       }
     },
     async isReplaceable(directory) {
-      const [own, parent] = await Promise.all([client.stat(directory), client.stat(join(directory, ".."))]);
-      if (own.mountId !== parent.mountId || own.hasAcl === true || own.hasXattrs === true) return false;
-      return Object.values((await client.policies.get(directory)).own).every((each) => each === undefined);
+      const [own, parent] = await Promise.all([
+        client.stat(directory),
+        client.stat(join(directory, "..")),
+      ]);
+      if (own.mountId !== parent.mountId || own.hasAcl === true || own.hasXattrs === true)
+        return false;
+      return Object.values((await client.policies.get(directory)).own).every(
+        (each) => each === undefined,
+      );
     },
   };
 }

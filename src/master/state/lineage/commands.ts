@@ -16,17 +16,47 @@ import type { JobOwner } from "../../../rpc/protocol/namespace.ts";
 import { requireRemovable, requireWriteIn, requireWriteOrOwn } from "../access/permissions.ts";
 import { retireInode } from "../content/block-files.ts";
 import { setContent } from "../content/content.ts";
-import { allocateId, type Context, refuse, requireInode, requireInTree, requireMutable, requireValid } from "../core/context.ts";
+import {
+  allocateId,
+  type Context,
+  refuse,
+  requireInode,
+  requireInTree,
+  requireMutable,
+  requireValid,
+} from "../core/context.ts";
 import { lineageKey, supersededKey } from "../core/keys.ts";
 import type { Inode, Lineage } from "../core/model.ts";
 import { inodeOf, linksOf } from "../core/queries.ts";
+import { releaseCode, retainCode } from "../job-code.ts";
 import { create, dropDirectory, requireWritableDirectory } from "../namespace/commands.ts";
 import { dropFileLink, requireLoaded } from "../namespace/links.ts";
 import { ufsMayHold } from "../writeback/queue.ts";
-import { attach, createHidden, createHiddenDirectory, discard, outputModes, removeHidden } from "./hidden-outputs.ts";
-import { bindInputs, callerOf, rebindInputs, releaseInputs, requireAccess } from "./input-commands.ts";
+import {
+  attach,
+  createHidden,
+  createHiddenDirectory,
+  discard,
+  outputModes,
+  removeHidden,
+} from "./hidden-outputs.ts";
+import {
+  bindInputs,
+  callerOf,
+  rebindInputs,
+  releaseInputs,
+  requireAccess,
+} from "./input-commands.ts";
 import { releaseOutput } from "./output-work.ts";
-import { foreignFileReason, isHiddenOutput, isOfJob, occupantOf, originOf, reasonToKeep, versionsOf } from "./outputs.ts";
+import {
+  foreignFileReason,
+  isHiddenOutput,
+  isOfJob,
+  occupantOf,
+  originOf,
+  reasonToKeep,
+  versionsOf,
+} from "./outputs.ts";
 import { ended, putLineage, requireLineage, requireLive, setVersions } from "./records.ts";
 
 /** Maximum number of declared inputs, and of declared outputs, per lineage. */
@@ -62,7 +92,8 @@ export function recordLineage(sent: Context, command: CommandOf<"recordLineage">
   bindInputs(context, inputs);
   const id = allocateId(context, "Lineage") as LineageId;
   const record: Lineage = {
-    ...{ inputs, outputs: [], job, owner, name: command.name ?? previous?.name },
+    ...{ inputs, outputs: [], owner, name: command.name ?? previous?.name },
+    job: retainCode(context, { job, owner }),
     ...{ state: "recorded", running: undefined, committed: false, attempts: [], failures: 0 },
     replaces: previous?.current,
     origin: previous?.origin,
@@ -109,7 +140,13 @@ function createOutputs(
     if (old === undefined) {
       create(context, {
         ...{ kind: "create", parent: parent.id, name, fileKind: kind, target: undefined },
-        ...{ mode: outputModes[kind], uid: owner.uid, gid: owner.gid, exclusive: true, lease: false },
+        ...{
+          mode: outputModes[kind],
+          uid: owner.uid,
+          gid: owner.gid,
+          exclusive: true,
+          lease: false,
+        },
         // A lost job output can be recomputed, so it stays in the cache until a user or a
         // checkpoint asks for it to be persisted.
         writeType: "MUST_CACHE",
@@ -132,7 +169,12 @@ function createOutputs(
 }
 
 /** Fails unless an existing entry is an empty directory that can serve as the placeholder. */
-function requireEmptyDirectory(context: Context, record: Lineage, output: Declared, old: Inode): void {
+function requireEmptyDirectory(
+  context: Context,
+  record: Lineage,
+  output: Declared,
+  old: Inode,
+): void {
   const { path, name, kind } = output;
   if (old.kind !== kind || old.lineageId !== undefined) {
     const isNew = record.replaces === undefined;
@@ -141,7 +183,10 @@ function requireEmptyDirectory(context: Context, record: Lineage, output: Declar
   requireWriteIn(context, old);
   if (old.mountPoint) refuse("InvalidArgument", `"${path}" is a mount point; use a subdirectory`);
   if (old.childCount > 0) {
-    refuse("AlreadyExists", `"${path}" contains files that this job did not produce; move or remove them first`);
+    refuse(
+      "AlreadyExists",
+      `"${path}" contains files that this job did not produce; move or remove them first`,
+    );
   }
   requireLoaded(old);
 }
@@ -200,7 +245,10 @@ export function invalidateLineage(
  * they would read as empty. Fails with `NotEmpty` if an output is unpersisted, another job depends
  * on recomputing it, or an update of the job is pending.
  */
-export function deleteLineage(context: Context, command: CommandOf<"deleteLineage">): CommandResult {
+export function deleteLineage(
+  context: Context,
+  command: CommandOf<"deleteLineage">,
+): CommandResult {
   const { lineage: id } = command;
   const lineage = requireLineage(context, id);
   requireDispensable(context, command.lineage, lineage);
@@ -212,6 +260,7 @@ export function deleteLineage(context: Context, command: CommandOf<"deleteLineag
   withdraw(context, id, lineage);
   for (const output of lineage.outputs) releaseOutput(context, id, output);
   releaseInputs(context, lineage);
+  releaseCode(context, lineage);
   context.state.delete(supersededKey(id));
   context.state.delete(lineageKey(id));
   context.notes.events.push({ kind: "lineageChanged", lineage: id });
@@ -253,4 +302,3 @@ function dropLinks(context: Context, inode: InodeId): void {
     else dropFileLink(context, file, name);
   }
 }
-

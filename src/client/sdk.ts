@@ -445,9 +445,10 @@ export class Weir {
 
   /**
    * Records that `job` computes the paths `outputs` from the current versions of `inputs`, so that
-   * lost outputs can be recomputed. Creates the outputs as empty files and returns the lineage id.
+   * lost outputs can be recomputed. An input may be a file, a directory or a glob. An output that
+   * ends in "/" is a directory. Creates empty placeholders for the outputs and returns the id.
    * @throws WeirError `AlreadyExists` if an output exists; `InvalidArgument` for an invalid job;
-   *   `NotPermitted` unless the caller is the superuser
+   *   `PermissionDenied` if the caller may not read an input or create an output
    * @example
    * ```ts
    * const job = { argv: ["sort", "{in}"], captureStdout: true };
@@ -554,7 +555,8 @@ export class Weir {
 
   /**
    * Marks a job's outputs and everything downstream for recomputation from the current inputs, at
-   * the next read or run. Returns the ids of the affected jobs.
+   * the next read or run. Jobs that use directories or globs run at once, as new versions.
+   * Returns the current ids of the affected jobs.
    * @throws WeirError `NotFound`; `InvalidArgument` if a traced job must be recorded again;
    *   `NotPermitted`, `Busy`
    */
@@ -571,7 +573,8 @@ export class Weir {
   }
 
   /**
-   * Recomputes a lost file, waiting up to 24 hours. Returns the number of jobs run: 0 if intact.
+   * Recomputes a lost file or the lost files of a directory, waiting up to 24 hours. Retries the
+   * caller's failed jobs. Returns the number of jobs run: 0 if nothing was lost.
    * @throws WeirError `Lost` if lineage cannot restore the file; `JobFailed`
    */
   recover(path: string): Promise<number> {

@@ -153,7 +153,8 @@ async function runRecorded(weir: Weir, options: Options): Promise<void> {
     await weir.recordLineage({
       inputs: inputs.map(inRoot),
       outputs: outputs.map(inRoot),
-      job: { shell: true, argv: [`echo >> "$TALLY"; ${script}`, "{in}", "{out}"], environment },
+      // Eager checkpoints would leave nothing to recompute in a long run.
+      job: { checkpoint: "lazy", shell: true, argv: [`echo >> "$TALLY"; ${script}`, "{in}", "{out}"], environment },
     });
   }
   await weir.recover("/total");

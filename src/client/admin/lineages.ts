@@ -221,9 +221,11 @@ export class Lineages {
    * those that depend on an output that does not exist, then the job itself.
    */
   async #release(lineage: LineageId): Promise<readonly LineageId[]> {
-    const { outputs } = await this.get(lineage);
+    const { outputs, replacedBy, isSuperseded } = await this.get(lineage);
+    const hasPendingUpdate = replacedBy !== undefined && isSuperseded !== true;
+    const all = new Set(hasPendingUpdate ? await this.#release(replacedBy) : []);
     if (outputs.every(({ hash }) => hash === undefined)) {
-      return (await this.#withDependents(lineage)).reverse();
+      return [...new Set([...all, ...(await this.#withDependents(lineage)).reverse()])];
     }
     const deleted = new Map<InodeId, string>();
     await inParallel(this.manifest(lineage), async ({ inode, path }) => {
@@ -232,7 +234,6 @@ export class Lineages {
       if (status.nlink > 0) await this.#persist(status);
       else deleted.set(inode, path);
     });
-    const all = new Set<LineageId>();
     for (const reader of deleted.size === 0 ? [] : await this.#readersOf(lineage, deleted)) {
       for (const each of await this.#release(reader)) all.add(each);
     }

@@ -5,6 +5,7 @@ import { type ErrorCode, knownCode } from "../../lib/errors.ts";
 import type { LineageId } from "../../lib/ids.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Lineage } from "../state/core/model.ts";
+import { stagedOutputOf } from "../state/lineage/outputs.ts";
 
 /** Error codes that indicate a fault in the job itself, so retries must be limited. */
 const jobFaultCodes: ReadonlySet<string> = new Set<ErrorCode>([
@@ -78,9 +79,16 @@ export function evaluateAttempt(
       stdoutTail === "" ? "" : `; its standard output ended with: ${tailOf(stdoutTail)}`;
     return refuse(`The job exited with status ${exitCode}${stderr}${stdout}`);
   }
-  for (const expected of record.outputs) {
+  for (const [index, expected] of record.outputs.entries()) {
     const actual = outputs?.find((output) => output.inode === expected.inode);
     if (actual === undefined) return refuse(`The job did not create ${shownPath(expected.path)}`);
+    const differs = record.committed && (actual.hash !== expected.hash || actual.size !== expected.size);
+    // A differing output that the worker has staged is kept aside by the commit.
+    if (differs && stagedOutputOf(record, index) === undefined) {
+      return refuse(
+        `The job created ${shownPath(expected.path)} with different content than the original run (sha256 ${actual.hash}, expected ${expected.hash})`,
+      );
+    }
   }
   const log = `${tailOf(stdoutTail)}\n${tailOf(stderrTail)}`.trim();
   return { ok: true, outputs: outputs ?? [], durationMs, log };

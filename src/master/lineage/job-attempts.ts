@@ -137,7 +137,7 @@ export class JobAttempts {
     started: Started,
     details: Pick<JobAssignment, "inputs" | "resume">,
   ): Promise<AttemptEnd> {
-    const { clock, runJob } = this.#options;
+    const { clock, reader, runJob } = this.#options;
     const { id: lineage, record, epoch, worker } = started;
     const { job, owner, outputs } = record;
     if (!this.#isInFlight(lineage, epoch)) return cancelledError(lineage);
@@ -147,7 +147,8 @@ export class JobAttempts {
     let fault: Fault;
     try {
       const assignment = { lineage, epoch, job, owner, outputs, worker, ...details };
-      const verdict = evaluateAttempt(await runJob(assignment, cancel.signal), record);
+      const result = await runJob(assignment, cancel.signal);
+      const verdict = evaluateAttempt(result, lineageOf(reader, lineage) ?? record);
       const end = verdict.ok ? await this.#commit(started, verdict) : verdict.fault;
       if (typeof end === "string") return end;
       fault = end;

@@ -12,7 +12,7 @@
  */
 import { backoffMs } from "../../lib/backoff.ts";
 import { sleepOn } from "../../lib/clock.ts";
-import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { hasCode, toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { PlanStep } from "../../lineage/plan.ts";
 import { type CommandResult, unwrap } from "../../rpc/protocol/command-result.ts";
@@ -186,7 +186,9 @@ export class RecoveryService {
     });
     try {
       const waiting = AbortSignal.any([signal, attemptTimeout.signal]);
-      await this.#restore([inode], waiting, { isRead: true });
+      const restore = () => this.#restore([inode], waiting, { isRead: true });
+      // A rerun fails if one output differs, but it restores the others, which may be enough.
+      if ((await restore().catch(undefinedOn("JobFailed"))) === undefined) await restore();
       return true;
     } catch (error) {
       if (error !== attemptTimeout.signal.reason) throw error;

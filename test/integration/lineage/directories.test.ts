@@ -74,7 +74,7 @@ describe("Jobs with directory outputs", function () {
       random = await run("/random/", "echo same > fixed; echo data > part-$(date +%s%N)");
       await client.lineages.checkpoint("/random/fixed");
       dependent = await run("/summary", concatenate, { inputs: ["/random"] });
-      stamped = await run("/stamp", "date +%s%N");
+      stamped = await run("/stamp", 'date +%s%N; echo steady > "$WEIR_OUT_1"', { outputs: ["/stamp", "/steady"] });
       oldStamp = await read("/stamp");
       // An output of a lazy job is not checkpointed as long as one job reads it.
       await record("/never", "true", { inputs: ["/parts/b", "/behind", "/stale", "/final", "/stamp"] });
@@ -110,6 +110,8 @@ describe("Jobs with directory outputs", function () {
       const before = await namesIn("/random");
       const message = new RegExp(`kept aside.*weir lineage accept ${random}`);
       await assert.rejects(read(`/random/${before[1]}`), { code: "JobFailed", message });
+      // A checkpoint of the lost file can never finish, and must not block the new result.
+      await client.persist(`/random/${before[1]}`, { wait: false });
       assert.deepEqual(await namesIn("/random"), before);
       assert.equal(await read("/random/fixed"), "same\n");
       const [, aside] = await all(client.lineages.manifest(random, { diverged: true }));
@@ -121,11 +123,16 @@ describe("Jobs with directory outputs", function () {
       assert.deepEqual(graph.map(({ id }) => id), [random, dependent]);
       await client.jobs.repro({ path: "/summary" });
       assert.equal(await read("/summary"), "same\ndata\n");
+      await client.lineages.checkpoint("/random");
+      assert.deepEqual(await inUfs("/random"), await namesIn("/random"));
     });
 
-    it("do the same for a single file", async () => {
+    it("do the same for a single file, and restore the outputs that are equal", async () => {
+      assert.equal(await read("/steady"), "steady\n");
       await assert.rejects(read("/stamp"), /weir lineage accept/);
+      await client.persist("/stamp", { wait: false });
       await client.lineages.accept(stamped);
+      await client.lineages.checkpoint("/stamp");
       assert.match(await read("/stamp"), /^\d+\n$/);
       assert.notEqual(await read("/stamp"), oldStamp);
     });

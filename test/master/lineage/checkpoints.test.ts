@@ -4,6 +4,9 @@ import type { Clock } from "../../../src/lib/clock.ts";
 import type { InodeId, LineageId, WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { Checkpoints } from "../../../src/master/lineage/checkpoints.ts";
+import { proposePublishing } from "../../../src/master/lineage/publishing.ts";
+import { lineageOf } from "../../../src/master/state/core/queries.ts";
+import { entriesOf, stagedOutputOf } from "../../../src/master/state/lineage/outputs.ts";
 import { isStillRead } from "../../../src/master/writeback/task-builder.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
 import type { WritebackOp } from "../../../src/master/state/core/model.ts";
@@ -384,6 +387,66 @@ describe("checkpoints", () => {
     const removal = machine.pending().at(-1)!;
     assert.equal(isStillRead({ reader: machine.state, isNeeded }, removal), false);
     assert.equal(isStillRead({ reader: machine.state, isNeeded: () => true }, removal), true);
+  });
+
+  it("protect the files of an input manifest like declared inputs", async () => {
+    const { machine } = fixture;
+    stored("/first");
+    const change = stored("/second");
+    const parent = machine.at("/").id;
+    const lineage = machine.done({
+      ...{ kind: "recordLineage", job, uid: 0, gid: 0 },
+      inputs: [{ path: "/*", kind: "glob", inode: parent, version: 0 }],
+      outputs: [{ path: "/out", parent, name: "out" }],
+    }).id as LineageId;
+    let manifest: number | undefined;
+    for (const path of ["/first", "/second"]) {
+      const { id: inode, version } = machine.at(path);
+      const page = { files: [{ input: 0, path, inode, version }], isLast: path === "/second" };
+      manifest = machine.done({ kind: "expandInputs", lineage, manifest, ...page }).id;
+    }
+    run(lineage, "/out");
+    const checkpoints = lead();
+    await pass(1000);
+    const { id } = machine.at("/second");
+    assert.deepEqual([checkpoints.isNeeded(id), ...persistence("/out")], [true, "none"]);
+    assert.equal(checkpoints.isAwaited(change(50)), true);
+    await pass(1000);
+    assert.deepEqual(persistence("/out"), ["pending"]);
+    machine.settle();
+    await pass(1000);
+    assert.equal(checkpoints.isNeeded(id), false);
+  });
+
+  it("persist a large directory one batch at a time, including empty files", async () => {
+    const { machine } = fixture;
+    machine.isChecked = false;
+    const lineage = machine.done({
+      ...{ kind: "recordLineage", inputs: [], job, uid: 0, gid: 0 },
+      outputs: [{ path: "/d", parent: machine.at("/").id, name: "d", kind: "directory" }],
+    }).id as LineageId;
+    const epoch = machine.done({ kind: "startAttempt", lineage, worker }).writeId!;
+    const empty = { size: 0, hash: "h", extents: [] };
+    for (let from = 0; from < 1200; from += 200) {
+      const entries = Array.from({ length: 200 }, (_, i) => ({ path: `f${from + i}`, kind: "file" as const }));
+      machine.done({ kind: "stageOutputs", lineage, epoch, output: 0, from, entries });
+      const staged = stagedOutputOf(lineageOf(machine.state, lineage)!, 0)!;
+      const files = [...entriesOf(machine.state, staged, from)].map(({ inode }) => ({ inode, ...empty }));
+      machine.done({ kind: "fillOutputs", lineage, epoch, files });
+    }
+    const outputs = [{ inode: machine.at("/d").id, ...empty }];
+    await proposePublishing(
+      { reader: machine.state, propose: async (command) => machine.done(command), sync: turn },
+      { kind: "commitAttempt", lineage, epoch, worker, outputs, durationMs: 5 },
+    );
+    machine.clusterTimeMs += 40_000;
+    const checkpoints = lead();
+    for (const expected of [1000, 200, 0]) {
+      await pass(20_000);
+      assert.equal(machine.pending().filter(({ action }) => action.kind === "persist").length, expected);
+      machine.settle();
+    }
+    assert.equal(checkpoints.bound.unpersistedJobs, 0);
   });
 
   it("treat irreproducible outputs as source files", async () => {

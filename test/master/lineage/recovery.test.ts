@@ -470,6 +470,18 @@ describe("the recovery of lost files", () => {
     assert.equal(cluster.lineage(id).failures, 0);
   });
 
+  it("retries failed upstream jobs only at the request of a user who may see them", async () => {
+    await chain();
+    await cluster.loseHolders("/c");
+    cluster.behaviour = async (assignment) => exited(assignment, 1, "broken");
+    const files = [cluster.machine.at("/c").id];
+    await assert.rejects(cluster.service.recoverAll(files, never, "admin"), /broken/);
+    cluster.behaviour = async (assignment) => done(assignment);
+    const stranger = { uid: 7, gid: 7, groups: [] };
+    await assert.rejects(cluster.service.recoverAll(files, never, stranger), /broken/);
+    assert.deepEqual(await cluster.service.recoverAll(files, never, "admin"), { jobs: 3 });
+  });
+
   it("L1: publishes nothing after a nonzero exit", async () => {
     cluster.input("/in");
     const id = cluster.record(["/in"], ["/a"]);

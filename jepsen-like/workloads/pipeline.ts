@@ -154,7 +154,12 @@ async function runRecorded(weir: Weir, options: Options): Promise<void> {
       inputs: inputs.map(inRoot),
       outputs: outputs.map(inRoot),
       // Eager checkpoints would leave nothing to recompute in a long run.
-      job: { checkpoint: "lazy", shell: true, argv: [`echo >> "$TALLY"; ${script}`, "{in}", "{out}"], environment },
+      job: {
+        checkpoint: "lazy",
+        shell: true,
+        argv: [`echo >> "$TALLY"; ${script}`, "{in}", "{out}"],
+        environment,
+      },
     });
   }
   await weir.recover("/total");

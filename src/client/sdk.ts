@@ -531,19 +531,16 @@ export class Weir {
    * Yields the files that a job produced, with their sizes in bytes and hex SHA-256 hashes.
    * @param options.diverged List the files of a differing rerun instead. Default: false.
    */
-  async *lineageFiles(lineage: number, options: { readonly diverged?: boolean } = {}): AsyncGenerator<LineageInfo["outputs"][number]> {
-    for await (const file of this.#client.lineages.manifest(lineage as LineageInfo["id"], options)) {
+  async *lineageFiles(
+    lineage: number,
+    options: { readonly diverged?: boolean } = {},
+  ): AsyncGenerator<LineageInfo["outputs"][number]> {
+    for await (const file of this.#client.lineages.manifest(
+      lineage as LineageInfo["id"],
+      options,
+    )) {
       yield { ...file, path: toText(file.path) };
     }
-  }
-
-  /**
-   * Replaces a job's outputs with the result of a rerun that differed. Its dependents become stale.
-   * @throws WeirError `InvalidArgument` if no rerun has differed; `Lost` if its result is lost too;
-   *   `AlreadyExists` if a file that the job did not produce would be removed
-   */
-  async acceptLineage(lineage: number): Promise<void> {
-    await this.#client.lineages.accept(lineage as LineageInfo["id"]);
   }
 
   /** Returns the jobs upstream and downstream of a file, in dependency order. */

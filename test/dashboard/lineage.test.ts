@@ -18,7 +18,11 @@ describe("The dashboard's lineage screen [needs: browser]", function () {
   // Without checkpoints, a job's output exists only on the worker that made it.
   const ui = new DashboardFixture({ checkpointBytesPerSecond: 1, workerTimeoutMs: 5000 });
   const record = (inputs: string[], output: string, script = 'sort "$WEIR_IN_0"') =>
-    ui.client.lineages.record({ inputs, outputs: [output], job: shellJob(script, { checkpoint: "lazy" }) });
+    ui.client.lineages.record({
+      inputs,
+      outputs: [output],
+      job: shellJob(script, { checkpoint: "lazy" }),
+    });
   const box = (name: string) => ui.page.locator(".job-box", { hasText: name });
   const layouts = () => ui.page.evaluate<number>("layouts");
   let features: LineageId;

@@ -1,5 +1,6 @@
 /** Records, runs and manages lineage: the jobs that compute files and can recompute them. */
 import { posix } from "node:path";
+import pMap from "p-map";
 import { WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId, LineageId, WorkerId } from "../../lib/ids.ts";
 import {
@@ -23,7 +24,7 @@ import { placeholdersOf } from "./trace-placeholders.ts";
 /** Timeout for an explicitly requested run or recovery. */
 const jobsTimeoutMs = 24 * 3_600_000;
 const pageLimit = 100;
-const concurrentFiles = 32;
+const concurrency = 32;
 const ifMissing = undefinedOn("NotFound", "NotDirectory");
 
 export interface LineageDefinition {
@@ -228,12 +229,16 @@ export class Lineages {
       return [...new Set([...all, ...(await this.#withDependents(lineage)).reverse()])];
     }
     const deleted = new Map<InodeId, string>();
-    await inParallel(this.manifest(lineage), async ({ inode, path }) => {
-      const status = await this.#paths.inodes.getStatus(inode).catch(ifMissing);
-      if (status?.lineageId !== lineage) return;
-      if (status.nlink > 0) await this.#persist(status);
-      else deleted.set(inode, path);
-    });
+    await pMap(
+      this.manifest(lineage),
+      async ({ inode, path }) => {
+        const status = await this.#paths.inodes.getStatus(inode).catch(ifMissing);
+        if (status?.lineageId !== lineage) return;
+        if (status.nlink > 0) await this.#persist(status);
+        else deleted.set(inode, path);
+      },
+      { concurrency },
+    );
     for (const reader of deleted.size === 0 ? [] : await this.#readersOf(lineage, deleted)) {
       for (const each of await this.#release(reader)) all.add(each);
     }
@@ -357,11 +362,15 @@ export class Lineages {
     let files = 0;
     // A directory output has no files to walk until its job has run.
     await this.recover(path);
-    await inParallel(this.#paths.walk(path), async ({ status }) => {
-      if (status.kind !== "file") return;
-      await this.#persist(status);
-      files++;
-    });
+    await pMap(
+      this.#paths.walk(path),
+      async ({ status }) => {
+        if (status.kind !== "file") return;
+        await this.#persist(status);
+        files++;
+      },
+      { concurrency },
+    );
     return files;
   }
 
@@ -384,14 +393,6 @@ export class Lineages {
     const options = { deadlineMs: jobsTimeoutMs, idempotent: true, signal };
     return (await this.#paths.masters.call(masterApi.recover, { inode }, options)).jobs;
   }
-}
-
-/** Handles several items at a time. A failure closes the generator, which stops the rest. */
-async function inParallel<T>(items: AsyncGenerator<T>, handle: (item: T) => Promise<void>) {
-  const consume = async () => {
-    for await (const item of items) await handle(item);
-  };
-  await Promise.all(Array.from({ length: concurrentFiles }, consume));
 }
 
 /** Returns the `mount` setting that makes a job see its files under `point`, if given. */

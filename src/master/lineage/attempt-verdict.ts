@@ -82,7 +82,8 @@ export function evaluateAttempt(
   for (const [index, expected] of record.outputs.entries()) {
     const actual = outputs?.find((output) => output.inode === expected.inode);
     if (actual === undefined) return refuse(`The job did not create ${shownPath(expected.path)}`);
-    const differs = record.committed && (actual.hash !== expected.hash || actual.size !== expected.size);
+    const differs =
+      record.committed && (actual.hash !== expected.hash || actual.size !== expected.size);
     // A differing output that the worker has staged is kept aside by the commit.
     if (differs && stagedOutputOf(record, index) === undefined) {
       return refuse(

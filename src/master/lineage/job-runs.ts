@@ -60,12 +60,12 @@ export function addWithParents(to: Set<JobRun>, runs: readonly JobRun[]): void {
 
 /** Describes how many jobs a run is waiting for, and the latest interruption. */
 export function progressOf(run: JobRun | undefined): string {
-    const all = new Set<JobRun>();
-    addWithParents(all, run === undefined ? [] : [run]);
-    const left = [...all].filter(({ result }) => result !== "done").length;
-    if (left === 0) return "its jobs are being planned";
-    const progress = `${left} ${left === 1 ? "job has" : "jobs have"} yet to finish`;
-    const interruption = [...all].findLast((each) => each.interruption !== undefined)?.interruption;
-    if (interruption === undefined) return progress;
-    return `${progress}, after one was interrupted: ${interruption.message}`;
+  const all = new Set<JobRun>();
+  addWithParents(all, run === undefined ? [] : [run]);
+  const left = [...all].filter(({ result }) => result !== "done").length;
+  if (left === 0) return "its jobs are being planned";
+  const progress = `${left} ${left === 1 ? "job has" : "jobs have"} yet to finish`;
+  const interruption = [...all].findLast((each) => each.interruption !== undefined)?.interruption;
+  if (interruption === undefined) return progress;
+  return `${progress}, after one was interrupted: ${interruption.message}`;
 }

@@ -8,8 +8,22 @@ import { buildGraph, type LineageNode } from "../../lineage/graph.ts";
 import { type Plan, planRecovery, type PlanStep } from "../../lineage/plan.ts";
 import type { InputFile } from "../../rpc/protocol/lineage-inputs.ts";
 import { permission } from "../../rpc/posix/access.ts";
-import { type Caller, type FileLayout, type LineageInput, layoutPageExtents } from "../../rpc/protocol/namespace.ts";
-import { canBeRecomputed, inodeOf, isAsRecorded, isProducedBy, isUncomputed, lineageOf, may, pathOf } from "../state/core/queries.ts";
+import {
+  type Caller,
+  type FileLayout,
+  type LineageInput,
+  layoutPageExtents,
+} from "../../rpc/protocol/namespace.ts";
+import {
+  canBeRecomputed,
+  inodeOf,
+  isAsRecorded,
+  isProducedBy,
+  isUncomputed,
+  lineageOf,
+  may,
+  pathOf,
+} from "../state/core/queries.ts";
 import { fileInputsOf, inputFilesOf } from "../state/lineage/inputs.ts";
 import { TreeWalk } from "../reads/tree-walk.ts";
 import type { Inode, Lineage } from "../state/core/model.ts";
@@ -187,7 +201,9 @@ export class RecoverySurvey {
     const nodes = new Map<LineageId, LineageNode & { outputs: InodeId[] }>();
     const names = new Map<InodeId, string>();
     const open = new Set<InodeId>();
-    const placeholders = new Set(requested.filter((id) => inodeOf(reader, id)?.kind === "directory"));
+    const placeholders = new Set(
+      requested.filter((id) => inodeOf(reader, id)?.kind === "directory"),
+    );
     for (const inode of requested) if (await this.isMissing(inode)) open.add(inode);
     for (const inode of open) {
       const file = inodeOf(reader, inode);
@@ -272,8 +288,7 @@ export class RecoverySurvey {
     }
     const reason = reasons.get(plan.inode) ?? "it cannot be recomputed";
     const needed = names.get(plan.inode) ?? this.shownFile(plan.inode);
-    const through =
-      plan.chain.length === 1 ? "" : `its job needs ${needed}, and `;
+    const through = plan.chain.length === 1 ? "" : `its job needs ${needed}, and `;
     return new WeirError("Lost", `Cannot rebuild ${requested}: ${through}${reason}`);
   }
 }

@@ -27,13 +27,17 @@ import { outputFilesOf } from "../state/lineage/outputs.ts";
 import { TimeSlice } from "../runtime/time-slice.ts";
 import { AttemptInputs } from "./attempt-inputs.ts";
 import type { Upstream } from "./inputs/expander.ts";
-import { addWithParents, type JobRun, markRead, persistentErrorOf, progressOf, type RunResult, transientCodes } from "./job-runs.ts";
-import { failureOf, shownOutputs } from "./attempt-verdict.ts";
 import {
-  type AttemptEnd,
-  JobAttempts,
-  type JobAttemptsOptions,
-} from "./job-attempts.ts";
+  addWithParents,
+  type JobRun,
+  markRead,
+  persistentErrorOf,
+  progressOf,
+  type RunResult,
+  transientCodes,
+} from "./job-runs.ts";
+import { failureOf, shownOutputs } from "./attempt-verdict.ts";
+import { type AttemptEnd, JobAttempts, type JobAttemptsOptions } from "./job-attempts.ts";
 import {
   type JobHost,
   type JobNeeds,
@@ -155,7 +159,11 @@ export class RecoveryService {
    * Like `recover`, at a user's request: also retries the failed jobs that `viewer` may see. A file
    * that no job can recompute is reported after the others have been recovered.
    */
-  async recoverAll(inodes: readonly InodeId[], signal: AbortSignal, viewer: Viewer): Promise<{ jobs: number }> {
+  async recoverAll(
+    inodes: readonly InodeId[],
+    signal: AbortSignal,
+    viewer: Viewer,
+  ): Promise<{ jobs: number }> {
     const plain = inodes.filter((inode) => this.survey.producerOf(inode) === undefined);
     const derived = inodes.filter((inode) => !plain.includes(inode));
     const result = await this.#restore(derived, signal, { isRead: false, viewer });
@@ -202,7 +210,11 @@ export class RecoveryService {
    * Computes a recorded job's missing outputs, after any missing inputs. Retries a job that failed.
    * @throws WeirError as `recover`; `NotFound` if the job or all of its outputs were deleted
    */
-  async run(id: LineageId, signal: AbortSignal, viewer: Viewer = "admin"): Promise<{ jobs: number }> {
+  async run(
+    id: LineageId,
+    signal: AbortSignal,
+    viewer: Viewer = "admin",
+  ): Promise<{ jobs: number }> {
     const { reader } = this.#options;
     const record = this.#lineage(id);
     if (record.isSuperseded === true) {
@@ -323,7 +335,10 @@ export class RecoveryService {
    * Starts the jobs that rebuild these files, reusing any that are already running. Returns
    * undefined if no data is missing. Failed jobs are retried if `viewer` may see them.
    */
-  #runsFor(targets: () => readonly InodeId[], viewer: Viewer): Promise<readonly JobRun[] | undefined> {
+  #runsFor(
+    targets: () => readonly InodeId[],
+    viewer: Viewer,
+  ): Promise<readonly JobRun[] | undefined> {
     // Plan for one caller at a time, so that the next caller sees the jobs started here and waits
     // for them.
     const runs = this.#surveyed.then(async () => {
@@ -430,12 +445,20 @@ export class RecoveryService {
 
   /** Computes the inputs of a new job. Errors reveal only the jobs that its owner may see. */
   #upstreamFor(owner: Viewer): Upstream {
-    const { reader, leaderTerm: { signal } } = this.#options;
+    const {
+      reader,
+      leaderTerm: { signal },
+    } = this.#options;
     const restore = async (inodes: Iterable<InodeId> | AsyncIterable<InodeId>) => {
       const missing = await this.survey.missingAmong(inodes);
-      return withRedactedError(reader, owner, missing, () => this.#restore(missing, signal, { isRead: false }));
+      return withRedactedError(reader, owner, missing, () =>
+        this.#restore(missing, signal, { isRead: false }),
+      );
     };
-    return { restore, run: (id) => restore(this.survey.remainingOutputs(id, this.#lineage(id).outputs)) };
+    return {
+      restore,
+      run: (id) => restore(this.survey.remainingOutputs(id, this.#lineage(id).outputs)),
+    };
   }
 
   async #slotFor(

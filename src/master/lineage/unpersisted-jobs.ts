@@ -43,7 +43,11 @@ export interface KnownJob extends UnpersistedJob {
  * cost does not depend on the size of its directories.
  * @param hasBatch Whether a batch of files from its directory outputs is being persisted.
  */
-export function unpersistedJobOf(reader: PointReader, id: LineageId, hasBatch: boolean): KnownJob | undefined {
+export function unpersistedJobOf(
+  reader: PointReader,
+  id: LineageId,
+  hasBatch: boolean,
+): KnownJob | undefined {
   const record = lineageOf(reader, id);
   if (record === undefined) return undefined;
   const found = { bytes: 0, readers: 0, isStorable: true, isInTransit: record.committed };
@@ -74,7 +78,8 @@ export function unpersistedJobOf(reader: PointReader, id: LineageId, hasBatch: b
     if (file?.lineageId !== id) continue;
     found.readers += file.readers ?? 0;
     const isDeleted = file.nlink === 0;
-    if (isDeleted ? file.readers === undefined : record.committed && isPersisted(record, file)) continue;
+    if (isDeleted ? file.readers === undefined : record.committed && isPersisted(record, file))
+      continue;
     isNeeded = true;
     if (isDeleted) deleted.push(inode);
     if (isDeleted || !canPersist(reader, file)) {

@@ -39,7 +39,8 @@ describe("Jobs with directory outputs", function () {
 
   const local = (path: string) => join(cluster.directory, path);
   const read = (path: string) => text(client.readFile(path));
-  const inUfs = async (path: string) => (await readdir(local(`root${path}`), { recursive: true })).sort();
+  const inUfs = async (path: string) =>
+    (await readdir(local(`root${path}`), { recursive: true })).sort();
   const namesIn = async (path: string) =>
     (await all(client.walk(path))).slice(1).map((each) => each.path.slice(path.length + 1));
 
@@ -50,7 +51,8 @@ describe("Jobs with directory outputs", function () {
     const job = shellJob(command, { captureStdout: !isDirectory, checkpoint: "lazy", attempts: 1 });
     return client.lineages.record({ inputs: [], outputs: [output], job, ...more });
   }
-  const run = async (...args: Parameters<typeof record>) => (await client.lineages.run(await record(...args))).id;
+  const run = async (...args: Parameters<typeof record>) =>
+    (await client.lineages.run(await record(...args))).id;
   const concatenate = 'cat "$WEIR_IN_0"/*';
 
   describe("after all workers were lost", () => {
@@ -74,13 +76,20 @@ describe("Jobs with directory outputs", function () {
       random = await run("/random/", "echo same > fixed; echo data > part-$(date +%s%N)");
       await client.lineages.checkpoint("/random/fixed");
       dependent = await run("/summary", concatenate, { inputs: ["/random"] });
-      stamped = await run("/stamp", 'date +%s%N; echo steady > "$WEIR_OUT_1"', { outputs: ["/stamp", "/steady"] });
+      stamped = await run("/stamp", 'date +%s%N; echo steady > "$WEIR_OUT_1"', {
+        outputs: ["/stamp", "/steady"],
+      });
       oldStamp = await read("/stamp");
       // An output of a lazy job is not checkpointed as long as one job reads it.
-      await record("/never", "true", { inputs: ["/parts/b", "/behind", "/stale", "/final", "/stamp"] });
+      await record("/never", "true", {
+        inputs: ["/parts/b", "/behind", "/stale", "/final", "/stamp"],
+      });
       await rm(local("library"));
       await cluster.replaceWorkers();
-      await eventually("the loss is noticed", async () => (await client.lineages.plan("/stamp"))[0]);
+      await eventually(
+        "the loss is noticed",
+        async () => (await client.lineages.plan("/stamp"))[0],
+      );
     });
 
     it("recover the lost files, and leave deleted and overwritten ones alone", async () => {
@@ -111,7 +120,7 @@ describe("Jobs with directory outputs", function () {
       const message = new RegExp(`kept aside.*weir lineage accept ${random}`);
       await assert.rejects(read(`/random/${before[1]}`), { code: "JobFailed", message });
       // A checkpoint of the lost file can never finish, and must not block the new result.
-      await client.persist(`/random/${before[1]}`, { wait: false });
+      await client.replicas.persist(`/random/${before[1]}`, { wait: false });
       assert.deepEqual(await namesIn("/random"), before);
       assert.equal(await read("/random/fixed"), "same\n");
       const [, aside] = await all(client.lineages.manifest(random, { diverged: true }));
@@ -120,7 +129,10 @@ describe("Jobs with directory outputs", function () {
       assert.equal(await client.exists(`/random/${before[1]}`), false);
       await assert.rejects(client.lineages.accept(random), { code: "InvalidArgument" });
       const graph = await client.lineages.graph("/random");
-      assert.deepEqual(graph.map(({ id }) => id), [random, dependent]);
+      assert.deepEqual(
+        graph.map(({ id }) => id),
+        [random, dependent],
+      );
       await client.jobs.repro({ path: "/summary" });
       assert.equal(await read("/summary"), "same\ndata\n");
       await client.lineages.checkpoint("/random");
@@ -130,7 +142,7 @@ describe("Jobs with directory outputs", function () {
     it("do the same for a single file, and restore the outputs that are equal", async () => {
       assert.equal(await read("/steady"), "steady\n");
       await assert.rejects(read("/stamp"), /weir lineage accept/);
-      await client.persist("/stamp", { wait: false });
+      await client.replicas.persist("/stamp", { wait: false });
       await client.lineages.accept(stamped);
       await client.lineages.checkpoint("/stamp");
       assert.match(await read("/stamp"), /^\d+\n$/);
@@ -158,7 +170,10 @@ describe("Jobs with directory outputs", function () {
     const second = await run("/table/", "echo 2 > b", { replaces: first });
     assert.deepEqual(await namesIn("/table"), ["b"]);
     const graph = await client.lineages.graph("/listing");
-    assert.deepEqual(graph.map(({ id, parents }) => [id, ...parents]), [[second], [reader, second]]);
+    assert.deepEqual(
+      graph.map(({ id, parents }) => [id, ...parents]),
+      [[second], [reader, second]],
+    );
     assert.ok((await all(client.lineages.all())).every(({ id }) => id !== first));
     await client.lineages.checkpoint("/table");
     assert.deepEqual(await inUfs("/table"), ["b"]);

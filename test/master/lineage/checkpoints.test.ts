@@ -411,7 +411,7 @@ describe("checkpoints", () => {
     const { id } = machine.at("/second");
     assert.deepEqual([checkpoints.isNeeded(id), ...persistence("/out")], [true, "none"]);
     assert.equal(checkpoints.isAwaited(change(50)), true);
-    await pass(1000);
+    await pass(2000);
     assert.deepEqual(persistence("/out"), ["pending"]);
     machine.settle();
     await pass(1000);
@@ -428,10 +428,16 @@ describe("checkpoints", () => {
     const epoch = machine.done({ kind: "startAttempt", lineage, worker }).writeId!;
     const empty = { size: 0, hash: "h", extents: [] };
     for (let from = 0; from < 1200; from += 200) {
-      const entries = Array.from({ length: 200 }, (_, i) => ({ path: `f${from + i}`, kind: "file" as const }));
+      const entries = Array.from({ length: 200 }, (_, i) => ({
+        path: `f${from + i}`,
+        kind: "file" as const,
+      }));
       machine.done({ kind: "stageOutputs", lineage, epoch, output: 0, from, entries });
       const staged = stagedOutputOf(lineageOf(machine.state, lineage)!, 0)!;
-      const files = [...entriesOf(machine.state, staged, from)].map(({ inode }) => ({ inode, ...empty }));
+      const files = [...entriesOf(machine.state, staged, from)].map(({ inode }) => ({
+        inode,
+        ...empty,
+      }));
       machine.done({ kind: "fillOutputs", lineage, epoch, files });
     }
     const outputs = [{ inode: machine.at("/d").id, ...empty }];
@@ -443,7 +449,10 @@ describe("checkpoints", () => {
     const checkpoints = lead();
     for (const expected of [1000, 200, 0]) {
       await pass(20_000);
-      assert.equal(machine.pending().filter(({ action }) => action.kind === "persist").length, expected);
+      assert.equal(
+        machine.pending().filter(({ action }) => action.kind === "persist").length,
+        expected,
+      );
       machine.settle();
     }
     assert.equal(checkpoints.bound.unpersistedJobs, 0);

@@ -102,6 +102,42 @@ describe("The dashboard's lineage screen [needs: browser]", function () {
     await ui.see(".job-box", /features\.csv(Cached|Persisted)/);
   });
 
+  it("shows why a job with directories is stale, and reproduces it", async () => {
+    await ui.client.mkdir("/raw");
+    await ui.client.writeFile("/raw/a", Buffer.from("a"));
+    const job = { ...shellJob('cp "$WEIR_IN_0"/* "$WEIR_OUT_0"'), captureStdout: false };
+    const { id } = await ui.client.jobs.submit({
+      name: "copy",
+      inputs: ["/raw"],
+      outputs: ["/parts/"],
+      job,
+    });
+    await ui.client.lineages.run(id);
+    await ui.client.writeFile("/raw/b", Buffer.from("b"));
+    await ui.tab.visit("/mounts");
+    await ui.tab.visit(`/lineage?job=${id}`);
+    await ui.see("[aria-label='Stale jobs'] tr", /copy.*\/raw\/b/);
+    await ui.see(".job-box", /copy.*Stale/);
+    assert.deepEqual(await inspect(ui.page, "lineage-stale"), []);
+    await ui.page.locator(".inspector").getByRole("button", { name: "Reproduce" }).click();
+    await ui.see(".inspector", /\/parts\/?2 files/);
+    await ui.page.getByLabel("Stale jobs").waitFor({ state: "detached" });
+  });
+
+  it("accepts the result of a rerun that differed", async () => {
+    const job = { ...shellJob("head -c 99999 /dev/urandom"), checkpoint: "lazy" } as const;
+    const id = await ui.client.lineages.record({ inputs: [], outputs: ["/random"], job });
+    await ui.client.lineages.run(id);
+    await ui.cluster.replaceWorkers();
+    await ui.tab.visit(`/lineage?job=${id}`);
+    await ui.press("Recover");
+    await ui.see(".inspector", "A rerun gave a different result");
+    await ui.press("Dismiss");
+    await ui.press("Accept");
+    await ui.page.getByRole("dialog").getByRole("button", { name: "Accept" }).click();
+    await ui.see(".inspector", /Cached|Persisted/);
+  });
+
   for (const shape of ["chain", "fan"]) {
     it(`draws a ${shape} of 1,000 jobs with one layout and a bounded DOM`, async () => {
       await ui.tab.visit("/mounts");
@@ -125,9 +161,9 @@ describe("The dashboard's lineage screen [needs: browser]", function () {
       await ui.page.waitForResponse(/lineage\/graph/);
       await ui.page.waitForRequest(/lineage\/graph/);
       assert.equal(await layouts(), layoutsBefore + 1);
-      // The graph, the recoveries, and the selected job with its logs.
+      // The graph, the recoveries, the stale jobs, and the selected job with its logs.
       const urls = ui.requests.map(String).filter((url) => url.includes("/lineage/"));
-      assert.equal(new Set(urls).size, 4);
+      assert.equal(new Set(urls).size, 5);
     });
   }
 });

@@ -29,6 +29,7 @@ interface GraphProps {
   readonly nodes: readonly GraphNode[];
   /** The other jobs are dimmed. */
   readonly highlighted: ReadonlySet<number>;
+  readonly stale: ReadonlySet<number>;
   readonly selected: number | undefined;
   readonly onSelect: (id: number | undefined) => void;
 }
@@ -42,6 +43,7 @@ export function Graph(props: GraphProps) {
 function Drawing({
   nodes,
   highlighted,
+  stale,
   selected,
   onSelect,
   layout,
@@ -112,7 +114,9 @@ function Drawing({
           {edges}
           {inView.length > maxLabelledJobs
             ? overview
-            : inView.map((job) => <JobBox key={job.node.id} {...job} />)}
+            : inView.map((job) => (
+                <JobBox key={job.node.id} {...job} isStale={stale.has(job.node.id)} />
+              ))}
           {current && (
             <rect
               class="selection"
@@ -139,8 +143,18 @@ function Drawing({
   );
 }
 
-function JobBox({ node, at, look }: { node: GraphNode; at: Point; look: string }) {
-  const name = printable(baseName(node.path));
+function JobBox({
+  node,
+  at,
+  look,
+  isStale,
+}: {
+  node: GraphNode;
+  at: Point;
+  look: string;
+  isStale: boolean;
+}) {
+  const name = printable(node.name ?? baseName(node.path));
   const hasFinished = node.state === "cached" || node.state === "persisted";
   return (
     <g class={`job-box ${look}`} transform={`translate(${at.x - half.x} ${at.y - half.y})`}>
@@ -154,7 +168,11 @@ function JobBox({ node, at, look }: { node: GraphNode; at: Point; look: string }
       </svg>
       <text class="state" x={12} y={37}>
         {states[node.state].label}
-        {hasFinished && node.durationMs !== undefined && ` · ${formatDuration(node.durationMs)}`}
+        {isStale && " · Stale"}
+        {!isStale &&
+          hasFinished &&
+          node.durationMs !== undefined &&
+          ` · ${formatDuration(node.durationMs)}`}
       </text>
     </g>
   );

@@ -1,16 +1,19 @@
 /** One job: its command, its files, and the log of each attempt. */
 import { Focus, Play, RotateCw } from "lucide-preact";
+import { useEffect } from "preact/hooks";
 import type { JobLogs, LineageJob, RunResult } from "../../../src/gateway/http/schemas/lineage.ts";
 import { Action } from "../../components/actions.tsx";
 import { Group, Inspector } from "../../components/inspector.tsx";
 import { Facts } from "../../components/layout.tsx";
-import { Badge, Loaded } from "../../components/status.tsx";
+import { Name } from "../../components/names.tsx";
+import { Badge, Loaded, Notice } from "../../components/status.tsx";
 import { api } from "../../lib/api.ts";
-import { formatDuration } from "../../lib/format.ts";
+import { formatDuration, plural } from "../../lib/format.ts";
 import { useApi } from "../../lib/poll.ts";
 import { href } from "../../lib/router.ts";
 import { useUser } from "../../lib/session.ts";
-import { FileGroup } from "./file-group.tsx";
+import { FileGroup, maxShown } from "./file-group.tsx";
+import { reasonsOf, Reproduce, type StaleJob } from "./stale.tsx";
 import { type JobState, StateBadge, states } from "./states.tsx";
 
 const attemptStates = {
@@ -22,14 +25,23 @@ const attemptStates = {
 export function JobDetails({
   id,
   state,
+  stale,
+  onSelect,
   onClose,
 }: {
   id: number;
   state: JobState | undefined;
+  stale: StaleJob | undefined;
+  onSelect: (id: number) => void;
   onClose: () => void;
 }) {
   const job = useApi<LineageJob>(`/lineage/jobs/${id}`);
   const canRun = useUser().role !== "read-only";
+  // The graph shows only a job's current version, so the selection follows it.
+  const successor = job.data?.superseded ? job.data.replacedBy : undefined;
+  useEffect(() => {
+    if (successor !== undefined) onSelect(successor);
+  }, [successor]);
   return (
     <Inspector
       title={
@@ -40,11 +52,23 @@ export function JobDetails({
       onClose={onClose}
     >
       <Loaded resource={job}>
-        {({ argv, shell, inputs, outputs, labels, uid, timeoutMs, deterministic }) => (
+        {({ argv, shell, inputs, outputs, labels, uid, timeoutMs, deterministic, ...rest }) => (
           <>
             {state && <p class="muted">{states[state].meaning}</p>}
+            {stale && (
+              <Notice tone="warn" title="Stale">
+                {reasonsOf(stale)}
+              </Notice>
+            )}
+            {rest.diverged && (
+              <Notice tone="warn" title="A rerun gave a different result">
+                The result is kept aside, and the lost outputs stay unreadable until you accept it.
+              </Notice>
+            )}
             <pre>{(shell ? argv : argv.map(quoted)).join(" ")}</pre>
             <div class="row">
+              {canRun && rest.diverged && <Accept job={id} onAccepted={onSelect} />}
+              {stale && <Reproduce job={stale} />}
               {canRun && state === "lost" && (
                 <Action
                   label="Recover"
@@ -62,6 +86,9 @@ export function JobDetails({
             </div>
             <Facts
               facts={{
+                Name: rest.name && <Name text={rest.name} />,
+                Checkpoints: rest.checkpoint,
+                "Working directory": rest.workingDirectory && <Name text={rest.workingDirectory} />,
                 Owner: uid === undefined ? "admin" : `uid ${uid}`,
                 Timeout: formatDuration(timeoutMs),
                 Recomputable: deterministic ? undefined : "No, it is nondeterministic",
@@ -73,11 +100,42 @@ export function JobDetails({
             />
             <FileGroup title="Inputs" files={inputs} />
             <FileGroup title="Outputs" files={outputs} />
+            <Code files={rest.code} />
             <Attempts job={id} />
           </>
         )}
       </Loaded>
     </Inspector>
+  );
+}
+
+function Accept({ job, onAccepted }: { job: number; onAccepted: (id: number) => void }) {
+  const run = async () => {
+    const { id } = await api<LineageJob>(`/lineage/jobs/${job}/accept`, { method: "POST" });
+    onAccepted(id);
+  };
+  const body = "It replaces the job's outputs, and the jobs that read them become stale.";
+  return (
+    <Action
+      label="Accept"
+      variant="primary"
+      confirm={{ title: "Accept the new result?", body }}
+      run={run}
+    />
+  );
+}
+
+function Code({ files }: { files: LineageJob["code"] }) {
+  if (files.length === 0) return null;
+  return (
+    <Group title={`Recorded code, ${plural(files.length, "file")}`}>
+      {files.slice(0, maxShown).map(({ path, sha256 }) => (
+        <div key={path} class="row between small">
+          <Name text={path} />
+          <code class="muted">{sha256.slice(0, 8)}</code>
+        </div>
+      ))}
+    </Group>
   );
 }
 

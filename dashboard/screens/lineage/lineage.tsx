@@ -10,6 +10,7 @@ import type {
   LineageGraph,
   WorkerImpact,
 } from "../../../src/gateway/http/schemas/lineage.ts";
+import type { LineageStatus } from "../../../src/gateway/http/schemas/repro.ts";
 import { matches, Search } from "../../components/inputs.tsx";
 import { Card, Page } from "../../components/layout.tsx";
 import { Empty, Loaded, Notice } from "../../components/status.tsx";
@@ -21,6 +22,7 @@ import { Graph } from "./graph.tsx";
 import { Impact, WorkerChoice } from "./impact.tsx";
 import { JobDetails } from "./job-details.tsx";
 import { JobList, Recoveries } from "./lists.tsx";
+import { StaleJobs, staleJobsOf } from "./stale.tsx";
 import { type JobState, Legend } from "./states.tsx";
 
 export function Lineage() {
@@ -77,11 +79,16 @@ function Explorer({ nodes }: { nodes: readonly GraphNode[] }) {
   const impact = useApi<WorkerImpact>(worker ? `/workers/${worker}/impact` : undefined, {
     intervalMs: 5000,
   });
+  // Polled rarely, because the leader has to list every input directory.
+  const status = useApi<LineageStatus>("/lineage/status", { intervalMs: 30_000 });
+  const stale = staleJobsOf(status.data);
   const found = useMemo(() => {
     const affected = impact.data && new Set(impact.data.jobs.map(({ id }) => id));
     return nodes
       .filter((node) => (state ?? node.state) === node.state && (affected?.has(node.id) ?? true))
-      .filter((node) => matches(`#${node.id} ${node.path} ${node.command}`, search));
+      .filter((node) =>
+        matches(`#${node.id} ${node.name ?? ""} ${node.path} ${node.command}`, search),
+      );
   }, [nodes, search, state, impact.data]);
   const highlighted = useMemo(() => new Set(found.map(({ id }) => id)), [found]);
   const selectNextMatch = (event: Event) => {
@@ -104,10 +111,17 @@ function Explorer({ nodes }: { nodes: readonly GraphNode[] }) {
               />
             )}
           </div>
-          <Graph nodes={nodes} highlighted={highlighted} selected={job} onSelect={select} />
+          <Graph
+            nodes={nodes}
+            highlighted={highlighted}
+            stale={new Set(stale.map(({ id }) => id))}
+            selected={job}
+            onSelect={select}
+          />
           <Legend nodes={nodes} chosen={state} onChange={setState} />
         </Card>
         <Recoveries linkTo={linkTo} />
+        <StaleJobs status={status} linkTo={linkTo} />
         <JobList
           key={`${search} ${state} ${worker}`}
           nodes={found}
@@ -121,6 +135,8 @@ function Explorer({ nodes }: { nodes: readonly GraphNode[] }) {
           key={job}
           id={job}
           state={nodes.find(({ id }) => id === job)?.state}
+          stale={stale.find(({ id }) => id === job)}
+          onSelect={select}
           onClose={() => select(undefined)}
         />
       ) : (

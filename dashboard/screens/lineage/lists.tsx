@@ -12,7 +12,7 @@ import { useApi } from "../../lib/poll.ts";
 import type { Query } from "../../lib/router.ts";
 import { StateBadge, stateNames } from "./states.tsx";
 
-type LinkTo = (changes: Query) => string;
+export type LinkTo = (changes: Query) => string;
 
 const recoveryStates = {
   queued: { tone: "neutral", children: "Queued" },
@@ -22,7 +22,7 @@ const recoveryStates = {
   interrupted: { tone: "neutral", children: "Interrupted" },
 } as const;
 
-function usePages<Row>(all: readonly Row[], size: number) {
+export function usePages<Row>(all: readonly Row[], size: number) {
   const [after, setAfter] = useState<string>();
   const from = Number(after ?? 0);
   const next = from + size < all.length ? String(from + size) : undefined;
@@ -96,7 +96,11 @@ export function JobList(props: {
         rowKey={({ id }) => id}
         empty={<Empty title="No jobs match" />}
         columns={[
-          { title: "Job", cell: ({ id }) => <span class="muted">#{id}</span> },
+          {
+            title: "Job",
+            cell: ({ id, name }) =>
+              name === undefined ? <span class="muted">#{id}</span> : <Name text={name} />,
+          },
           {
             title: "Output",
             kind: "text",

@@ -1,0 +1,80 @@
+/** The jobs whose outputs are out of date, and the button that brings them up to date. */
+import { RefreshCw } from "lucide-preact";
+import type { LineageStatus, ReproResult } from "../../../src/gateway/http/schemas/repro.ts";
+import { Action } from "../../components/actions.tsx";
+import { Card } from "../../components/layout.tsx";
+import { Name } from "../../components/names.tsx";
+import { Loaded } from "../../components/status.tsx";
+import { Table } from "../../components/table.tsx";
+import { api } from "../../lib/api.ts";
+import { plural } from "../../lib/format.ts";
+import { printable } from "../../lib/names.ts";
+import type { Resource } from "../../lib/poll.ts";
+import { useUser } from "../../lib/session.ts";
+import { type LinkTo, usePages } from "./lists.tsx";
+
+export type StaleJob = LineageStatus["jobs"][number];
+
+/** Omits jobs that have never run, because their state says so already. */
+export function staleJobsOf(status: LineageStatus | undefined): StaleJob[] {
+  const hasRun = ({ reasons }: StaleJob) => reasons.every(({ kind }) => kind !== "new");
+  return status?.jobs.filter((job) => job.stale && hasRun(job)) ?? [];
+}
+
+export function StaleJobs({ status, linkTo }: { status: Resource<LineageStatus>; linkTo: LinkTo }) {
+  const jobs = staleJobsOf(status.data);
+  const { rows, pager } = usePages(jobs, 5);
+  if (jobs.length === 0 && !status.error) return null;
+  return (
+    <Card
+      title="Stale jobs"
+      description={
+        <>
+          {plural(jobs.length, "job")} out of date. To check for edited scripts too, run{" "}
+          <code>weir lineage status</code>.
+        </>
+      }
+      actions={pager}
+    >
+      <Loaded resource={status}>
+        {() => (
+          <Table
+            label="Stale jobs"
+            rows={rows}
+            rowKey={({ id }) => id}
+            columns={[
+              {
+                title: "Job",
+                kind: "text",
+                cell: ({ id, name, path }) => (
+                  <a class="plain-link" href={linkTo({ job: id })}>
+                    <Name text={name ?? path} />
+                  </a>
+                ),
+              },
+              { title: "Reason", kind: "text", cell: reasonsOf },
+              { title: "Action", cell: (job) => <Reproduce job={job} /> },
+            ]}
+          />
+        )}
+      </Loaded>
+    </Card>
+  );
+}
+
+export function reasonsOf({ reasons }: StaleJob): string {
+  return printable(reasons.map(({ message }) => message).join("; "));
+}
+
+/** Runs the job again, after any stale jobs that it depends on. */
+export function Reproduce({ job }: { job: StaleJob }) {
+  if (useUser().role === "read-only" || !job.own) return null;
+  // The job gets a new id when it runs again, so repeated requests name its output.
+  const request = { method: "POST", body: { path: job.path } } as const;
+  const run = async () => {
+    for (let finished = false; !finished; ) {
+      ({ finished } = await api<ReproResult>("/lineage/repro", request));
+    }
+  };
+  return <Action label="Reproduce" icon={RefreshCw} run={run} done="The job is up to date" />;
+}

@@ -11,6 +11,7 @@
 import { setMaxListeners } from "node:events";
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
+import { ownLoopIteration } from "../../lib/event-loop.ts";
 import { compileGlob, compileGlobAbove } from "../../lib/glob.ts";
 import type { InodeId, TreeOpId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -222,6 +223,9 @@ class Run {
       while (!open.isWhole && this.#ahead < maxAhead && !this.#signal.aborted) {
         const after = open.entries.at(-1)?.name ?? open.after;
         const page = await namesBelow(reader, directory, namesPerPage, after);
+        // Pages of many directories arrive together. Reading all of their inodes at once would
+        // delay heartbeats, and each new leader would do the same when it resumes the job.
+        await ownLoopIteration();
         const selected = page.filter(({ name }) => matches(`${above}${name}`));
         const loadedBytes = await this.#actions.loadSmall(selected.map(({ child }) => child));
         open.movedBytes = saturatingAdd(open.movedBytes, loadedBytes);

@@ -27,11 +27,13 @@ describe("data jobs", () => {
   let answer: (task: CopyTask) => TaskResult | Promise<TaskResult>;
   let load: (directory: InodeId) => Promise<void>;
   let isInformed: boolean;
+  let onPage: () => void;
 
   beforeEach(() => {
     fixture = new LeaderFixture();
     copied = [];
     isInformed = true;
+    onPage = () => undefined;
     answer = ({ taskId }) => ({ kind: "copied", taskId });
     load = () => assert.fail("all names are known");
     workers = ["u", "v"].map((name) =>
@@ -76,7 +78,12 @@ describe("data jobs", () => {
           drop: (some, ending) => dropReplicas(dispatcher, locations, some, ending),
           load: (directory) => load(directory),
           copier,
-          bulkLoader: { spread: () => Promise.resolve([]) },
+          bulkLoader: {
+            spread: async () => {
+              onPage();
+              return [];
+            },
+          },
           isInformed: () => isInformed,
           workers: () => workers.length,
         }),
@@ -126,6 +133,21 @@ describe("data jobs", () => {
     for (const path of paths) assert.equal(holdersOf(path).length, 1, path);
     const byFirst = paths.filter((path) => holdersOf(path)[0] === workers[0]);
     assert.equal(byFirst.length, 20);
+  });
+
+  it("examine one page of files in each event loop iteration", async () => {
+    const directories = Array.from({ length: 20 }, (_, i) => `/t/${i}`);
+    for (const path of directories) fixture.machine.mkdir(path);
+    stored(directories.map((path) => `${path}/file`));
+    let [pages, most] = [0, 0];
+    onPage = () => {
+      most = Math.max(most, ++pages);
+      setImmediate(() => pages--);
+    };
+    leaderTerm();
+    await end(start("/t", {}));
+    // The next page's turn can come just before the callback above.
+    assert.ok(most <= 2, `${most} pages`);
   });
 
   it("load a large file's missing ranges on all workers and count each", async () => {

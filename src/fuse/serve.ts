@@ -6,7 +6,7 @@
 import { randomUUID } from "node:crypto";
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
-import { setFlagsFromString } from "node:v8";
+import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { WeirClient } from "../client/client.ts";
 import { DeferredFiles } from "../client/deferred/deferred-files.ts";
 import type { SessionTicket } from "../client/session.ts";
@@ -30,10 +30,20 @@ import { masterApi } from "../rpc/protocol/master-api.ts";
 
 const operation = "Cannot run the mount";
 
+/**
+ * By default V8 lets the heap reach four times its live size, which exceeds 1 GiB once the entries
+ * of 300,000 files are cached. A small heap keeps the default, since collections slow down reads.
+ */
+function limitGrowthOfLargeHeap(): void {
+  const timer = setInterval(() => {
+    if (getHeapStatistics().used_heap_size < 96 * 2 ** 20) return;
+    setFlagsFromString("--heap-growing-percent=80");
+    clearInterval(timer);
+  }, 1000).unref();
+}
+
 async function main(): Promise<void> {
-  // By default V8 lets the heap reach four times its live size, which exceeds 1 GiB once the
-  // entries of 300,000 files are cached.
-  setFlagsFromString("--heap-growing-percent=80");
+  limitGrowthOfLargeHeap();
   const { values } = parseArgs({
     options: {
       config: { type: "string" },

@@ -27,7 +27,7 @@ describe("A cluster with an engine [needs: slurm] [needs: root]", function () {
   });
   after(() => slurm.stop());
 
-  it("recomputes a lost output on the engine", () =>
+  it("recomputes a lost output on the engine, and runs jobs on directories", () =>
     withTempDir(async (directory) => {
       const own = join(directory, "worker-1");
       await mkdir(own);
@@ -57,6 +57,15 @@ describe("A cluster with an engine [needs: slurm] [needs: root]", function () {
         });
         const jobs = await slurm.ask("squeue", "--noheader", "--states=all", "--format=%u %T");
         assert.equal(jobs, "nobody COMPLETED\nnobody COMPLETED");
+
+        await withClient(cluster, async (client) => {
+          const copy = { ...job, argv: ["cp", "-r", "{in}", "{out}"], captureStdout: false };
+          for (const [input, output] of [["/i*", "/one/"], ["/one", "/two/"]] as const) {
+            const files = { inputs: [input], outputs: [output] };
+            await client.lineages.run(await client.lineages.record({ ...files, job: copy }));
+          }
+          assert.equal(await text(client.readFile("/two/one/in")), "b\na\n");
+        });
       });
     }));
 });

@@ -2,6 +2,7 @@
 import { createHash, type Hash } from "node:crypto";
 import { setImmediate } from "node:timers/promises";
 import type { BlockFileId } from "../../blocks/types.ts";
+import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
 import type { StoredFile } from "../../rpc/protocol/job-files.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
@@ -21,11 +22,7 @@ export type StageOutput = (
 export interface OutputStorage {
   readonly blockStore: BlockStore;
   readonly writers: BlockFileWriters;
-  /**
-   * Uploads an output to the UFS if it is too large for the tiers. Without this callback, such an
-   * output fails with `NoSpace`.
-   */
-  readonly stageOutput?: StageOutput;
+  readonly stageOutput: StageOutput;
 }
 
 /** A size in bytes and a hex SHA-256. */
@@ -39,13 +36,14 @@ export class OutputStore {
    * No output can be evicted until all are committed, so they must fit in a tier together. Files
    * that exceed the remaining space are uploaded to the UFS instead.
    */
-  #spaceBytes: number;
+  readonly #limitBytes: number;
+  #cachedBytes = 0;
 
   constructor(storage: OutputStorage, epoch: WriteId, signal: AbortSignal) {
     this.#storage = storage;
     this.#epoch = epoch;
     this.#signal = signal;
-    this.#spaceBytes = Math.max(...storage.blockStore.tiers.map(({ limitBytes }) => limitBytes));
+    this.#limitBytes = Math.max(...storage.blockStore.tiers.map(({ limitBytes }) => limitBytes));
   }
 
   /** Hashes and closes a file. */
@@ -61,38 +59,50 @@ export class OutputStore {
 
   /** Stores a file as the content of `inode`, and closes it. */
   async store(output: OpenOutput, inode: InodeId): Promise<StoredFile> {
-    const { blockStore, writers, stageOutput } = this.#storage;
-    const [{ size }, signal] = [output, this.#signal];
+    const { size } = output;
     const id = { inode, writeId: this.#epoch };
-    const hash = createHash("sha256");
-    const chunks = chunksOf(output, signal);
-    let staged: string | undefined;
     try {
       // An earlier run of the same attempt may have left a block file.
       await this.#drop(inode);
-      if (size > this.#spaceBytes && stageOutput !== undefined) {
-        staged = await stageOutput(id, hashed(chunks, hash), { size, signal });
-      } else {
-        this.#spaceBytes -= size;
-        if (size > chunkBytes) await this.#stream(id, chunks, hash);
-        else {
-          for await (const whole of chunks) {
-            hash.update(whole);
-            await writers.put(id, whole);
-          }
-        }
-      }
+      const stored = (await this.#cache(id, output)) ?? (await this.#upload(id, output));
+      const extents = extentsOf(size, this.#epoch, this.#storage.blockStore.blockSizeBytes);
+      return { inode, size, extents, ...stored };
     } finally {
       await output.file.close();
     }
-    const extents = extentsOf(size, this.#epoch, blockStore.blockSizeBytes);
-    return { inode, size, hash: hash.digest("hex"), extents, staged };
+  }
+
+  /** Writes a file to the tiers. Returns undefined if this attempt's own files leave no space. */
+  async #cache(id: BlockFileId, output: OpenOutput): Promise<{ hash: string } | undefined> {
+    const { size } = output;
+    if (this.#cachedBytes + size > this.#limitBytes) return undefined;
+    this.#cachedBytes += size;
+    const hash = createHash("sha256");
+    const chunks = chunksOf(output, this.#signal);
+    try {
+      if (size > chunkBytes) await this.#stream(id, chunks, hash);
+      else for await (const whole of hashed(chunks, hash)) await this.#storage.writers.put(id, whole);
+    } catch (error) {
+      this.#cachedBytes -= size;
+      // A tier fills before its limit because of per-file overhead. If most of it holds this
+      // attempt's files, a later attempt would fail at the same point.
+      if (hasCode(error, "NoSpace") && 2 * this.#cachedBytes > this.#limitBytes) return undefined;
+      throw error;
+    }
+    return { hash: hash.digest("hex") };
+  }
+
+  async #upload(id: BlockFileId, output: OpenOutput): Promise<{ hash: string; staged: string }> {
+    const [hash, signal] = [createHash("sha256"), this.#signal];
+    const source = hashed(chunksOf(output, signal), hash);
+    const staged = await this.#storage.stageOutput(id, source, { size: output.size, signal });
+    return { hash: hash.digest("hex"), staged };
   }
 
   /** Frees the space of a stored file that will not be reported. */
   async discard({ inode, size, staged }: StoredFile): Promise<void> {
     await this.#drop(inode);
-    if (staged === undefined) this.#spaceBytes += size;
+    if (staged === undefined) this.#cachedBytes -= size;
   }
 
   async #drop(inode: InodeId): Promise<void> {

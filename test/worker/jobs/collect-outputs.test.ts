@@ -14,6 +14,8 @@ import { blockFileOf, collect, never, openStore, temporaryDirectory, twoTiers } 
 const MiB = 1024 * 1024;
 const [inode, epoch] = [7 as InodeId, 100 as WriteId];
 const sha256 = (bytes: Uint8Array | string) => createHash("sha256").update(bytes).digest("hex");
+/** Returns the hash of an uploaded file as its fingerprint. */
+const stageOutput: StageOutput = async (_id, source) => sha256(await collect(source));
 
 describe("collecting a job's outputs", () => {
   let root: Awaited<ReturnType<typeof temporaryDirectory>>;
@@ -29,7 +31,7 @@ describe("collecting a job's outputs", () => {
     await root.remove();
   });
 
-  /** Collects `path`. The fingerprint of an uploaded file is its hash. */
+  /** Collects `path`. */
   async function run(recorded: Partial<LineageOutput>, onPage?: () => Promise<void>) {
     const pages: OutputPage[] = [];
     const files: StoredFile[] = [];
@@ -45,7 +47,6 @@ describe("collecting a job's outputs", () => {
         files.push(...stored);
       },
     };
-    const stageOutput: StageOutput = async (_id, source) => sha256(await collect(source));
     const store = new OutputStore({ ...storage, stageOutput }, epoch, never);
     const [result] = await collectOutputs(
       [{ path: "/out", inode, size: undefined, hash: undefined, ...recorded }],
@@ -101,7 +102,8 @@ describe("collecting a job's outputs", () => {
       await writeFile(path, Buffer.alloc(3 * MiB));
       const opened = await openOutput(path, undefined);
       await change();
-      await assert.rejects(new OutputStore(storage, epoch, never).store(opened, inode), /changed/);
+      const store = new OutputStore({ ...storage, stageOutput }, epoch, never);
+await assert.rejects(store.store(opened, inode), /changed/);
       assert.equal(await storage.blockStore.lookUp(blockFileOf(inode)), undefined);
     }
   });

@@ -125,6 +125,8 @@ async function record(client: WeirClient, { inputs, output, script }: GraphJob):
       argv: [script, "{in}"],
       shell: true,
       captureStdout: true,
+      // Otherwise the outputs would be persisted, and there would be nothing to recompute.
+      checkpoint: "lazy",
       environment: {},
       timeoutMs: 60_000,
     },

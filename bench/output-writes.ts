@@ -1,9 +1,9 @@
 /**
  * Measures the gain from not persisting job outputs: writing to a worker's memory versus `THROUGH`
  * to a local S3 server. `write` uses the SDK. `write-job` runs a whole recorded job, which also
- * hashes its output.
+ * hashes its output, so it cannot exceed the rate that `sha256` reports.
  */
-import { randomBytes } from "node:crypto";
+import { createHash, randomBytes } from "node:crypto";
 import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { CreateBucketCommand } from "@aws-sdk/client-s3";
@@ -37,6 +37,7 @@ export async function measureWrites(client: WeirClient, cluster: LocalCluster): 
   const through = await rateOf("through", (path) =>
     client.writeFile(path, bytes, { writeType: "THROUGH" }),
   );
+  const hashing = await rateOf("hash", async () => createHash("sha256").update(bytes).digest());
 
   const row = (name: string, value: number, how: string) => {
     const setup = `${how}; ${fileBytes / 2 ** 20} MiB, one holder, tier on tmpfs, median of ${rounds}`;
@@ -48,6 +49,7 @@ export async function measureWrites(client: WeirClient, cluster: LocalCluster): 
   return [
     row("write", inMemory, "MUST_CACHE with our SDK, until it is closed"),
     row("write-job", byJob, "cat as a job, from its record to its commit, with sha256"),
+    figure("lineage", "sha256", hashing, "MB/s", "one core; the upper bound of write-job"),
   ];
 }
 

@@ -35,7 +35,8 @@ export async function findProgram(program: string, search: ProgramSearch): Promi
   let isPresent = false;
   for (const path of placesOf(program, search)) {
     const onHost = hostPath(path, search.mount);
-    const isInput = onHost !== path || inputs.some((input) => pathBelow(input.path, path) !== undefined);
+    const isInput =
+      onHost !== path || inputs.some((input) => pathBelow(input.path, path) !== undefined);
     if (view !== undefined && !isInput && !isInView(path, view)) continue;
     const found = await stat(onHost).catch(() => undefined);
     if (found?.isFile() !== true) continue;

@@ -113,9 +113,11 @@ export class OutputDirectory {
   async #within<T>(directory: string, use: (anchor: Anchor) => Promise<T>): Promise<T> {
     const refusal = (cause: unknown) =>
       unusableOutput(this.#shownPath(directory), "it cannot be read as a directory", cause);
-    const anchor = await openAnchor(this.#root, directory, "Cannot open").catch((cause: unknown) => {
-      throw refusal(cause);
-    });
+    const anchor = await openAnchor(this.#root, directory, "Cannot open").catch(
+      (cause: unknown) => {
+        throw refusal(cause);
+      },
+    );
     try {
       return await use(anchor);
     } catch (error) {

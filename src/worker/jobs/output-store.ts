@@ -81,7 +81,8 @@ export class OutputStore {
     const chunks = chunksOf(output, this.#signal);
     try {
       if (size > chunkBytes) await this.#stream(id, chunks, hash);
-      else for await (const whole of hashed(chunks, hash)) await this.#storage.writers.put(id, whole);
+      else
+        for await (const whole of hashed(chunks, hash)) await this.#storage.writers.put(id, whole);
     } catch (error) {
       this.#cachedBytes -= size;
       // A tier fills before its limit because of per-file overhead. If most of it holds this

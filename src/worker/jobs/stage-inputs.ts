@@ -40,7 +40,9 @@ export async function stageInputs(
   const roots = places.map(({ path }) => latin1Of(path));
   const directories = new Set(roots.filter((_, input) => places[input]!.isDirectory));
   const selected = inputs.map((): string[] => []);
-  const globs = inputs.map(({ kind, path }) => (kind === "glob" ? new GlobMatches(path) : undefined));
+  const globs = inputs.map(({ kind, path }) =>
+    kind === "glob" ? new GlobMatches(path) : undefined,
+  );
 
   async function* wanted() {
     for (const [input, { layout }] of inputs.entries()) {

@@ -60,7 +60,10 @@ describe("A cluster with an engine [needs: slurm] [needs: root]", function () {
 
         await withClient(cluster, async (client) => {
           const copy = { ...job, argv: ["cp", "-r", "{in}", "{out}"], captureStdout: false };
-          for (const [input, output] of [["/i*", "/one/"], ["/one", "/two/"]] as const) {
+          for (const [input, output] of [
+            ["/i*", "/one/"],
+            ["/one", "/two/"],
+          ] as const) {
             const files = { inputs: [input], outputs: [output] };
             await client.lineages.run(await client.lineages.record({ ...files, job: copy }));
           }

@@ -17,7 +17,9 @@ const source = "seq 100000000 102999999";
 const split = shellJob(`${source} | split -d -a 3 -b 100000 - "$WEIR_OUT_0/"`, {
   captureStdout: false,
 });
-const compare = shellJob(`[ "$(cat "$WEIR_IN_0"/* | cksum)" = "$(${source} | cksum)" ] && echo same`);
+const compare = shellJob(
+  `[ "$(cat "$WEIR_IN_0"/* | cksum)" = "$(${source} | cksum)" ] && echo same`,
+);
 
 describe("A directory output that is larger than the tiers", function () {
   this.timeout(120_000);

@@ -94,7 +94,10 @@ describe("collecting a job's outputs", () => {
   it("refuses a file that changes between the comparison and its storage", async () => {
     await fill(["a"]);
     const { hash } = await run({ kind: "directory" });
-    await assert.rejects(run({ kind: "directory", hash }, changes.content), /"\/out\/0": it changed/);
+    await assert.rejects(
+      run({ kind: "directory", hash }, changes.content),
+      /"\/out\/0": it changed/,
+    );
   });
 
   it("refuses a file that grows or shrinks after it was opened", async () => {
@@ -103,7 +106,7 @@ describe("collecting a job's outputs", () => {
       const opened = await openOutput(path, undefined);
       await change();
       const store = new OutputStore({ ...storage, stageOutput }, epoch, never);
-await assert.rejects(store.store(opened, inode), /changed/);
+      await assert.rejects(store.store(opened, inode), /changed/);
       assert.equal(await storage.blockStore.lookUp(blockFileOf(inode)), undefined);
     }
   });
@@ -120,7 +123,13 @@ await assert.rejects(store.store(opened, inode), /changed/);
     const bytes = randomBytes(5 * MiB + 1);
     await fill([bytes, bytes]);
     const { files } = await run({ kind: "directory" });
-    assert.deepEqual(files.map(({ hash }) => hash), [sha256(bytes), sha256(bytes)]);
-    assert.deepEqual(files.flatMap(({ staged }) => staged ?? []), [sha256(bytes)]);
+    assert.deepEqual(
+      files.map(({ hash }) => hash),
+      [sha256(bytes), sha256(bytes)],
+    );
+    assert.deepEqual(
+      files.flatMap(({ staged }) => staged ?? []),
+      [sha256(bytes)],
+    );
   });
 });

@@ -21,7 +21,7 @@ const pagePathBytes = 64 * 1024;
 
 export interface Collection extends Pick<JobAttempt, "outputs" | "user" | "signal"> {
   readonly store: Pick<OutputStore, "digest" | "store" | "discard">;
-  readonly leader: Omit<AttemptLeader, "inputFiles">;
+  readonly leader: Pick<AttemptLeader, "beginOutputs" | "finishOutputs">;
   /** The job's run time, from which the leader derives the number of replicas. */
   readonly durationMs: number;
 }

@@ -78,7 +78,7 @@ export async function survey(
 
 /**
  * Returns the jobs in dependency order. Declared paths form a cycle if a job writes into a
- * directory that its parent reads. Cycles lose their unconfirmed edges, and then those to newer jobs.
+ * directory that its parent reads. Cycles lose their unconfirmed edges, then those to newer jobs.
  */
 function sorted(
   found: ReadonlySet<SurveyedJob>,

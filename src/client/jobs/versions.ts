@@ -44,7 +44,9 @@ export class Versions {
     const outputs = wanted.outputs.map(plainPath);
     const { lineage } = await this.#paths.read(masterApi.findLineage, { name, outputs });
     if (lineage === undefined) return undefined;
-    const record = await this.#lineages.get(lineage);
+    const record = await this.#lineages.get(lineage).catch(undefinedOn("NotFound"));
+    // A concurrent update has just replaced it.
+    if (record === undefined) return this.find(wanted);
     const dropped = record.outputs.filter(({ path }) => !outputs.includes(plainPath(path)));
     const isNamed = name !== undefined && name === record.name;
     const holdsResults = record.committed === true || record.replaces !== undefined;
@@ -145,20 +147,20 @@ export class Versions {
   async #changes(record: LineageInfo, wanted: JobDefinition): Promise<Inspection> {
     const reasons = definitionChanges(record, wanted);
     const request = { lineage: record.id };
-    // The outputs of a pending update are not at their paths yet.
-    if (record.committed === true || record.replaces === undefined) {
-      reasons.push(
-        ...fileReasons("output", await this.#paths.read(masterApi.outputChanges, request)),
-      );
-    }
     try {
+      // The outputs of a pending update are not at their paths yet.
+      if (record.committed === true || record.replaces === undefined) {
+        reasons.push(
+          ...fileReasons("output", await this.#paths.read(masterApi.outputChanges, request)),
+        );
+      }
       const inputs = await this.#paths.read(masterApi.inputChanges, request);
       return {
         reasons: [...fileReasons("input", inputs), ...reasons],
         producers: inputs.producers,
       };
     } catch (error) {
-      // One job with unusable inputs must not hide the status of all others.
+      // A job that has unusable inputs, or was just replaced, must not fail the whole survey.
       if (
         !hasCode(
           error,

@@ -82,13 +82,13 @@ export function registerLineage(program: Command, context: CliContext): void {
         for await (const each of client.lineages.all(options.label)) all.push(each);
         printResult(output, all.map(lineageValue), () =>
           table(
-            ["LINEAGE", "STATE", "OUTPUTS", "INPUTS", "NAME", "JOB"],
+            ["LINEAGE", "NAME", "STATE", "OUTPUTS", "INPUTS", "JOB"],
             all.map((each) => [
               each.id,
+              each.name ?? "-",
               each.state,
               each.outputs.map(declaredPath).map(showPath).join(" "),
               each.inputs.map(declaredPath).map(showPath).join(" ") || "-",
-              each.name ?? "-",
               each.job.argv.join(" "),
             ]),
           ),

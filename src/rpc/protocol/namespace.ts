@@ -669,6 +669,8 @@ export const lineageInput = struct({
   version: unsigned(),
   /** Absent for a file. A glob that matches a directory selects all files below it. */
   kind: appended(word("directory", "glob")),
+  /** The job that produces the directory `inode`, which its first run replaces. Set by masters. */
+  producer: appended(lineageId),
 });
 export type LineageInput = Infer<typeof lineageInput>;
 

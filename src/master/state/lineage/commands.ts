@@ -89,10 +89,10 @@ export function recordLineage(sent: Context, command: CommandOf<"recordLineage">
   }
   if (job.argv.length === 0) refuse("InvalidArgument", "the job's command is empty");
   requireValid(validateJob(job));
-  bindInputs(context, inputs);
+  const bound = bindInputs(context, inputs);
   const id = allocateId(context, "Lineage") as LineageId;
   const record: Lineage = {
-    ...{ inputs, outputs: [], owner, name: command.name ?? previous?.name },
+    ...{ inputs: bound, outputs: [], owner, name: command.name ?? previous?.name },
     job: retainCode(context, { job, owner }),
     ...{ state: "recorded", running: undefined, committed: false, attempts: [], failures: 0 },
     replaces: previous?.current,

@@ -25,8 +25,11 @@ import { fileInputsOf, hasTreeInputs, inputPage } from "./inputs.ts";
 /** Maximum number of jobs whose outputs one manifest lists. Their ids are in the record. */
 const maxProducers = 10_000;
 
-/** Validates the inputs of a new job, which the caller must be able to read, and retains them. */
-export function bindInputs(context: Context, inputs: readonly LineageInput[]): void {
+/**
+ * Validates and retains the inputs of a new job, which the caller must be able to read. Returns the
+ * inputs to store in its record.
+ */
+export function bindInputs(context: Context, inputs: readonly LineageInput[]): LineageInput[] {
   for (const input of inputs) {
     if (input.kind === undefined) {
       requireAccess(context, input, permission.read, context.caller);
@@ -34,6 +37,11 @@ export function bindInputs(context: Context, inputs: readonly LineageInput[]): v
     } else requireTree(context, input, context.caller);
   }
   countReader(context, fileInputsOf({ inputs }), 1);
+  return inputs.map((input) => withProducer(context, input));
+}
+
+function withProducer({ state }: Context, input: LineageInput): LineageInput {
+  return { ...input, producer: input.kind && inodeOf(state, input.inode)?.lineageId };
 }
 
 /** Releases the inputs of a deleted job. The leader releases a long manifest in further steps. */
@@ -68,7 +76,7 @@ export function rebindInputs(
     if (input.kind === undefined && !isRecomputable) requireReproducible(context, input);
     requireEarlier(context, id, input);
     // Take the version from the inode, because the client cannot look up a deleted input.
-    return { ...input, version };
+    return { ...withProducer(context, input), version };
   });
   countReader(context, fileInputsOf({ inputs }), 1);
   releaseInputs(context, record);
@@ -174,9 +182,11 @@ export function requireAccess(
 /** Validates a directory or glob input. Its files are checked when the leader lists them. */
 function requireTree(context: Context, input: LineageInput, caller: Caller | undefined): void {
   const { path } = input;
-  requireAccess(context, input, permission.read | permission.execute, caller);
-  if (requireInode(context, input.inode).kind !== "directory") {
-    refuse("NotDirectory", `input "${path}" is not a directory`);
+  // The directory is gone if its producer has just finished. The leader finds the new one by path.
+  const directory = inodeOf(context.state, input.inode);
+  if (directory !== undefined) {
+    requireAccess(context, input, permission.read | permission.execute, caller);
+    if (directory.kind !== "directory") refuse("NotDirectory", `"${path}" is not a directory`);
   }
   if (!path.startsWith("/") || path.split("/").some((name) => name === "." || name === "..")) {
     refuse("InvalidArgument", `input "${path}" must be an absolute path without "." or ".."`);

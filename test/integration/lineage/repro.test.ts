@@ -10,6 +10,7 @@ import type {
 } from "../../../src/gateway/http/schemas/lineage.ts";
 import type { LineageStatus, ReproResult } from "../../../src/gateway/http/schemas/repro.ts";
 import { AdminApi } from "../../gateway/http/routes/admin-api.ts";
+import { eventually } from "../../support/eventually.ts";
 import { weir, weirJson } from "../support/weir-command.ts";
 
 const pipeline = `
@@ -213,6 +214,8 @@ describe("Incremental runs", function () {
     await repro("/copy");
     await writeFile(local("seed"), "newer");
     await api.cluster.replaceWorkers();
+    const isLost = async () => (await api.client.lineages.plan("/random")).length > 0;
+    await eventually("the loss", isLost);
     assert.match((await cli("recover", "/random")).stderr, /weir lineage accept/);
     const { files } = await api.ok<ManifestPage>("GET /lineage/jobs/random/manifest?diverged=true");
     assert.deepEqual(

@@ -12,11 +12,12 @@
 #     --netns           add the tools for network namespaces and partitions
 #     --prometheus      add Prometheus and promtool
 #     --browser         add Chromium, unless CHROMIUM names an executable
+#     --torch           add PyTorch, unless WEIR_TEST_TORCH_PYTHON names a Python that has it
 #     --slurm, --dask   add that job engine
 set -u
 cd "$(dirname "$0")/.." || exit 1
 want_fuse=yes want_s3=no want_programs=no want_netns=no want_slurm=no want_dask=no
-want_prometheus=no want_browser=no want_venv=no
+want_prometheus=no want_browser=no want_venv=no want_torch=no
 for argument in "$@"; do
   case $argument in
     --no-fuse) want_fuse=no ;;
@@ -28,6 +29,7 @@ for argument in "$@"; do
     --browser) want_browser=yes ;;
     --slurm) want_slurm=yes ;;
     --dask) want_dask=yes ;;
+    --torch) want_torch=yes ;;
   esac
 done
 PATH=$PATH:/usr/sbin:/sbin
@@ -122,6 +124,10 @@ missing_packages() {
   if [ "$want_dask" = yes ]; then
     [ -d /usr/lib/python3/dist-packages/distributed ] || echo python3-distributed
   fi
+  if [ "$want_torch" = yes ] && [ -z "${WEIR_TEST_TORCH_PYTHON:-}" ]; then
+    [ -d /usr/lib/python3/dist-packages/torch ] || echo python3-torch
+    [ -d /usr/lib/python3/dist-packages/PIL ] || echo python3-pil
+  fi
 }
 purpose_of() {
   case $1 in
@@ -137,6 +143,7 @@ purpose_of() {
     strace) echo "sees which files a program opens (weir run --trace)" ;;
     iproute2 | nftables | e2fsprogs) echo "simulates hosts, disks and partitions in fault tests" ;;
     munge | slurmctld | slurmd | python3-distributed) echo "runs jobs in the Slurm and Dask tests" ;;
+    python3-torch | python3-pil) echo "used by the PyTorch example" ;;
     *) echo "the S3 server of tests and of --s3" ;;
   esac
 }

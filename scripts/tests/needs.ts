@@ -16,6 +16,7 @@ export const needs = [
   "browser",
   "slurm",
   "dask",
+  "torch",
 ] as const;
 export type Need = (typeof needs)[number];
 
@@ -120,6 +121,14 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
       : {
           problem: "/usr/bin/python3 has no Dask",
           hint: "sudo apt-get install --no-install-recommends python3-distributed",
+        },
+  torch: () =>
+    process.env["WEIR_TEST_TORCH_PYTHON"] ||
+    ["torch", "PIL"].every((name) => existsSync(`/usr/lib/python3/dist-packages/${name}`))
+      ? undefined
+      : {
+          problem: "/usr/bin/python3 has no PyTorch or no Pillow",
+          hint: "sudo apt-get install --no-install-recommends python3-torch python3-pil",
         },
 };
 

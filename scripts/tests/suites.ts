@@ -66,6 +66,12 @@ export const suites: readonly Suite[] = [
   { name: "engines", summary: "jobs on Slurm, Dask and Kubernetes" },
   { name: "tooling", summary: "the scripts and the npm package" },
   { name: "programs", summary: "git, rsync, gcc, SQLite and fio on a mount" },
+  {
+    name: "examples",
+    summary: "the Dask notebook, the PyTorch training run and the Kubeflow pipeline",
+    command: "sh scripts/python.sh -r examples/requirements.txt pytest examples/tests".split(" "),
+    needs: ["venv", "s3", "torch"],
+  },
 ];
 
 const smokeFiles = [

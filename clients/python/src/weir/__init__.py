@@ -5,8 +5,10 @@ import fsspec
 from weir.client import Client
 from weir.errors import WeirError
 from weir.filesystem import WeirFileSystem
+from weir.lineage import In, Lineage, Out
+from weir.loading import Loaded, load
 
-__all__ = ["Client", "WeirError", "WeirFileSystem"]
+__all__ = ["Client", "In", "Lineage", "Loaded", "Out", "WeirError", "WeirFileSystem", "load"]
 
 # The entry point does this too, but only if the package is installed.
 fsspec.register_implementation("weir", WeirFileSystem, clobber=True)

@@ -1,12 +1,17 @@
 """A real, temporary cluster for tests and examples."""
 
+import json
 import os
+import re
 import shlex
 import shutil
+import signal
 import subprocess
 import tempfile
 import time
 from collections.abc import Mapping
+from glob import glob
+from itertools import product
 from pathlib import Path
 from typing import Any, Self
 
@@ -87,6 +92,31 @@ class EphemeralCluster:
             raise error
         return output
 
+    def wipe_workers(self, *ids: int) -> None:
+        """Kills workers (default: all), erases their data, and waits until they have restarted.
+
+        `ids` are those of `WeirFileSystem.locations` and `weir workers ls`.
+        """
+        names = {self._reported_ids(name)[-1]: name for name in ("worker-1", "worker-2")}
+        chosen = [names[id] for id in ids or names]
+        starts = {name: len(self._reported_ids(name)) for name in chosen}
+        tiers = yaml.safe_load(self.config.read_text())["worker"]["tiers"]
+        # The supervisor must not restart a worker before its data is gone.
+        self._signal("supervisor", signal.SIGSTOP)
+        try:
+            for name in chosen:
+                self._signal(name, signal.SIGKILL)
+            for name, tier in product(chosen, tiers):
+                for directory in tier["directories"]:
+                    shutil.rmtree(Path(directory).with_name(name) / "block-files")
+        finally:
+            self._signal("supervisor", signal.SIGCONT)
+        deadline = time.monotonic() + _TIMEOUT_S
+        while any(len(self._reported_ids(name)) == starts[name] for name in chosen):
+            if time.monotonic() > deadline:
+                raise WeirError("DeadlineExceeded", f"Cannot restart {' and '.join(chosen)}")
+            time.sleep(0.05)
+
     def stop(self) -> None:
         """Stops the cluster and deletes its state."""
         self._process.terminate()
@@ -94,6 +124,18 @@ class EphemeralCluster:
         # Deleting through a leftover mount would delete files in the mounted UFS.
         if self.home.exists() and not os.path.ismount(self.home / "mnt"):
             shutil.rmtree(self.home)
+
+    def _signal(self, name: str, number: signal.Signals) -> None:
+        """Signals one of the cluster's processes. After SIGKILL, waits until it has exited."""
+        pid = json.loads((self.home / ".weir" / "run" / f"{name}.pid").read_text())["pid"]
+        os.kill(pid, number)
+        while number == signal.SIGKILL and len(glob(f"/proc/{pid}/task/*")) > 1:
+            time.sleep(0.01)
+
+    def _reported_ids(self, name: str) -> list[int]:
+        """Returns the id that a worker reported each time it became ready."""
+        log = (self.config.with_name("logs") / f"{name}.log").read_text()
+        return [int(id) for id in re.findall(r'READY.*"worker":(\d+)', log)]
 
     def _wait_for_token(self) -> str:
         """Waits for the owner's token, which `weir start` writes once the cluster is ready."""

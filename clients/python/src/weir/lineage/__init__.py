@@ -1,0 +1,23 @@
+"""Records commands and functions as jobs, so that Weir can recompute their outputs."""
+
+from weir.lineage.api import JobFunction, Lineage
+from weir.lineage.graph import Graph, Node
+from weir.lineage.options import JobOptions
+from weir.lineage.results import Attempt, Job, JobStatus, Reason, Status, Step
+from weir.lineage.script import In, Out
+
+__all__ = [
+    "Attempt",
+    "Graph",
+    "In",
+    "Job",
+    "JobFunction",
+    "JobOptions",
+    "JobStatus",
+    "Lineage",
+    "Node",
+    "Out",
+    "Reason",
+    "Status",
+    "Step",
+]

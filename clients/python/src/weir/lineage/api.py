@@ -1,0 +1,213 @@
+"""Records, runs and inspects jobs through the REST API."""
+
+import os
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from copy import copy
+from dataclasses import replace
+from functools import partial, update_wrapper
+from pathlib import Path
+from typing import Any, Generic, ParamSpec, Self, TypeVar, Unpack, overload
+from urllib.parse import quote
+
+from weir.client import Client
+from weir.errors import WeirError
+from weir.lineage.graph import Graph, Node
+from weir.lineage.options import JobOptions, Paths, job_settings, listed
+from weir.lineage.results import Attempt, Job, JobStatus, Status, Step, job_of, summary_of
+from weir.lineage.script import Definition, Script
+from weir.lineage.snapshot import Snapshot, absolute, code_edits, is_installed
+from weir.paths import StrPath, namespace_path
+
+Command = str | Sequence[StrPath]
+JobReference = Job | int | str
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class Lineage:
+    """A cluster's jobs. Methods raise `WeirError`, with the code "JobFailed" if a job fails.
+
+    A path is "/a", "weir://a" or a path on the local mount. A job is given by its name, its id or
+    a `Job`. Interrupting a call stops the wait, and running jobs continue.
+    """
+
+    def __init__(self, client: Client | None = None) -> None:
+        self.client = client or Client()
+
+    def record(
+        self, command: Command, *, inputs: Paths = (), outputs: Paths, **options: Unpack[JobOptions]
+    ) -> Job:
+        """Records a command with a snapshot of its scripts, without running it.
+
+        If you have a job with this name or these outputs, it is updated unless nothing changed.
+
+        Args:
+            command: An argument list, in which "{in}", "{out}", "{in:N}" and "{out:N}" stand for
+                local paths. A string runs in /bin/sh, and uses "$WEIR_IN_0" and so on.
+            inputs: Files, directories and globs.
+            outputs: Files, and directories with a final "/".
+        """
+        if not command:
+            raise WeirError("InvalidArgument", "Cannot record the job: its command is empty")
+        argv, shell = [os.fspath(each) for each in listed(command)], isinstance(command, str)
+        if not shell and "/" in argv[0] and is_installed(absolute(argv[0])):
+            argv[0] = os.path.abspath(argv[0])
+        snapshot = Snapshot([".", *options.get("env", {}).get("PYTHONPATH", "").split(":")])
+        snapshot.add_named(argv, shell=shell)
+        return self._submit(
+            inputs, outputs, argv=argv, shell=shell, **job_settings(options, snapshot)
+        )
+
+    def run(
+        self, command: Command, *, inputs: Paths = (), outputs: Paths, **options: Unpack[JobOptions]
+    ) -> Job:
+        """Like `record`, but also runs the job unless it is up to date, and waits for it."""
+        return self.compute(self.record(command, inputs=inputs, outputs=outputs, **options))
+
+    @overload
+    def job(
+        self, function: Callable[P, R], /, **options: Unpack[JobOptions]
+    ) -> "JobFunction[P, R]": ...
+
+    @overload
+    def job(
+        self, /, **options: Unpack[JobOptions]
+    ) -> "Callable[[Callable[P, R]], JobFunction[P, R]]": ...
+
+    def job(self, function: Any = None, /, **options: Unpack[JobOptions]) -> Any:
+        """Decorates a function so that its calls can be recorded. See `JobFunction`."""
+        decorate = partial(JobFunction, lineage=self, options=options)
+        return decorate if function is None else decorate(function)
+
+    def compute(self, job: JobReference) -> Job:
+        """Runs a recorded job, after the jobs that produce its missing inputs, and waits."""
+        *_, last = self._poll(f"{_route(job)}/run")
+        return replace(job_of(last["job"]), action=job.action if isinstance(job, Job) else None)
+
+    def get(self, job: JobReference) -> Job:
+        """Returns a job's current state. A name selects the newest version."""
+        return job_of(self.client.request("GET", _route(job)))
+
+    def attempts(self, job: JobReference) -> list[Attempt]:
+        """Returns a job's last eight attempts with their logs, oldest first."""
+        attempts = self.client.request("GET", f"{_route(job)}/logs")["attempts"]
+        return [Attempt(a["id"], a["worker"], a["state"], a["log"]) for a in attempts]
+
+    def status(self, path: StrPath | None = None, *, job: JobReference | None = None) -> Status:
+        """Reports why jobs are stale: all jobs, or those that a path or job depends on.
+
+        Recorded scripts and modules are compared with the files on this machine.
+        """
+        body = self._with_edits(self._selection(path, job))
+        answer = self.client.request("POST", "/lineage/status", json=body, idempotent=True)
+        return Status(tuple(JobStatus(*summary_of(each)) for each in answer["jobs"]))
+
+    def repro(self, path: StrPath | None = None, *, job: JobReference | None = None) -> list[Step]:
+        """Runs the jobs that `status` reports, and stops where an output comes out unchanged."""
+        ran: dict[str, Any] = {}
+        for answer in self._poll("/lineage/repro", self._with_edits(self._selection(path, job))):
+            ran |= {each["path"]: each for each in answer["steps"] if each["result"] == "ran"}
+        steps = [ran.get(each["path"], each) for each in answer["steps"]]
+        return [Step(*summary_of(each), each["result"]) for each in steps]
+
+    def recover(self, path: StrPath) -> None:
+        """Recomputes the lost parts of a file or directory now, instead of at the next read."""
+        list(self._poll("/lineage/recover", self._selection(path, None)))
+
+    def accept(self, job: JobReference) -> Job:
+        """Publishes a recovery's differing result as a new version. Dependents become stale."""
+        return job_of(self.client.request("POST", f"{_route(job)}/accept"))
+
+    def remove(self, job: JobReference, *, cascade: bool = False) -> None:
+        """Deletes a job's record and keeps its outputs. `cascade` is as for `weir lineage rm`."""
+        self.client.request("DELETE", _route(job), params={"cascade": cascade})
+
+    def graph(self, path: StrPath | None = None, *, job: JobReference | None = None) -> Graph:
+        """Returns the newest 2,000 jobs, or those upstream and downstream of a path or job."""
+        answer = self.client.request("GET", "/lineage/graph", params=self._selection(path, job))
+        nodes = tuple(
+            Node(each["id"], each.get("name"), each["path"], each["state"], tuple(each["parents"]))
+            for each in answer["nodes"]
+        )
+        return Graph(nodes, answer["truncated"])
+
+    def _submit(self, inputs: Paths, outputs: Paths, **body: object) -> Job:
+        body["inputs"] = [namespace_path(path, self.client) for path in listed(inputs)]
+        body["outputs"] = [namespace_path(path, self.client) for path in listed(outputs)]
+        return job_of(self.client.request("POST", "/lineage/jobs", json=body, idempotent=True))
+
+    def _selection(self, path: StrPath | None, job: JobReference | None) -> dict[str, object]:
+        selection: dict[str, object] = {} if job is None else {"job": _reference(job)}
+        return (
+            selection if path is None else {**selection, "path": namespace_path(path, self.client)}
+        )
+
+    def _with_edits(self, selection: dict[str, object]) -> dict[str, object]:
+        jobs = self.client.request("GET", "/lineage/status", params=selection)["jobs"]
+        # Another user's job must not choose which local files are uploaded.
+        return selection | code_edits(job for job in jobs if job["own"])
+
+    def _poll(self, route: str, body: object = None) -> Iterator[Any]:
+        """Repeats a request that waits for jobs until it is finished, and yields each answer."""
+        params = {"waitMs": round(1000 * min(max(self.client.timeout / 2, 1), 30))}
+        while True:
+            answer = self.client.request("POST", route, params=params, json=body, idempotent=True)
+            yield answer
+            if answer["finished"]:
+                return
+
+
+class JobFunction(Definition, Generic[P, R]):
+    """A function that can run as a job. Calling it directly runs it here, as before.
+
+    In a job, each `In` and `Out` argument becomes a local `pathlib.Path`, or a sorted list of them
+    for a glob. The return value is ignored. The job stores the function's source, its other
+    arguments, and the current values of the variables and helper functions that it uses.
+    """
+
+    def __init__(self, function: Callable[P, R], lineage: Lineage, options: JobOptions) -> None:
+        update_wrapper(self, function)
+        super().__init__(function)
+        self._call = function
+        self._lineage = lineage
+        self._options = options
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
+        return self._call(*args, **kwargs)
+
+    def options(self, **options: Unpack[JobOptions]) -> Self:
+        """Returns a copy with changed options, such as a name for each call in a loop."""
+        changed = copy(self)
+        changed._options = self._options | options
+        return changed
+
+    def record(self, /, *args: object, **kwargs: object) -> Job:
+        """Records or updates a job that calls the function with these arguments."""
+        script, name = Script(self, args, kwargs), self.function.__name__
+        if not script.outputs:
+            hint = 'pass an argument such as weir.Out("/result")'
+            raise WeirError(
+                "InvalidArgument", f'Cannot record "{name}": it has no output. Hint: {hint}'
+            )
+        # This file exists only in the snapshot, and its name cannot shadow a module.
+        file = f"{name}.weir-job.py"
+        snapshot = Snapshot(sys.path)
+        snapshot.add_script(Path.cwd() / file, script.text.encode())
+        # A fixed hash seed makes the order of sets repeatable.
+        env = {"PYTHONHASHSEED": "0", **snapshot.path_variable(), **self._options.get("env", {})}
+        settings = job_settings(self._options | {"env": env}, snapshot)
+        argv = [sys.executable, file, *script.arguments]
+        return self._lineage._submit(script.inputs, script.outputs, argv=argv, **settings)
+
+    def run(self, /, *args: object, **kwargs: object) -> Job:
+        """Like `record`, but also runs the job unless it is up to date, and waits for it."""
+        return self._lineage.compute(self.record(*args, **kwargs))
+
+
+def _reference(job: JobReference) -> str:
+    return str(job.id if isinstance(job, Job) else job)
+
+
+def _route(job: JobReference) -> str:
+    return f"/lineage/jobs/{quote(_reference(job), safe='')}"

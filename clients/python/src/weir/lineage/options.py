@@ -1,0 +1,74 @@
+"""The settings that commands and functions share, and their form in the REST API."""
+
+import os
+from collections.abc import Mapping, Sequence
+from typing import Literal, TypedDict
+
+from weir.lineage.snapshot import Snapshot, absolute, python_variables
+from weir.paths import StrPath
+
+Paths = StrPath | Sequence[StrPath]
+
+
+class JobOptions(TypedDict, total=False):
+    """Keyword arguments that describe a job.
+
+    Attributes:
+        name: Unique among your jobs. Recording the same name again updates that job.
+        code: Local files and directories to snapshot besides those that are found automatically.
+        env: Environment variables. A job does not inherit the caller's.
+        labels: For `weir lineage ls --label`.
+        stdout: Write standard output to the first output.
+        deterministic: If false, outputs are persisted immediately and never recomputed.
+        checkpoint: "eager" (default) eventually persists all outputs; "lazy" skips intermediates.
+        timeout: Seconds after which an attempt fails. Default: 600.
+        attempts: Consecutive failures after which the job fails. Default: `master.jobAttempts`.
+        cpus: A limit in cores.
+        memory: A limit in bytes.
+    """
+
+    name: str
+    code: Paths
+    env: Mapping[str, str]
+    labels: Mapping[str, str]
+    stdout: bool
+    deterministic: bool
+    checkpoint: Literal["eager", "lazy"]
+    timeout: float
+    attempts: int
+    cpus: float
+    memory: int
+
+
+def listed(paths: Paths) -> list[StrPath]:
+    return [paths] if isinstance(paths, str | os.PathLike) else list(paths)
+
+
+def job_settings(options: JobOptions, snapshot: Snapshot) -> dict[str, object]:
+    """Adds the declared code to `snapshot`, and returns the settings for `POST /lineage/jobs`."""
+    for name in options.keys() - JobOptions.__optional_keys__:
+        known = ", ".join(JobOptions.__annotations__)
+        raise TypeError(f"Cannot use the job option {name!r}: expected one of {known}")
+    declared = sorted({absolute(path) for path in listed(options.get("code", ()))})
+    for path in declared:
+        snapshot.add_tree(path)
+    settings = {
+        "name": options.get("name"),
+        "code": snapshot.uploads(),
+        "declaredCode": list(map(str, declared)),
+        "workingDirectory": os.getcwd(),
+        "environment": {**python_variables(), **options.get("env", {})},
+        "labels": dict(options.get("labels", {})),
+        "captureStdout": options.get("stdout"),
+        "deterministic": options.get("deterministic"),
+        "checkpoint": options.get("checkpoint"),
+        "timeoutMs": _thousandths(options.get("timeout")),
+        "maxAttempts": options.get("attempts"),
+        "cpuMillis": _thousandths(options.get("cpus")),
+        "memoryBytes": options.get("memory"),
+    }
+    return {key: value for key, value in settings.items() if value is not None}
+
+
+def _thousandths(value: float | None) -> int | None:
+    return None if value is None else round(value * 1000)

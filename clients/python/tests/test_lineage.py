@@ -1,0 +1,165 @@
+"""Jobs and loads on a real cluster."""
+
+import importlib
+import uuid
+from pathlib import Path
+
+import pytest
+
+import weir
+from weir import In, Out, WeirError
+
+
+@pytest.fixture
+def lineage(volatile_cluster, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    return weir.Lineage(volatile_cluster.client)
+
+
+@pytest.fixture
+def fs(volatile_cluster):
+    cluster = volatile_cluster
+    return weir.WeirFileSystem(cluster.endpoint, cluster.token, write_type="CACHE_THROUGH")
+
+
+def ran(steps):
+    return [step.name for step in steps if step.result == "ran"]
+
+
+def test_records_runs_and_draws_commands(lineage, fs):
+    first = lineage.record(["seq", "3"], outputs="weir://a/numbers", stdout=True, name="numbers")
+    assert first.state == "recorded"
+    second = lineage.run('tac "$WEIR_IN_0" >"$WEIR_OUT_0"', inputs="/a/numbers", outputs="/a/tac")
+    assert fs.cat_file("/a/tac") == b"3\n2\n1\n"
+    assert lineage.get("numbers").state == "done"
+    nodes = lineage.graph("/a/tac").nodes
+    assert [(node.id, node.parents) for node in nodes] == [(first.id, ()), (second.id, (first.id,))]
+    assert nodes[0].name == "numbers"
+    lineage.remove(second, cascade=True)
+    with pytest.raises(FileNotFoundError):
+        lineage.get(second)
+
+
+def test_accepts_paths_on_the_mount(weir_cluster, weir_path, monkeypatch):
+    monkeypatch.chdir(f"{weir_cluster.mount_point}{weir_path}")
+    Path("a").write_text("a")
+    job = weir.Lineage().run(["cp", "{in}", "{out}"], inputs=Path("a").absolute(), outputs="b/")
+    assert (job.inputs, job.outputs) == ((f"{weir_path}/a",), (f"{weir_path}/b/",))
+
+
+def test_runs_a_function_again_only_after_a_change(lineage, fs):
+    separator = "-"
+
+    @lineage.job(name="join")
+    def join(sources, target, times=1):
+        (target / "text").write_text(separator.join(path.read_text() for path in sources) * times)
+
+    def run(**kwargs):
+        job = join.run(In("/b/in/*.txt"), Out("/b/out/"), **kwargs)
+        return job.action, fs.cat_file("/b/out/text")
+
+    fs.pipe({"/b/in/1.txt": b"1", "/b/in/2.txt": b"2", "/b/in/other": b"x"})
+    assert run() == ("recorded", b"1-2")
+    assert run() == ("unchanged", b"1-2")
+    assert len(lineage.attempts("join")) == 1
+    separator = "+"
+    assert run() == ("updated", b"1+2")
+    assert run(times=2) == ("updated", b"1+21+2")
+    fs.pipe("/b/in/3.txt", b"3")
+    assert "3.txt" in str(lineage.status(job="join"))
+    assert run(times=2) == ("updated", b"1+2+31+2+3")
+    join([], Path.cwd())
+    assert Path("text").exists()
+
+
+def test_recovers_a_function_with_its_recorded_modules(lineage, fs, volatile_cluster, monkeypatch):
+    package = Path("lib/greetings").absolute()
+    package.mkdir(parents=True)
+    (package / "__init__.py").write_text("from .words import greet")
+    (package / "words.py").write_text("def greet(): return 'hello'")
+    monkeypatch.syspath_prepend(package.parent)
+    greet = importlib.import_module("greetings").greet
+
+    @lineage.job
+    def write(target):
+        target.write_text(greet())
+
+    write.options(name="greet").run(Out("/c/text"))
+    (package / "words.py").write_text("from .french import greet")
+    (package / "french.py").write_text("def greet(): return 'bonjour'")
+    volatile_cluster.wipe_workers()
+    lineage.recover("/c/text")
+    assert [attempt.state for attempt in lineage.attempts("greet")].count("done") == 2
+    assert fs.cat_file("/c/text") == b"hello"
+    assert ran(lineage.repro("/c/text")) == ["greet"]
+    assert fs.cat_file("/c/text") == b"bonjour"
+
+
+def test_agrees_with_the_cli_that_code_is_unchanged(lineage, volatile_cluster):
+    Path("helper.py").write_text("print(1)")
+    Path("main.py").write_text("import helper")
+    job = lineage.run(["python", "main.py"], outputs="/d/one", stdout=True, name="one")
+    volatile_cluster.cli("lineage", "repro", "/d/one")
+    assert lineage.get("one").id == job.id
+
+
+def test_snapshots_declared_code_without_hidden_files(lineage, fs):
+    Path("conf").mkdir()
+    for name in ("a", ".secret"):
+        Path("conf", name).touch()
+    lineage.run("ls -A conf", outputs="/e/list", stdout=True, code="conf")
+    assert fs.cat_file("/e/list") == b"a\n"
+    Path("conf/a").rename("conf/b")
+    lineage.repro("/e/list")
+    assert fs.cat_file("/e/list") == b"b\n"
+
+
+def test_reports_a_traceback_and_keeps_the_old_output(lineage, fs):
+    @lineage.job(attempts=1)
+    def invert(target, number):
+        target.write_text(str(1 / number))
+
+    invert.run(Out("/f/inverse"), 2)
+    with pytest.raises(WeirError, match="(?s)1 / number.*ZeroDivisionError") as failure:
+        invert.run(Out("/f/inverse"), 0)
+    assert failure.value.code == "JobFailed"
+    assert fs.cat_file("/f/inverse") == b"0.5"
+    invert.run(Out("/f/inverse"), 4)
+    assert fs.cat_file("/f/inverse") == b"0.25"
+
+
+def test_accepts_a_rerun_with_other_file_names(lineage, fs, volatile_cluster):
+    @lineage.job(name="random")
+    def write(target):
+        (target / uuid.uuid4().hex).write_text("data")
+
+    write.run(Out("/g/parts/"))
+    [old] = fs.find("/g/parts")
+    volatile_cluster.wipe_workers()
+    with pytest.raises(WeirError, match="accept"):
+        lineage.recover("/g/parts")
+    lineage.accept("random")
+    [new] = fs.find("/g/parts")
+    assert new != old and fs.cat_file(new) == b"data"
+
+
+def test_refuses_mistakes_before_recording(lineage):
+    with pytest.raises(TypeError, match="nmae"):
+        lineage.run("true", outputs="/h", nmae="x")
+    with pytest.raises(WeirError, match="absolute"):
+        lineage.run("true", outputs="h")
+    with pytest.raises(WeirError, match="Out"):
+        lineage.job(ran).run([])
+
+
+def test_loads_with_a_progress_bar(volatile_cluster, fs, tmp_path, capsys):
+    client = volatile_cluster.client
+    for name in ("1.bin", "2.bin", "other"):
+        (tmp_path / name).write_bytes(b"x" * 1000)
+    client.request("POST", "/mounts", json={"path": "/i", "uri": f"file://{tmp_path}"})
+    assert weir.load("weir://i", pattern="*.bin", client=client) == weir.Loaded(2, 2000, 2000)
+    assert "100%" in capsys.readouterr().err
+    assert weir.load("/i", progress=False, client=client) == weir.Loaded(3, 3000, 1000)
+    assert capsys.readouterr().err == ""
+    with pytest.raises(FileNotFoundError):
+        weir.load("/missing", client=client)

@@ -1,0 +1,63 @@
+"""Runs each example as its README says, against real clusters."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from importlib import import_module
+from pathlib import Path
+
+import nbformat
+import pytest
+from nbclient import NotebookClient
+
+EXAMPLES = Path(__file__).parent.parent
+TIMEOUT_S = 600
+
+
+def run(*command, **options):
+    return subprocess.check_output(command, text=True, timeout=TIMEOUT_S, **options)
+
+
+@pytest.fixture
+def s3_variables(tmp_path_factory):
+    if endpoint := os.environ.get("WEIR_TEST_S3"):
+        keys = {"S3_ACCESS_KEY": "weir-test-key", "S3_SECRET_KEY": "weir-test-secret"}
+        yield {"S3_ENDPOINT": endpoint, **keys}
+        return
+    script, directory = EXAMPLES.parent / "scripts/s3-server.sh", tmp_path_factory.mktemp("s3")
+    try:
+        yield dict(line.split("=", 1) for line in run("sh", script, "start", directory).split())
+    finally:
+        run("sh", script, "stop", directory)
+
+
+def test_notebook_finds_the_marker_and_survives_a_lost_worker(s3_variables, tmp_path):
+    notebook = nbformat.read(EXAMPLES / "mass_spectrometry.ipynb", as_version=4)
+    NotebookClient(notebook, timeout=TIMEOUT_S).execute(cwd=tmp_path, env=os.environ | s3_variables)
+    nbformat.write(notebook, tmp_path / "executed.ipynb")
+    shown = [each.get("data", {}) for cell in notebook.cells for each in cell.get("outputs", [])]
+    before, after = [data["image/svg+xml"] for data in shown if "image/svg+xml" in data]
+    assert "normalize: cached" in before
+    assert "normalize: lost" in after
+    assert sum("image/png" in data for data in shown) == 2
+
+
+def test_pytorch_learns_from_images_in_weir(weir_cluster, tmp_path):
+    # The CPU build belongs to another interpreter, because PyPI has only the much larger CUDA
+    # build. That interpreter borrows the client and its dependencies, which are pure Python.
+    for name in ("weir", "fsspec", "tqdm", "urllib3", "yaml"):
+        (tmp_path / name).symlink_to(import_module(name).__path__[0])
+    python = os.environ.get("WEIR_TEST_TORCH_PYTHON") or "/usr/bin/python3"
+    env = os.environ | {"PYTHONPATH": str(tmp_path), "OMP_NUM_THREADS": "1"}
+    output = run(python, EXAMPLES / "train_images.py", env=env)
+    assert int(re.search(r"correct: (\d+) of 200", output)[1]) >= 190
+
+
+def test_kubeflow_stages_pass_data_through_weir(weir_fs, tmp_path):
+    assert "slope: 3.00" in run(sys.executable, EXAMPLES / "kubeflow_pipeline.py", cwd=tmp_path)
+    names = [Path(path).name for path in weir_fs.find("/examples/calibration")]
+    assert names == ["clean.parquet", "model.json", "raw.csv"]
+    model = json.loads(weir_fs.cat_file("/examples/calibration/model.json"))
+    assert model == pytest.approx({"slope": 3, "offset": 5, "samples": 9000}, abs=0.05)

@@ -30,11 +30,12 @@ export function describeCode(code: JobCode | undefined) {
 }
 
 /** Returns a function that applies to a job's snapshot the edits that concern that job. */
-export function withEdits(uploads: ReproRequest["code"]): (job: Job, id: number) => Job {
-  const edits = uploads.map((upload) => ({ upload, file: fileOf(upload) }));
+export function withEdits({ code, removedCode }: ReproRequest): (job: Job, id: number) => Job {
+  const edits = code.map((upload) => ({ upload, file: fileOf(upload) }));
   return (job, id) => {
     if (job.code === undefined) return job;
     const files = new Map(job.code.files.map((file) => [file.path, file]));
+    for (const path of removedCode ?? []) files.delete(path);
     for (const { upload, file } of edits) {
       const old = files.get(file.path);
       const isDeclared = job.code.declared.some((root) => file.path.startsWith(`${root}/`));

@@ -67,12 +67,13 @@ export function reproRoutes(api: Api): void {
 
 async function optionsOf(
   client: WeirClient,
-  { path, job, code }: schemas.ReproRequest,
+  request: schemas.ReproRequest,
 ): Promise<SurveyOptions> {
+  const { path, job } = request;
   return {
     path: path && fromApiPath(path),
     job: job === undefined ? undefined : await client.jobs.resolve(job),
-    currentCode: withEdits(code),
+    currentCode: withEdits(request),
   };
 }
 

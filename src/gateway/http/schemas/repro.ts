@@ -18,6 +18,7 @@ export const reproRequest = statusQuery.extend({
     .max(10_000)
     .default([])
     .describe("Edited code files. Files that are not listed count as unchanged."),
+  removedCode: z.array(z.string()).max(10_000).optional().describe("Paths of deleted code files"),
 });
 export type ReproRequest = z.infer<typeof reproRequest>;
 

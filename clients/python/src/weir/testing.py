@@ -9,7 +9,7 @@ import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from glob import glob
 from itertools import product
 from pathlib import Path
@@ -21,6 +21,7 @@ from weir.client import Client
 from weir.errors import WeirError
 
 _TIMEOUT_S = 120
+_DETECTION_TIMEOUT_S = 30
 
 
 class EphemeralCluster:
@@ -93,14 +94,15 @@ class EphemeralCluster:
         return output
 
     def wipe_workers(self, *ids: int) -> None:
-        """Kills workers (default: all), erases their data, and waits until they have restarted.
+        """Kills workers (default: all), erases their data, and restarts them.
 
-        `ids` are those of `WeirFileSystem.locations` and `weir workers ls`.
+        Returns once the masters have noticed the loss. `ids` are those of `weir workers ls`.
         """
         names = {self._reported_ids(name)[-1]: name for name in ("worker-1", "worker-2")}
         chosen = [names[id] for id in ids or names]
         starts = {name: len(self._reported_ids(name)) for name in chosen}
         tiers = yaml.safe_load(self.config.read_text())["worker"]["tiers"]
+        doomed = self._sole_replicas(ids or names)
         # The supervisor must not restart a worker before its data is gone.
         self._signal("supervisor", signal.SIGSTOP)
         try:
@@ -116,6 +118,11 @@ class EphemeralCluster:
             if time.monotonic() > deadline:
                 raise WeirError("DeadlineExceeded", f"Cannot restart {' and '.join(chosen)}")
             time.sleep(0.05)
+        # This wait may expire: a file that is recomputed at once looks as if it was never lost.
+        deadline = time.monotonic() + _DETECTION_TIMEOUT_S
+        while doomed and time.monotonic() < deadline:
+            time.sleep(0.05)
+            doomed &= self._sole_replicas(ids or names)
 
     def stop(self) -> None:
         """Stops the cluster and deletes its state."""
@@ -131,6 +138,15 @@ class EphemeralCluster:
         os.kill(pid, number)
         while number == signal.SIGKILL and len(glob(f"/proc/{pid}/task/*")) > 1:
             time.sleep(0.01)
+
+    def _sole_replicas(self, workers: Iterable[int]) -> set[tuple[int, str]]:
+        """Returns a sample of the files that the masters believe to be on only one worker."""
+        impacts = {id: self.client.request("GET", f"/workers/{id}/impact") for id in workers}
+        return {
+            (id, file["path"])
+            for id, impact in impacts.items()
+            for file in impact["recomputed"]["examples"] + impact["lost"]["examples"]
+        }
 
     def _reported_ids(self, name: str) -> list[int]:
         """Returns the id that a worker reported each time it became ready."""

@@ -11,7 +11,7 @@ def weir_cluster_options():
     return {"fuse": True}
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")
 def volatile_cluster():
     """A cluster that takes no optional checkpoints, so wiping its workers always loses outputs."""
     limits = {"recoveryTimeMaxMs": 3_600_000, "recoveryWaitMs": 3_600_000}

@@ -52,7 +52,10 @@ class Pipeline:
         return {path: self.fs.cat_file(path) for path in reversed(self.fs.find("/out"))}
 
     def stale(self):
-        return {job.name: {r.kind for r in job.reasons} for job in self.lineage.status().stale}
+        return {
+            job.name: {r.kind for r in job.reasons}
+            for job in self.lineage.status(job="summary").stale
+        }
 
     @contextmanager
     def runs_exactly(self, *names):
@@ -101,7 +104,7 @@ def test_matches_a_local_disk_through_wipes_edits_and_new_inputs(pipeline, volat
     pipeline.add_input("/raw/south/2.csv", sensors=4)
     assert pipeline.stale() == {"south": {"input"}, **downstream}
     with pipeline.runs_exactly("south", "parts", "summary"):
-        pipeline.lineage.repro()
+        pipeline.lineage.repro(job="summary")
     extended = pipeline.run_on_disk()
     assert "/out/parts/sensor=3/part-0.parquet" in extended
     assert pipeline.outputs() == extended

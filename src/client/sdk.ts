@@ -532,13 +532,11 @@ export class Weir {
    * @param options.diverged List the files of a differing rerun instead. Default: false.
    */
   async *lineageFiles(
-    lineage: number,
+    lineage: number | string,
     options: { readonly diverged?: boolean } = {},
   ): AsyncGenerator<LineageInfo["outputs"][number]> {
-    for await (const file of this.#client.lineages.manifest(
-      lineage as LineageInfo["id"],
-      options,
-    )) {
+    const id = await this.#client.jobs.resolve(lineage);
+    for await (const file of this.#client.lineages.manifest(id, options)) {
       yield { ...file, path: toText(file.path) };
     }
   }

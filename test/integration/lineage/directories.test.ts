@@ -205,10 +205,10 @@ describe("Jobs with directory outputs", function () {
     assert.equal(await client.lineages.recover("/copies"), 1);
     assert.equal((await client.lineages.graph("/source")).at(-1)?.id, reader);
     assert.equal(await read("/joined"), "1\n");
+    await assert.rejects(client.lineages.delete(first), { code: "NotEmpty" });
     await client.writeFile("/source", Buffer.from("2\n"));
     const [second] = await client.lineages.invalidate(first);
     assert.equal(await read("/joined"), "2\n");
-    await assert.rejects(client.lineages.delete(second!), { code: "NotEmpty" });
     assert.deepEqual(await client.lineages.delete(second!, { cascade: true }), [second]);
     assert.equal(await readFile(local("root/copies/a"), "utf8"), "2\n");
   });

@@ -5,8 +5,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { WeirClient } from "../../../src/client/client.ts";
+import { bytesOf } from "../../../src/client/files/file-streams.ts";
 import { type Config, loadConfig } from "../../../src/lib/config/config.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
+import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import type { Job } from "../../../src/rpc/protocol/namespace.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { shellJob } from "../../support/shell-job.ts";
@@ -54,6 +56,30 @@ describe("jobs of ordinary users [needs: root]", () => {
     assert.equal(await text(admin.readFile("/id")), "15001\n15001\n");
     const { attempts } = await ann.lineages.get(lineageId!);
     assert.equal(attempts.filter(({ exitCode }) => exitCode === 0).length, 2);
+  });
+
+  it("keep a differing result that only their owner can read and accept", async () => {
+    const job = shellJob('date +%N > "$WEIR_OUT_0/now"', { captureStdout: false, checkpoint: "lazy" });
+    const lineage = await record(ann, "/dated/", job);
+    await ann.lineages.run(lineage);
+    // A reader keeps the output of a lazy job from being checkpointed.
+    await record(ann, "/dated-copy", copy, "/dated/now");
+    await cluster.replaceWorkers();
+    await assert.rejects(text(bob.readFile("/dated/now")), /the job's owner can publish it/);
+    await assert.rejects(ann.lineages.recover("/dated"), /kept aside/);
+    const { epoch, outputs } = (await ann.lineages.get(lineage)).diverged!;
+    const options = { deadlineMs: 30_000, idempotent: true };
+    const page = { lineage, root: outputs[0]!.output.inode, from: 0 };
+    const hidden = { code: "NotFound" };
+    await assert.rejects(bob.masters.call(masterApi.lineageManifest, page, options), hidden);
+    await assert.rejects(bob.masters.call(masterApi.acceptLineage, { lineage, epoch }, options), hidden);
+    const { files } = await ann.masters.call(masterApi.lineageManifest, page, options);
+    const readAside = async (by: WeirClient) =>
+      text(bytesOf(await by.inodes.open(files[0]!.inode, { read: true, write: false }), {}));
+    await assert.rejects(readAside(bob), { code: /NotFound|PermissionDenied/ });
+    const aside = await readAside(ann);
+    await ann.lineages.accept(lineage);
+    assert.equal(await text(bob.readFile("/dated/now")), aside);
   });
 
   it("get their owner's groups, except root's", async () => {

@@ -59,7 +59,10 @@ describe("jobs of ordinary users [needs: root]", () => {
   });
 
   it("keep a differing result that only their owner can read and accept", async () => {
-    const job = shellJob('date +%N > "$WEIR_OUT_0/now"', { captureStdout: false, checkpoint: "lazy" });
+    const job = shellJob('date +%N > "$WEIR_OUT_0/now"', {
+      captureStdout: false,
+      checkpoint: "lazy",
+    });
     const lineage = await record(ann, "/dated/", job);
     await ann.lineages.run(lineage);
     // A reader keeps the output of a lazy job from being checkpointed.
@@ -72,7 +75,10 @@ describe("jobs of ordinary users [needs: root]", () => {
     const page = { lineage, root: outputs[0]!.output.inode, from: 0 };
     const hidden = { code: "NotFound" };
     await assert.rejects(bob.masters.call(masterApi.lineageManifest, page, options), hidden);
-    await assert.rejects(bob.masters.call(masterApi.acceptLineage, { lineage, epoch }, options), hidden);
+    await assert.rejects(
+      bob.masters.call(masterApi.acceptLineage, { lineage, epoch }, options),
+      hidden,
+    );
     const { files } = await ann.masters.call(masterApi.lineageManifest, page, options);
     const readAside = async (by: WeirClient) =>
       text(bytesOf(await by.inodes.open(files[0]!.inode, { read: true, write: false }), {}));

@@ -53,7 +53,8 @@ class Served {
           layouts: { layoutOf, isLost: () => false, awaitsObject: () => false },
           ufsFreeSpace: { bytesOf: () => Promise.resolve(0) },
           recovery: {
-            recover: () => Promise.resolve({ jobs: 0 }),
+            survey: { targetsOf: () => Promise.resolve([]) },
+            recoverAll: () => Promise.resolve({ jobs: 0 }),
             run: () => Promise.resolve(),
           },
         }),

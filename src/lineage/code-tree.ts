@@ -12,6 +12,7 @@ import { type CodeFile, pathWord } from "../rpc/protocol/job-code.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
 import { hostPath, mountTreeOf, pathBelow } from "./mount-tree.ts";
 import type { JobAttempt } from "./runner.ts";
+import { ancestorsOf } from "./trace/directories.ts";
 
 type Place = Pick<JobAttempt, "job" | "root" | "directory">;
 
@@ -60,12 +61,11 @@ export function withCopiedPaths(place: Place): Job {
     moved(text)
       .replace(/(["'])(\/.*?)\1/g, (_, quote: string, path: string) => quote + moved(path) + quote)
       .replace(pathWord, moved);
+  const parents = new Set(files.flatMap(ancestorsOf));
+  const searched = (path: string) => (parents.has(join(path, ".")) ? copyOf(place, path) : path);
   const environment: Record<string, string> = { ...pythonDefaults };
   for (const [name, value] of Object.entries(job.environment)) {
-    const hasCode = (entry: string) =>
-      entry.startsWith("/") && files.some((path) => pathBelow(entry, path) !== undefined);
-    const entries = value.split(":").map((each) => (hasCode(each) ? copyOf(place, each) : each));
-    environment[name] = name === "PYTHONPATH" ? entries.join(":") : rewrite(value);
+    environment[name] = name === "PYTHONPATH" ? value.split(":").map(searched).join(":") : rewrite(value);
   }
   return { ...job, argv: job.argv.map(rewrite), environment };
 }
@@ -116,8 +116,8 @@ export async function stageCode(
 }
 
 /**
- * Maps the link by which the job's working directory reaches the mount to `point`. Paths are latin1,
- * as in a trace.
+ * Maps the link by which the job's working directory reaches the mount to `point`. Paths are
+ * latin1, as in a trace.
  */
 export async function mountAliases(
   { job, directory }: Place,

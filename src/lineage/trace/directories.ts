@@ -15,7 +15,7 @@ export interface TracedPaths {
 
 export interface Namespace {
   readonly list: (directory: string) => AsyncIterable<{ path: string; isDirectory: boolean }>;
-  /** Whether a directory has no settings, such as a mount or quota, that replacing it would lose. */
+  /** Whether replacing a directory would lose no settings, such as a mount or a quota. */
   readonly isReplaceable: (directory: string) => Promise<boolean>;
 }
 

@@ -13,6 +13,7 @@ import {
 /** Limits per job. A snapshot must fit in the log entry that records its job. */
 export const codeLimits = {
   files: 500,
+  pathDepth: 64,
   bytes: 8 * 1024 * 1024,
   compressedBytes: 640 * 1024,
 } as const;
@@ -54,7 +55,7 @@ export function validateCode({ directory, declared, files }: JobCode): string | 
     (path) => !isNormalized(path),
   );
   if (malformed !== undefined) {
-    return `the job's code has the path "${malformed}", expected an absolute path without "." or ".."`;
+    return `the job's code has the path "${malformed}", expected an absolute path of at most ${codeLimits.pathDepth} names, without "." or ".."`;
   }
   if (paths.size < files.length) return "the job's code lists a file twice";
   let [size, compressedSize] = [0, 0];
@@ -69,6 +70,7 @@ export function validateCode({ directory, declared, files }: JobCode): string | 
 }
 
 function isNormalized(path: string): boolean {
+  if (path.split("/").length > codeLimits.pathDepth + 1) return false;
   return path.startsWith("/") && !path.includes("\0") && !/\/\.{0,2}(\/|$)/.test(path);
 }
 

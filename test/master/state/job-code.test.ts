@@ -34,8 +34,8 @@ describe("stored code", () => {
     machine.refused("InvalidArgument", record("c", reference));
   });
 
-  it("cannot have a path that leaves the job's directory", () => {
-    for (const path of ["a", "/", "/a/../../b", "/a/.."]) {
+  it("cannot have a path that is too deep or leaves the job's directory", () => {
+    for (const path of ["a", "/", "/a/../../b", "/a/..", "/a".repeat(65)]) {
       Machine.make().refused("InvalidArgument", record("a", { ...script, path }));
     }
   });

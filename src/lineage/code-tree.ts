@@ -65,7 +65,8 @@ export function withCopiedPaths(place: Place): Job {
   const searched = (path: string) => (parents.has(join(path, ".")) ? copyOf(place, path) : path);
   const environment: Record<string, string> = { ...pythonDefaults };
   for (const [name, value] of Object.entries(job.environment)) {
-    environment[name] = name === "PYTHONPATH" ? value.split(":").map(searched).join(":") : rewrite(value);
+    environment[name] =
+      name === "PYTHONPATH" ? value.split(":").map(searched).join(":") : rewrite(value);
   }
   return { ...job, argv: job.argv.map(rewrite), environment };
 }

@@ -6,7 +6,8 @@ import { dirname, isAbsolute, join, resolve } from "node:path";
 import { pathWord } from "../../rpc/protocol/job-code.ts";
 import { isScriptName, kindAt } from "./local-files.ts";
 
-const pythonImport = /(?:^|[;:])[ \t]*(?:from[ \t]+(\.*)([\w.]*)[ \t]+)?import\b *(\([^)]*|[^\n;]*)/gm;
+const pythonImport =
+  /(?:^|[;:])[ \t]*(?:from[ \t]+(\.*)([\w.]*)[ \t]+)?import\b *(\([^)]*|[^\n;]*)/gm;
 
 /**
  * Returns the modules that a Python script imports, or the scripts that another kind of script

@@ -294,9 +294,9 @@ describe("Recorded jobs", function () {
         `cd ..${home}; ${script}`,
       );
       assert.equal(stderr, "");
-      const { id } = JSON.parse(stdout) as LineageInfo;
+      const recorded = JSON.parse(stdout) as LineageInfo;
       await write(changes);
-      await client.lineages.invalidate(id);
+      const id = (await client.lineages.invalidate(recorded.id))[0]!;
       await client.lineages.run(id);
       return { id, home };
     }
@@ -309,12 +309,22 @@ describe("Recorded jobs", function () {
       await assert.rejects(client.lineages.invalidate(id), /its input ".*" was moved or deleted/);
     });
 
+    it("rerun on new files in a directory that they read completely", async () => {
+      const { home } = await rerun("grep -rh one d > o", { "d/e/f": "one\n" });
+      assert.equal(await contentOf(`${home}/o`), "one\none\n");
+    });
+
     const longer = { n: "1\n2\n3\n" };
     for (const [what, script, changes, message] of [
       ["makes more files", "split -l1 n", longer, /also made ".*xac"/],
       ["makes fewer files", "split -l1 n", { n: "1\n" }, /did not write ".*xab"/],
       ["finds a new file", "cat d/*.in > o", { "d/2.in": "two" }, /used ".*2.in"/],
-      ["finds a new directory", "grep -rh one d > o", { "d/e/f": "one" }, /listed ".*d\/e"/],
+      [
+        "finds a new directory",
+        "grep -rh --exclude=3.old one d > o",
+        { "d/e/f": "one" },
+        /listed ".*d\/e"/,
+      ],
       [
         "ignores a missing file",
         "xargs -I% cat d/%.old < n | sort > o",

@@ -103,7 +103,7 @@ describe("paths in a local mount [needs: fuse]", function () {
   it("work in options", async () => {
     await fs("touch", "mnt/in");
     await run(["lineage", "record", "--in", "mnt/in", "--out", "link/out", "--", "cat", "mnt/in"]);
-    assert.match((await run(["lineage", "ls"])).stdout, / \/a\/out +\/in +- +cat mnt\/in/);
+    assert.match((await run(["lineage", "ls"])).stdout, / \/a\/out +\/in +cat mnt\/in/);
   });
 
   it("are refused if Weir has the same path", async () => {

@@ -169,6 +169,17 @@ export const plantedBugs: readonly PlantedBug[] = [
     workload: "outside",
     nemesis: "slow-store",
   },
+  // Lineage
+  {
+    bug: {
+      name: "publishes a directory output without its later batches",
+      file: "src/master/state/lineage/stage-commands.ts",
+      find: "entries.slice(known - from)",
+      replace: "from > 0 ? [] : entries.slice(known - from)",
+    },
+    workload: "pipeline",
+    nemesis: "none",
+  },
   // Directory leases
   {
     bug: {

@@ -1,6 +1,7 @@
 /** Resolves the paths that a user names as a job's inputs. */
 import { posix } from "node:path";
 import { hasCode, undefinedOn } from "../../lib/errors.ts";
+import { compileGlob } from "../../lib/glob.ts";
 import { splitGlob } from "../../rpc/protocol/lineage-inputs.ts";
 import type { FileStatus, LineageInput } from "../../rpc/protocol/namespace.ts";
 import type { Paths } from "../paths.ts";
@@ -40,4 +41,17 @@ async function nearestDirectory(paths: Paths, path: string): Promise<FileStatus 
     const status = await paths.stat(posix.join(at, "/")).catch(undefinedOn("NotFound"));
     if (status !== undefined) return { ...status, at };
   }
+}
+
+/** Returns a function that tells whether a directory or glob input selects an absolute path. */
+export function selectorOf({ kind, path }: LineageInput): (file: string) => boolean {
+  const { base, pattern } = kind === "glob" ? splitGlob(path) : { base: path, pattern: "**" };
+  const prefix = posix.join(base, "/");
+  const matches = compileGlob(pattern, { isOfPaths: true });
+  return (file) => {
+    for (let at = file; at !== prefix && at.startsWith(prefix); at = posix.dirname(at)) {
+      if (matches(at.slice(prefix.length))) return true;
+    }
+    return false;
+  };
 }

@@ -1,5 +1,4 @@
 /** Records, runs and manages lineage: the jobs that compute files and can recompute them. */
-import { posix } from "node:path";
 import pMap from "p-map";
 import { WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId, LineageId, WorkerId } from "../../lib/ids.ts";
@@ -16,8 +15,7 @@ import {
 import type { JobStatus, LossImpact, RecoveryInfo } from "../../rpc/protocol/lineage-status.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Paths } from "../paths.ts";
-import { splitGlob } from "../../rpc/protocol/lineage-inputs.ts";
-import { declareInput } from "./lineage-inputs.ts";
+import { declareInput, selectorOf } from "./lineage-inputs.ts";
 import { placeOutput } from "./lineage-outputs.ts";
 import { placeholdersOf } from "./trace-placeholders.ts";
 
@@ -249,11 +247,10 @@ export class Lineages {
   async #readersOf(lineage: LineageId, files: ReadonlyMap<InodeId, string>): Promise<LineageId[]> {
     const { nodes } = await this.#paths.read(masterApi.lineageGraph, { inode: undefined, lineage });
     const readers: LineageId[] = [];
-    const mayRead = ({ kind, inode, path }: LineageInput) => {
-      if (kind === undefined) return files.has(inode);
-      const prefix = posix.join(kind === "glob" ? splitGlob(path).base : path, "/");
-      return [...files.values()].some((file) => file.startsWith(prefix));
-    };
+    const mayRead = (input: LineageInput) =>
+      input.kind === undefined
+        ? files.has(input.inode)
+        : [...files.values()].some(selectorOf(input));
     for (const { id, parents } of nodes) {
       if (!parents.includes(lineage)) continue;
       const { inputs } = await this.get(id);

@@ -24,7 +24,8 @@ export async function inputChangesOf(
   const changes: Change[] = [];
   let count = 0;
   const report = ({ input, path }: Place, change: Change["change"]) => {
-    if (count++ < maxShownChanges) changes.push({ input: record.inputs[input]!.path, path, change });
+    if (count++ < maxShownChanges)
+      changes.push({ input: record.inputs[input]!.path, path, change });
   };
   // A job reads only outputs of earlier jobs, so a later producer requires a new version.
   for (const [producer, output] of producers) {

@@ -141,7 +141,8 @@ export class InputExpander {
           throw inputError("PermissionDenied", file.path, `user ${caller!.uid} may not read it`);
         }
         if (inode.lineageId !== undefined || inode.persistence === "persisted") continue;
-        const mayPersist = inode.uid === caller?.uid || may(reader, caller, inode, permission.write);
+        const mayPersist =
+          inode.uid === caller?.uid || may(reader, caller, inode, permission.write);
         if (mayPersist || inode.persistence === "pending") {
           commands.push({ kind: "persist", inode: inode.id });
           awaited.push(file);

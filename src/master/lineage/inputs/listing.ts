@@ -217,6 +217,10 @@ class InputWalk {
   }
 
   #denied(path: string): WeirError {
-    return inputError("PermissionDenied", path, `user ${this.#view.caller?.uid ?? 0} may not read it`);
+    return inputError(
+      "PermissionDenied",
+      path,
+      `user ${this.#view.caller?.uid ?? 0} may not read it`,
+    );
   }
 }

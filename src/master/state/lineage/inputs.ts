@@ -58,7 +58,10 @@ export function* inputFilesOf(reader: PointReader, record: Inputs): Generator<In
 
 /** Returns the jobs that produce the job's inputs, in ascending order. Reads no manifest pages. */
 export function producersOf(reader: PointReader, { inputs, expansion }: Inputs): LineageId[] {
-  const declared = inputs.flatMap(({ inode, kind, producer }) => (kind === undefined ? inodeOf(reader, inode)?.lineageId : producer) ?? []);
+  const declared = inputs.flatMap(
+    ({ inode, kind, producer }) =>
+      (kind === undefined ? inodeOf(reader, inode)?.lineageId : producer) ?? [],
+  );
   const all = new Set([...declared, ...(expansion?.producers ?? [])]);
   return [...all].filter((id) => lineageOf(reader, id) !== undefined).sort((a, b) => a - b);
 }

@@ -20,7 +20,8 @@ describe("directory and glob inputs", () => {
 
   const all = ["/raw/a.csv", "/raw/b.txt", "/raw/sub/c.csv"];
   const stranger = { uid: 7, gid: 7, groups: [] };
-  const unlink = (path: string) => machine.done({ kind: "unlink", held: false, ...world.place(path) });
+  const unlink = (path: string) =>
+    machine.done({ kind: "unlink", held: false, ...world.place(path) });
   const symlink = (target: string, path: string) =>
     machine.create(path, { fileKind: "symlink", target });
 
@@ -42,10 +43,18 @@ describe("directory and glob inputs", () => {
 
   it("follow symbolic links, except dangling and looping ones", async () => {
     world.mkdir("/links");
-    for (const [name, target] of Object.entries({ a: "/raw/a.csv", d: "../raw/sub", loop: ".", no: "x" })) {
+    for (const [name, target] of Object.entries({
+      a: "/raw/a.csv",
+      d: "../raw/sub",
+      loop: ".",
+      no: "x",
+    })) {
       symlink(target, `/links/${name}`);
     }
-    assert.deepEqual(await world.expand(world.record(["/links"], "/out/x")), ["/links/a", "/links/d/c.csv"]);
+    assert.deepEqual(await world.expand(world.record(["/links"], "/out/x")), [
+      "/links/a",
+      "/links/d/c.csv",
+    ]);
   });
 
   it("give the job's owner no access that the user lacks", async () => {
@@ -131,7 +140,11 @@ describe("directory and glob inputs", () => {
     world.write("/raw/new.csv");
     unlink("/raw/a.csv");
     machine.done({ kind: "truncate", inode: machine.at(all[2]!).id, size: 0 }, world.session);
-    assert.deepEqual(await world.changes(id), ["removed /raw/a.csv", "modified /raw/sub/c.csv", "added /raw/new.csv"]);
+    assert.deepEqual(await world.changes(id), [
+      "removed /raw/a.csv",
+      "modified /raw/sub/c.csv",
+      "added /raw/new.csv",
+    ]);
     assert.deepEqual(await world.expand(id), ["/raw/a.csv", "/raw/sub/c.csv"]);
   });
 

@@ -133,6 +133,16 @@ export const commands: Readonly<Record<Command["kind"], Command>> = Object.fromE
       { kind: "dropInputs", manifest: 9216 },
       { kind: "startAttempt", lineage: 4, worker: 2 },
       {
+        ...{ kind: "stageOutputs", lineage: 4, epoch: 9217, output: 0, from: 256 },
+        entries: [{ path: name, kind: "file" }],
+      },
+      {
+        ...{ kind: "fillOutputs", lineage: 4, epoch: 9217, wanted: 2 },
+        files: [{ inode: 6, size: 0, hash: "e3b0", extents: [] }],
+      },
+      { kind: "acceptOutputs", lineage: 4, epoch: 9217, checked: [{ root: 5, index: 8 }] },
+      { kind: "stepOutputs", root: 5 },
+      {
         ...{ kind: "commitAttempt", lineage: 4, epoch: 9217, worker: 2, durationMs: 12 },
         outputs: [{ inode: 6, size: 4096, hash: "ab", extents: [extent] }],
       },

@@ -10,6 +10,7 @@ import type { CommandResult } from "../../../../src/rpc/protocol/command-result.
 import type { Command, EntryPayload, Request } from "../../../../src/rpc/protocol/commands.ts";
 import { MemoryMetastore } from "../../../support/fakes/memory-metastore.ts";
 import { leader, Machine, requestOf } from "../machine-fixture.ts";
+import { Jobs } from "../lineage/jobs-fixture.ts";
 import { union } from "../union-fixture.ts";
 import { clientMakers } from "./client-commands.ts";
 import { leaderMakers } from "./leader-commands.ts";
@@ -56,7 +57,12 @@ export class History {
 
   constructor() {
     this.machine = union();
-    this.machine.worker("one");
+    // Random commands would rarely get as far as a job with a differing result.
+    const jobs = new Jobs(this.machine, this.machine.worker("one"));
+    const job = jobs.record(["parts/", "log"]);
+    this.machine.done(jobs.stage(job, ["a"]));
+    const differing = jobs.record(["random"]);
+    for (const size of [1, 2]) this.machine.run(jobs.stage(differing, [], size));
     this.machine.worker("two");
     for (let i = 0; i < 3; i++) this.machine.openSession();
     for (const [i, entry] of this.machine.entries.entries()) {

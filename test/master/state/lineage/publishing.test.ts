@@ -1,0 +1,227 @@
+import assert from "node:assert/strict";
+import fc from "fast-check";
+import { type LineageId, rootInodeId } from "../../../../src/lib/ids.ts";
+import { isHidden } from "../../../../src/master/state/access/visibility.ts";
+import { canBeRecomputed, inodeOf } from "../../../../src/master/state/core/queries.ts";
+import { lineageByName, outputFilesOf, outputHashOf } from "../../../../src/master/state/lineage/outputs.ts";
+import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
+import { checkRows } from "../../../support/check-rows.ts";
+import { cacheOnly, Machine } from "../machine-fixture.ts";
+import { Jobs, recording } from "./jobs-fixture.ts";
+
+describe("publishing a job's outputs", () => {
+  let machine: Machine;
+  let jobs: Jobs;
+  let first: LineageId;
+  const tree = ["a", "d/", "d/b", "empty/"];
+  const user = { uid: 7, gid: 7, groups: [] };
+
+  const prepare = async () => {
+    machine = Machine.make();
+    jobs = new Jobs(machine);
+    first = jobs.record(["out/", "log"], { name: "split" });
+    assert.equal(await jobs.run(first, tree), "ok");
+  };
+  beforeEach(prepare);
+
+  const update = (replaces = first) => jobs.record(["out/", "log"], { replaces });
+  const names = (path = "/out") => jobs.names(machine.at(path).id);
+  const named = () => lineageByName(machine.state, { uid: 0, isAdmin: true }, "split");
+  const truncate = (path: string) =>
+    machine.done({ kind: "truncate", inode: machine.at(path).id, size: 3 });
+  const chmod = (path: string, mode: number) => {
+    const rest = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
+    machine.done({ kind: "setAttributes", inode: machine.at(path).id, mode, ...rest });
+  };
+  const persist = async (id: LineageId) => {
+    for (const { inode } of outputFilesOf(machine.state, jobs.get(id).outputs)) {
+      machine.run({ kind: "persist", inode });
+    }
+    machine.settle();
+    await jobs.cleanUp();
+    machine.settle();
+  };
+  const fail = (lineage: LineageId) => {
+    const { running } = jobs.get(lineage);
+    const outcome = { exitCode: 1, error: "no", durationMs: 1, blameless: false, final: false };
+    if (running) machine.done({ kind: "failAttempt", lineage, epoch: running.epoch, ...outcome });
+  };
+  const reader = (path: string, output = "sum") => {
+    const { id: inode, version } = machine.at(path);
+    return jobs.record([output], { inputs: [{ path, inode, version }] });
+  };
+
+  it("shows the old outputs until an update commits, and then only the new ones", async () => {
+    const second = update();
+    jobs.stage(second, ["failed"]);
+    fail(second);
+    const commit = jobs.stage(second, ["x"], 20);
+    assert.deepEqual([names(), machine.at("/log").size], [["a", "d", "empty"], 10]);
+    assert.equal(await jobs.publish(commit), "ok");
+    assert.deepEqual([names(), machine.at("/log").size], [["x"], 20]);
+    assert.equal(outputHashOf(machine.state, machine.at("/out/x")), "20");
+    await jobs.cleanUp();
+    assert.equal(jobs.get(first), undefined);
+    assert.equal(machine.state.entries("outputEntry/").length, 1);
+  });
+
+  it("switches, uploads and releases a large directory in small entries", async () => {
+    await persist(first);
+    machine.isChecked = false;
+    const second = update();
+    const commit = jobs.stage(second, Array.from({ length: 2000 }, (_, i) => `f${i}`));
+    const from = machine.index;
+    assert.equal(await jobs.publish(commit), "ok");
+    await jobs.cleanUp();
+    machine.settle();
+    machine.done({ kind: "deleteLineage", lineage: second });
+    assert.deepEqual(checkRows(machine.state.all(), { index: machine.index }), []);
+    await jobs.cleanUp();
+    assert(machine.applied.slice(from).every(({ changes }) => changes.size < 300));
+    assert.equal(machine.at("/out/f0").lineageId, undefined);
+    assert.deepEqual(machine.state.entries("output"), []);
+  });
+
+  for (const [what, path, change] of [
+    ["a new file", "/out/d/mine", (path: string) => machine.create(path)],
+    ["a modified file", "/out/d/b", truncate],
+    [
+      "a file that is being written",
+      "/out/a",
+      (path: string) => machine.create(path, { exclusive: false, lease: true }, machine.openSession()),
+    ],
+  ] as const) {
+    it(`keeps and names ${what}, even if it appears after the check`, async () => {
+      const commit = jobs.stage(update(), ["x"]);
+      assert.match(await jobs.publish(commit, () => change(path)), /^Busy/);
+      assert.match(await jobs.publish(commit), new RegExp(`^AlreadyExists: "${path}"`));
+      assert(machine.exists(path));
+    });
+  }
+
+  it("publishes nothing if one output cannot be replaced", async () => {
+    const commit = jobs.stage(update(), ["x"]);
+    truncate("/log");
+    assert.match(await jobs.publish(commit), /^AlreadyExists: "\/log"/);
+    assert(machine.exists("/out/a"));
+  });
+
+  it("rejects paths that leave the directory, and files without content", () => {
+    const commit = jobs.stage(update(), ["x"]);
+    const stage = (path: string) =>
+      ({ ...commit, kind: "stageOutputs", output: 0, from: 1, entries: [{ path, kind: "file" }] }) as const;
+    for (const path of ["..", "../y", "/y", "x/y", "x", "", ".weir-tmp-y"]) {
+      assert(!machine.run(stage(path)).ok, path);
+    }
+    machine.done(stage("y"));
+    assert.match(machine.refused("InvalidArgument", commit), /incomplete/);
+  });
+
+  it("keeps the mode and the quota of a replaced directory", async () => {
+    chmod("/out", 0o700);
+    const policy = { ...noPolicy, quota: { bytes: 50, inodes: undefined } };
+    machine.done({ kind: "setPathPolicy", inode: machine.at("/out").id, policy });
+    const second = update();
+    assert.equal(await jobs.run(second, ["x"], 50), "ok");
+    assert.equal(machine.at("/out").mode, 0o700);
+    assert.match(await jobs.run(update(second), ["x"], 51), /^QuotaExceeded/);
+  });
+
+  it("keeps a superseded version for as long as a job reads its files", async () => {
+    await persist(first);
+    const { id } = machine.at("/out/d/b");
+    const dependent = reader("/out/d/b");
+    assert.equal(await jobs.run(update(), ["x"]), "ok");
+    machine.refused("NotEmpty", { kind: "deleteLineage", lineage: first });
+    await jobs.cleanUp();
+    assert.equal(await jobs.run(first, tree), "ok");
+    assert.deepEqual([machine.inode(id).extentCount, names()], [1, ["x"]]);
+    machine.done({ kind: "deleteLineage", lineage: dependent });
+    await jobs.cleanUp();
+    assert.equal(jobs.get(first), undefined);
+  });
+
+  it("does not let an older version that finishes late take the path back", async () => {
+    const slow = jobs.record(["race/"]);
+    const late = jobs.stage(slow, ["old"]);
+    assert.equal(await jobs.run(jobs.record(["race/"], { replaces: slow }), ["new"]), "ok");
+    assert.equal(await jobs.publish(late), "ok");
+    assert.deepEqual(names("/race"), ["new"]);
+  });
+
+  it("gives the name to the newest version, and back if that is deleted", () => {
+    machine.refused("AlreadyExists", recording(["other"], { name: "split" }));
+    const second = update();
+    const third = update(second);
+    assert.equal(named(), third);
+    machine.refused("VersionConflict", recording(["log"], { replaces: second }));
+    machine.done({ kind: "deleteLineage", lineage: third });
+    assert.deepEqual([named(), jobs.get(first).replacedBy], [first, undefined]);
+  });
+
+  it("acts with the owner's permissions, also after an admin's update", async () => {
+    chmod("/", 0o777);
+    assert(!machine.runAs(user, recording(["log"], { replaces: first })).ok);
+    assert(machine.runAs(user, recording(["own/"])).ok);
+    const second = jobs.record(["own/"], { replaces: machine.at("/own").lineageId });
+    assert.deepEqual(jobs.get(second).owner, { ...user, isAdmin: false });
+    chmod("/", 0o755);
+    assert.match(await jobs.run(second, ["x"]), /^PermissionDenied/);
+  });
+
+  it("shows a differing result only to its owner until it is accepted", async () => {
+    chmod("/", 0o777);
+    assert(machine.runAs(user, recording(["own/"])).ok);
+    const id = machine.at("/own").lineageId!;
+    await jobs.run(id, ["old"]);
+    const old = machine.at("/own/old").id;
+    assert.match(await jobs.run(id, ["new"]), /^Corrupt/);
+    const [aside] = outputFilesOf(machine.state, [jobs.get(id).diverged!.outputs[0]!.output]);
+    assert(!isHidden(machine.state, user, aside!.inode));
+    assert(isHidden(machine.state, { ...user, uid: 8 }, aside!.inode));
+    assert.deepEqual(names("/own"), ["old"]);
+    assert.equal(await jobs.accept(id), "ok");
+    assert.equal(machine.at("/own/new").persistence, "pending");
+    assert(!canBeRecomputed(machine.state, machine.inode(old)));
+  });
+
+  it("lets fsck find a missing row", () => {
+    for (const table of ["outputEntry/", "outputTree/", "jobName/", "jobVersions/"]) {
+      const [missing] = machine.state.entries(table)[0]!;
+      const rows = [...machine.state.all()].filter(([key]) => key !== missing);
+      assert.equal(checkRows(rows, { index: machine.index })[0]?.check, "lineages", table);
+    }
+  });
+
+  it("never loses a user's file or leaks a row in random histories [slow]", async () => {
+    const steps = fc.array(fc.tuple(fc.nat(12), fc.nat(5)), { minLength: 25, maxLength: 40 });
+    const property = fc.asyncProperty(steps, async (history) => {
+      await prepare();
+      let own: ReturnType<Machine["create"]> | undefined;
+      for (const [i, [action, n]] of history.entries()) {
+        const newest = named();
+        if (newest === undefined) break;
+        const id = n === 0 ? (jobs.get(newest).replaces ?? newest) : newest;
+        const outputs = [["out/"], ["out", "log/"]][n] ?? ["out/", "log"];
+        if (jobs.get(id) === undefined) continue;
+        if (action < 2) machine.run(recording(outputs, { replaces: id }));
+        else if (action < 6) {
+          fail(id);
+          machine.done({ kind: "resetLineage", lineage: id });
+          const commit = jobs.stage(id, tree, n % 2);
+          if (action > 2) await jobs.publish(commit);
+        } else if (action === 6 && jobs.get(id).diverged) await jobs.accept(id);
+        else if (action === 7) await persist(id);
+        else if (action === 8) machine.run({ kind: "deleteLineage", lineage: id });
+        else if (action === 9 && machine.exists("/out/a")) reader("/out/a", `sum${i}`);
+        else if (action === 10 && machine.exists("/out/d")) own ??= machine.create("/out/d/own", cacheOnly);
+        else if (action === 11) {
+          machine.removeTree(rootInodeId, "out");
+          own = undefined;
+        } else await jobs.cleanUp();
+        if (own) assert.deepEqual(machine.at("/out/d/own"), inodeOf(machine.state, own.inode));
+      }
+    });
+    await fc.assert(property, { numRuns: 25 });
+  });
+});

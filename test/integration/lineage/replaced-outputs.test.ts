@@ -39,6 +39,7 @@ describe("a replaced directory output", () => {
       replaces = await client.lineages.record({ inputs: [], outputs, job, ...(replaces && { replaces }) });
       await client.lineages.run(replaces);
       if (n === 2 || n === 3) continue;
+      if (n === 1) await client.lineages.checkpoint(`${mount}/out`);
       await eventually(`version ${n} alone in the UFS`, async () => {
         // Deleted files stay readable there for a grace period.
         const paths = (await list()).filter((path) => !path.startsWith(unlinkedDirectory));

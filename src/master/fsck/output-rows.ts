@@ -1,8 +1,20 @@
 /** Checks output manifests, job versions and job names against the lineage records. Pure. */
 import type { InodeId } from "../../lib/ids.ts";
-import { firstIdOf, jobNameKey, lineageOfKey, outputTreeKey, supersededKey } from "../state/core/keys.ts";
+import {
+  firstIdOf,
+  jobNameKey,
+  lineageOfKey,
+  outputTreeKey,
+  supersededKey,
+} from "../state/core/keys.ts";
 import { lineage, storedId } from "../state/core/model.ts";
-import { jobVersions, manifestEntry, outputTree, outputWork, treeTotals } from "../state/lineage/output-rows.ts";
+import {
+  jobVersions,
+  manifestEntry,
+  outputTree,
+  outputWork,
+  treeTotals,
+} from "../state/lineage/output-rows.ts";
 import { originOf } from "../state/lineage/outputs.ts";
 import { type CheckContext, facts, formatKey, recordOf } from "./check-context.ts";
 
@@ -38,7 +50,8 @@ export class OutputRows {
         break;
       case "jobVersions/": {
         const { current, pending } = recordOf(context, jobVersions, key, value) ?? {};
-        for (const each of [current, pending]) if (each) this.#add(`version ${each} of job ${id}`, 1);
+        for (const each of [current, pending])
+          if (each) this.#add(`version ${each} of job ${id}`, 1);
         break;
       }
       case "jobName/":

@@ -11,7 +11,14 @@ import { namesBelow } from "../reads/listings.ts";
 import { inodeKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, lineageOf, pathOf } from "../state/core/queries.ts";
-import { foreignFileReason, isOfJob, occupantOf, outputsToPublish, outputTreeOf, placeOf } from "../state/lineage/outputs.ts";
+import {
+  foreignFileReason,
+  isOfJob,
+  occupantOf,
+  outputsToPublish,
+  outputTreeOf,
+  placeOf,
+} from "../state/lineage/outputs.ts";
 import { isMarkedImmutable } from "../state/policies/immutable.ts";
 import { ufsMayHold } from "../state/writeback/queue.ts";
 import { shownPath } from "./attempt-verdict.ts";
@@ -55,7 +62,10 @@ export async function proposePublishing(
 }
 
 /** Describes the first entry of a directory output that must not be removed. */
-async function obstacleIn({ reader, sync }: PublishingOptions, root: Inode): Promise<string | undefined> {
+async function obstacleIn(
+  { reader, sync }: PublishingOptions,
+  root: Inode,
+): Promise<string | undefined> {
   const directories = [root];
   for (const directory of directories) {
     if (ufsMayHold(directory)) await sync(directory.id);
@@ -69,7 +79,8 @@ async function obstacleIn({ reader, sync }: PublishingOptions, root: Inode): Pro
         if (node === undefined) continue;
         const path = () => `${pathOf(reader, directory.id) ?? ""}/${name}`;
         if (node.part?.root !== root.part!.root) return foreignFileReason(path());
-        if (node.lease !== undefined) return `${shownPath(path())} is being written; close it first`;
+        if (node.lease !== undefined)
+          return `${shownPath(path())} is being written; close it first`;
         if (isMarkedImmutable(reader, node)) return `${shownPath(path())} is immutable`;
         if (node.kind === "directory") directories.push(node);
       }

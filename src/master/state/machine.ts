@@ -49,7 +49,13 @@ import { dropInputs, expandInputs } from "./lineage/input-commands.ts";
 import { deleteDataPolicy, runDataPolicy, setDataPolicy } from "./policies/data-policies.ts";
 import { Depths } from "./namespace/depths.ts";
 import { clockKey } from "./core/keys.ts";
-import { acceptOutputs, commitAttempt, failAttempt, resetLineage, startAttempt } from "./lineage/attempt-commands.ts";
+import {
+  acceptOutputs,
+  commitAttempt,
+  failAttempt,
+  resetLineage,
+  startAttempt,
+} from "./lineage/attempt-commands.ts";
 import { deleteLineage, invalidateLineage, recordLineage } from "./lineage/commands.ts";
 import { stepOutputs } from "./lineage/output-work.ts";
 import { fillOutputs, stageOutputs } from "./lineage/stage-commands.ts";

@@ -36,7 +36,12 @@ describe("a replaced directory output", () => {
       const script = `mkdir -p $WEIR_OUT_0; cd $WEIR_OUT_0; mkdir d${n} empty; echo ${n} >d${n}/f; echo ${n} >same`;
       const job = shellJob(script, { captureStdout: false });
       const outputs = [`${mount}/out/`];
-      replaces = await client.lineages.record({ inputs: [], outputs, job, ...(replaces && { replaces }) });
+      replaces = await client.lineages.record({
+        inputs: [],
+        outputs,
+        job,
+        ...(replaces && { replaces }),
+      });
       await client.lineages.run(replaces);
       if (n === 2 || n === 3) continue;
       if (n === 1) await client.lineages.checkpoint(`${mount}/out`);
@@ -67,7 +72,9 @@ describe("a replaced directory output", () => {
     const s3 = new S3Client({ endpoint, region: "us-east-1", forcePathStyle: true, credentials });
     try {
       await s3.send(new CreateBucketCommand({ Bucket }));
-      await client.mounts.add("/s3", `s3://${Bucket}`, { options: { endpoint, accessKey, secretKey } });
+      await client.mounts.add("/s3", `s3://${Bucket}`, {
+        options: { endpoint, accessKey, secretKey },
+      });
       await replaceIn("/s3", async () => {
         const { Contents = [] } = await s3.send(new ListObjectsV2Command({ Bucket }));
         return Contents.map(({ Key }) => Key!.replace(/\/$/, ""));

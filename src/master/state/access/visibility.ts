@@ -8,7 +8,15 @@ import { permission } from "../../../rpc/posix/access.ts";
 import { type Caller, ownsJob } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
-import { inodeOf, lineageOf, linksOf, may, primaryLinkOf, readingsOf, sessionOf } from "../core/queries.ts";
+import {
+  inodeOf,
+  lineageOf,
+  linksOf,
+  may,
+  primaryLinkOf,
+  readingsOf,
+  sessionOf,
+} from "../core/queries.ts";
 
 /** The fields in which requests and commands name an inode. */
 type InodeField = "inode" | "parent" | "directory" | "sourceParent" | "targetParent";

@@ -22,7 +22,14 @@ import { discard, removeHidden } from "./hidden-outputs.ts";
 import { requireExpanded } from "./input-commands.ts";
 import { releaseOutput } from "./output-work.ts";
 import { needsContent, outputsToPublish, stagedOutputOf, versionsOf } from "./outputs.ts";
-import { ended, putLineage, requireAttempt, requireLineage, requireLive, setVersions } from "./records.ts";
+import {
+  ended,
+  putLineage,
+  requireAttempt,
+  requireLineage,
+  requireLive,
+  setVersions,
+} from "./records.ts";
 import { requireFilled, storeContent } from "./stage-commands.ts";
 import { switchOutput } from "./switch.ts";
 
@@ -88,7 +95,12 @@ export function commitAttempt(context: Context, command: Commit): CommandResult 
 }
 
 /** Sets the content of a declared output file. */
-function storeFile(context: Context, command: Commit, lineage: Lineage, output: Commit["outputs"][number]): void {
+function storeFile(
+  context: Context,
+  command: Commit,
+  lineage: Lineage,
+  output: Commit["outputs"][number],
+): void {
   const { lineage: id, epoch: writeId, worker } = command;
   const file = inodeOf(context.state, output.inode);
   if (file?.lineageId !== id || (lineage.committed && !needsContent(file, id))) return;
@@ -107,7 +119,12 @@ function storeFile(context: Context, command: Commit, lineage: Lineage, output: 
 }
 
 /** Records `outputs` as the job's result, and releases the inodes that they replace. */
-function finish(context: Context, id: LineageId, lineage: Lineage, outputs: readonly LineageOutput[]): void {
+function finish(
+  context: Context,
+  id: LineageId,
+  lineage: Lineage,
+  outputs: readonly LineageOutput[],
+): void {
   for (const [index, before] of lineage.outputs.entries()) {
     if (before.inode === outputs[index]!.inode) continue;
     removeHidden(context, before);
@@ -141,7 +158,10 @@ function keepAside(
 }
 
 /** Publishes a differing result and queues its upload, since a rerun is unlikely to reproduce it. */
-export function acceptOutputs(context: Context, command: CommandOf<"acceptOutputs">): CommandResult {
+export function acceptOutputs(
+  context: Context,
+  command: CommandOf<"acceptOutputs">,
+): CommandResult {
   const { lineage: id, epoch } = command;
   const lineage = requireLineage(context, id);
   if (lineage.diverged?.epoch !== epoch) refuse("Stale", `the result of attempt ${epoch} is gone`);
@@ -193,7 +213,11 @@ function requireAllOutputs(
 export function failAttempt(context: Context, command: CommandOf<"failAttempt">): CommandResult {
   const lineage = requireAttempt(context, command.lineage, command.epoch);
   const { durationMs, exitCode, error } = command;
-  const failed = ended(discard(context, command.lineage, lineage, "staged"), { durationMs, exitCode, error });
+  const failed = ended(discard(context, command.lineage, lineage, "staged"), {
+    durationMs,
+    exitCode,
+    error,
+  });
   putLineage(context, command.lineage, {
     ...failed,
     state: command.final === true ? "failed" : failed.state,
@@ -210,4 +234,3 @@ export function resetLineage(context: Context, command: CommandOf<"resetLineage"
   putLineage(context, command.lineage, { ...lineage, state, failures: 0 });
   return { ok: true };
 }
-

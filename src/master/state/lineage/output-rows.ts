@@ -3,7 +3,15 @@
  *
  * Invariant: the totals of an `outputTree` cover exactly the inodes whose `part` names its root.
  */
-import { type Infer, name, optional, struct, text, unsigned, word } from "../../../lib/codec/schema.ts";
+import {
+  type Infer,
+  name,
+  optional,
+  struct,
+  text,
+  unsigned,
+  word,
+} from "../../../lib/codec/schema.ts";
 import { inodeId, lineageId } from "../../../rpc/protocol/ids.ts";
 import type { StateWriter } from "../../metastore/types.ts";
 import { outputTreeKey, outputWorkKey } from "../core/keys.ts";

@@ -76,7 +76,9 @@ export function stagedOutputOf({ staged }: Lineage, index: number): LineageOutpu
  * UFS, because its object may have been deleted.
  */
 export function needsContent(file: Inode | undefined, id: LineageId): file is Inode {
-  return file?.kind === "file" && file.lineageId === id && !(file.form === "source" && file.nlink > 0);
+  return (
+    file?.kind === "file" && file.lineageId === id && !(file.form === "source" && file.nlink > 0)
+  );
 }
 
 /**
@@ -150,7 +152,11 @@ export function occupantOf(reader: PointReader, { parent, name }: Link): Inode |
 }
 
 /** Returns why a lineage cannot be deleted, or undefined if no file depends on it for recovery. */
-export function reasonToKeep(reader: PointReader, id: LineageId, record: Lineage): string | undefined {
+export function reasonToKeep(
+  reader: PointReader,
+  id: LineageId,
+  record: Lineage,
+): string | undefined {
   for (const { inode, kind, path } of record.outputs) {
     const isRead = `other recorded jobs need "${path}", which only this job can produce`;
     const isUnpersisted = `"${path}" is not persisted, and only this job can recompute it`;

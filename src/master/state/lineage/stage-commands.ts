@@ -11,7 +11,13 @@ import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import { type BlockFileName, retireInode, setHolders } from "../content/block-files.ts";
 import { setContent } from "../content/content.ts";
 import { reachOf, validationErrorOf } from "../content/extents.ts";
-import { type Context, refuse, requireAtMost, requireDirectory, requireValid } from "../core/context.ts";
+import {
+  type Context,
+  refuse,
+  requireAtMost,
+  requireDirectory,
+  requireValid,
+} from "../core/context.ts";
 import { outputEntryKey } from "../core/keys.ts";
 import type { Inode, Lineage, Link } from "../core/model.ts";
 import { blockFileOf, inodeOf } from "../core/queries.ts";
@@ -21,10 +27,23 @@ import { defaultsBelow } from "../policies/path-policies.ts";
 import { persistFile } from "../writeback/queue.ts";
 import { finishStaging, stagingOf } from "../writeback/staging.ts";
 import { requireStorableName } from "../writeback/ufs-limits.ts";
-import { attach, createHidden, createHiddenDirectory, createOutput, inheritRights } from "./hidden-outputs.ts";
+import {
+  attach,
+  createHidden,
+  createHiddenDirectory,
+  createOutput,
+  inheritRights,
+} from "./hidden-outputs.ts";
 import { manifestEntry } from "./output-rows.ts";
 import { patchTree } from "./output-work.ts";
-import { isOfJob, needsContent, occupantOf, outputTreeOf, placeOf, stagedOutputOf } from "./outputs.ts";
+import {
+  isOfJob,
+  needsContent,
+  occupantOf,
+  outputTreeOf,
+  placeOf,
+  stagedOutputOf,
+} from "./outputs.ts";
 import { putLineage, requireAttempt } from "./records.ts";
 import { requirePlace } from "./switch.ts";
 
@@ -47,7 +66,8 @@ export function stageOutputs(context: Context, command: CommandOf<"stageOutputs"
     const inode = createHidden(context, hidden, { kind, owner: record.owner, parent });
     attach(context, id, inode);
     const old = occupantOf(context.state, place);
-    if (old?.kind === kind && isOfJob(context.state, id, record, old)) inheritRights(context, inode, old);
+    if (old?.kind === kind && isOfJob(context.state, id, record, old))
+      inheritRights(context, inode, old);
     output = { ...declared, inode, size: undefined, hash: undefined, files: undefined };
   }
   if (output.kind === "directory") {
@@ -64,7 +84,12 @@ export function stageOutputs(context: Context, command: CommandOf<"stageOutputs"
 /** Appends entries to a staged directory and its manifest. Returns the updated output. */
 function addEntries(
   context: Context,
-  { id, record, output, place }: { id: LineageId; record: Lineage; output: LineageOutput; place: Link },
+  {
+    id,
+    record,
+    output,
+    place,
+  }: { id: LineageId; record: Lineage; output: LineageOutput; place: Link },
   entries: CommandOf<"stageOutputs">["entries"],
 ): LineageOutput {
   const { state } = context;
@@ -123,7 +148,12 @@ export function fillOutputs(context: Context, command: CommandOf<"fillOutputs">)
     const isUnique = record.job.deterministic === false || (isStaged && record.committed);
     const wanted = isUnique ? 2 : command.wanted;
     const version = isStaged ? filledVersion : file.version;
-    storeContent(context, file, output, { writeId, worker: record.running!.worker, wanted, version });
+    storeContent(context, file, output, {
+      writeId,
+      worker: record.running!.worker,
+      wanted,
+      version,
+    });
   }
   return { ok: true };
 }

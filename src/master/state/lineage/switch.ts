@@ -29,7 +29,14 @@ import { queue, queueAttributes, queueCreate, ufsMayHold } from "../writeback/qu
 import { inheritRights } from "./hidden-outputs.ts";
 import { callerOf, requireAccess } from "./input-commands.ts";
 import { persistOutput } from "./output-work.ts";
-import { foreignFileReason, isHiddenOutput, isOfJob, occupantOf, outputTreeOf, placeOf } from "./outputs.ts";
+import {
+  foreignFileReason,
+  isHiddenOutput,
+  isOfJob,
+  occupantOf,
+  outputTreeOf,
+  placeOf,
+} from "./outputs.ts";
 
 /** Returns the directory in which an output is to be published. */
 export function requirePlace(context: Context, { path }: { path: string }, place: Link): Inode {

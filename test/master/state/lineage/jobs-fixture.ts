@@ -17,14 +17,22 @@ type Recording = CommandOf<"recordLineage">;
 export function recording(names: readonly string[], more: Partial<Recording> = {}): Recording {
   const outputs = names.map((each) => {
     const { path: name, kind } = entryOf(each);
-    return { path: `/${name}`, parent: rootInodeId, name, kind: kind === "file" ? undefined : kind };
+    return {
+      path: `/${name}`,
+      parent: rootInodeId,
+      name,
+      kind: kind === "file" ? undefined : kind,
+    };
   });
   const job = { argv: ["split"], environment: {}, timeoutMs: 1000, captureStdout: false };
   return { kind: "recordLineage", inputs: [], outputs, job, uid: 1, gid: 2, ...more };
 }
 
 function entryOf(name: string) {
-  return { path: name.replace(/\/$/, ""), kind: name.endsWith("/") ? "directory" : "file" } as const;
+  return {
+    path: name.replace(/\/$/, ""),
+    kind: name.endsWith("/") ? "directory" : "file",
+  } as const;
 }
 
 export class Jobs {
@@ -70,7 +78,10 @@ export class Jobs {
   }
 
   /** Returns "ok" or the refusal. `meanwhile` runs between the leader's check and the command. */
-  async publish(command: CommandOf<"commitAttempt" | "acceptOutputs">, meanwhile?: () => unknown): Promise<string> {
+  async publish(
+    command: CommandOf<"commitAttempt" | "acceptOutputs">,
+    meanwhile?: () => unknown,
+  ): Promise<string> {
     const propose = async (checked: typeof command) => {
       await meanwhile?.();
       return this.#machine.run(checked);
@@ -85,7 +96,11 @@ export class Jobs {
   }
 
   accept(lineage: LineageId): Promise<string> {
-    return this.publish({ kind: "acceptOutputs", lineage, epoch: this.get(lineage).diverged!.epoch });
+    return this.publish({
+      kind: "acceptOutputs",
+      lineage,
+      epoch: this.get(lineage).diverged!.epoch,
+    });
   }
 
   /** Empties the trash and does all background work on outputs. */

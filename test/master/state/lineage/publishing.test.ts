@@ -3,7 +3,11 @@ import fc from "fast-check";
 import { type LineageId, rootInodeId } from "../../../../src/lib/ids.ts";
 import { isHidden } from "../../../../src/master/state/access/visibility.ts";
 import { canBeRecomputed, inodeOf } from "../../../../src/master/state/core/queries.ts";
-import { lineageByName, outputFilesOf, outputHashOf } from "../../../../src/master/state/lineage/outputs.ts";
+import {
+  lineageByName,
+  outputFilesOf,
+  outputHashOf,
+} from "../../../../src/master/state/lineage/outputs.ts";
 import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 import { checkRows } from "../../../support/check-rows.ts";
 import { cacheOnly, Machine } from "../machine-fixture.ts";
@@ -69,7 +73,10 @@ describe("publishing a job's outputs", () => {
     await persist(first);
     machine.isChecked = false;
     const second = update();
-    const commit = jobs.stage(second, Array.from({ length: 2000 }, (_, i) => `f${i}`));
+    const commit = jobs.stage(
+      second,
+      Array.from({ length: 2000 }, (_, i) => `f${i}`),
+    );
     const from = machine.index;
     assert.equal(await jobs.publish(commit), "ok");
     await jobs.cleanUp();
@@ -88,7 +95,8 @@ describe("publishing a job's outputs", () => {
     [
       "a file that is being written",
       "/out/a",
-      (path: string) => machine.create(path, { exclusive: false, lease: true }, machine.openSession()),
+      (path: string) =>
+        machine.create(path, { exclusive: false, lease: true }, machine.openSession()),
     ],
   ] as const) {
     it(`keeps and names ${what}, even if it appears after the check`, async () => {
@@ -109,7 +117,13 @@ describe("publishing a job's outputs", () => {
   it("rejects paths that leave the directory, and files without content", () => {
     const commit = jobs.stage(update(), ["x"]);
     const stage = (path: string) =>
-      ({ ...commit, kind: "stageOutputs", output: 0, from: 1, entries: [{ path, kind: "file" }] }) as const;
+      ({
+        ...commit,
+        kind: "stageOutputs",
+        output: 0,
+        from: 1,
+        entries: [{ path, kind: "file" }],
+      }) as const;
     for (const path of ["..", "../y", "/y", "x/y", "x", "", ".weir-tmp-y"]) {
       assert(!machine.run(stage(path)).ok, path);
     }
@@ -214,7 +228,8 @@ describe("publishing a job's outputs", () => {
         else if (action === 7) await persist(id);
         else if (action === 8) machine.run({ kind: "deleteLineage", lineage: id });
         else if (action === 9 && machine.exists("/out/a")) reader("/out/a", `sum${i}`);
-        else if (action === 10 && machine.exists("/out/d")) own ??= machine.create("/out/d/own", cacheOnly);
+        else if (action === 10 && machine.exists("/out/d"))
+          own ??= machine.create("/out/d/own", cacheOnly);
         else if (action === 11) {
           machine.removeTree(rootInodeId, "out");
           own = undefined;

@@ -53,7 +53,7 @@ describe("a replaced directory output", () => {
     }
     assert.equal(await text(client.readFile(`${mount}/out/same`)), "4\n");
     await eventually("an empty write-back queue", async () =>
-      (await client.mounts.list()).every(({ pendingOps }) => pendingOps === 0),
+      (await client.mounts.all()).every(({ pendingOps }) => pendingOps === 0),
     );
   }
 

@@ -157,7 +157,7 @@ function keepAside(
   return { ok: false, code: "Corrupt", detail };
 }
 
-/** Publishes a differing result and queues its upload, since a rerun is unlikely to reproduce it. */
+/** Publishes a differing result and queues its upload, since a rerun may not reproduce it. */
 export function acceptOutputs(
   context: Context,
   command: CommandOf<"acceptOutputs">,

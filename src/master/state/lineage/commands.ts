@@ -105,7 +105,7 @@ export function recordLineage(sent: Context, command: CommandOf<"recordLineage">
   return { ok: true, id };
 }
 
-/** Abandons the job's pending update, if any. Returns the properties that a new version inherits. */
+/** Abandons the job's pending update, if any. Returns the fields that a new version inherits. */
 function beginUpdate(context: Context, id: LineageId) {
   const record = requireLineage(context, id);
   requireLive(id, record);

@@ -39,7 +39,7 @@ export function createHiddenDirectory(context: Context): InodeId {
 
 /** Creates an empty output in a hidden directory. */
 export function createHidden(context: Context, hidden: InodeId, output: NewOutput): InodeId {
-  const link = { parent: hidden, name: hiddenOutputPrefix + nextId(context.state, "Inode") };
+  const link = { parent: hidden, name: `${hiddenOutputPrefix}${nextId(context.state, "Inode")}` };
   const policy = defaultsBelow(context.state, output.parent.id).owner;
   return createOutput(context, { ...output, policy }, { link });
 }
@@ -104,7 +104,7 @@ export function removeHidden(context: Context, { inode }: LineageOutput): void {
   else forgetFileLink(context, node, node.link);
 }
 
-/** Discards unpublished results, and the hidden directory if it is empty. Returns the new record. */
+/** Discards unpublished results, and an empty hidden directory. Returns the new record. */
 export function discard(
   context: Context,
   id: LineageId,

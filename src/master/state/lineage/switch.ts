@@ -2,7 +2,7 @@
  * Moves a hidden output to its path in constant time, replacing the job's previous output.
  *
  * Invariants
- * 1. Only unmodified outputs of the same job are replaced. The leader searches a directory for other
+ * 1. Only unmodified outputs of the same job are replaced. The leader searches a tree for other
  *    files beforehand, and the switch fails if the directory has changed since.
  * 2. A replaced directory is renamed in the UFS before anything is written at its path. The reaper
  *    then deletes its objects one by one, so objects unknown to Weir are never deleted.

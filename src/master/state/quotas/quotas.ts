@@ -40,7 +40,7 @@ export function requireQuotas(context: Context, since: LedgerMark): void {
   }
 }
 
-/** Fails with `QuotaExceeded` unless a new tree fits into the quota of the directory it replaces. */
+/** Fails with `QuotaExceeded` unless a new tree fits the quota of the directory it replaces. */
 export function requireWithinQuota(path: string, quota: Quota, usage: Usage): void {
   const violation = excess(quota, usage, usage);
   if (violation !== undefined) refuse("QuotaExceeded", `the quota of "${path}" is ${violation}`);

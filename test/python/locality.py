@@ -81,3 +81,4 @@ with (
     workers[0].kill()
     workers[0].wait()
     assert total.compute() == CHUNK_BYTES * sum(range(1, CHUNKS + 1))
+    workers[1].kill()

@@ -47,7 +47,7 @@ for (const name of ["gateway-1", "gateway-2"]) {
 }
 const { status } = spawnSync(
   "python",
-  ["test/python/locality.py", hub.address, JSON.stringify(hosts)],
+  ["-u", "test/python/locality.py", hub.address, JSON.stringify(hosts)],
   {
     stdio: "inherit",
     env: { ...process.env, WEIR_ENDPOINT: url, WEIR_TOKEN: adminToken, TMPDIR: directory },

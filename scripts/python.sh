@@ -33,6 +33,8 @@ install() {
   sh scripts/build.sh programs
 ) 9>"$venv.lock" >&2
 
+# Modules are compiled on first import. Without that cache, every process starts very slowly.
+unset PYTHONDONTWRITEBYTECODE
 export VIRTUAL_ENV="$venv" PATH="$venv/bin:$PATH"
 export WEIR_TEST_CLI="node '$PWD/dist/programs/cli/main.js'"
 exec "$@"

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from importlib import import_module
 from pathlib import Path
+from subprocess import PIPE
 
 import nbformat
 import pytest
@@ -17,7 +18,9 @@ TIMEOUT_S = 600
 
 
 def run(*command, **options):
-    return subprocess.check_output(command, text=True, timeout=TIMEOUT_S, **options)
+    result = subprocess.run(command, stdout=PIPE, text=True, timeout=TIMEOUT_S, **options)
+    assert result.returncode == 0, result.stdout
+    return result.stdout
 
 
 @pytest.fixture

@@ -73,7 +73,11 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     const register = leadership.leaderTerm !== undefined && state !== "live";
     const { leaderTerm } = leadership;
     const released = leaderTerm === undefined ? [] : releasedOf(parts, beat);
-    const waitMs = Math.min(beat.waitMs, released.length > 0 ? releaseWaitMs : maxWaitMs);
+    const writebackLeaseMs = Math.floor(config.master.workerTimeoutMs * writebackLeasePart);
+    // The lease counts from the start of this poll and is renewed only at the end of the next one.
+    // If it expired in between, every longer write-back would be cancelled again and again.
+    const longestMs = Math.min(beat.waitMs, Math.floor(writebackLeaseMs / 3));
+    const waitMs = Math.min(longestMs, released.length > 0 ? releaseWaitMs : maxWaitMs);
     // Skip the long poll if the worker is in a different Raft term. A worker in an older term must
     // learn the new one promptly, because write-back waits for it to cancel the old leader's tasks.
     // A worker in a newer term would reject our tasks anyway.
@@ -98,7 +102,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       // Whether the worker may send its full block report now; only a few may do so at once. Check
       // again here, because another worker may have finished during the long poll.
       slot: hasSlot || registry.takeSlot(beat),
-      writebackLeaseMs: Math.floor(config.master.workerTimeoutMs * writebackLeasePart),
+      writebackLeaseMs,
       cancelled: parts.leading()?.dispatcher.cancelledOf(beat.worker) ?? [],
       ...mastersOf(raft),
     };

@@ -19,7 +19,8 @@ function answering(machine: ObservedMachine, locations: Locations) {
   const server = {
     handle: ({ name }: { name: string }, handler: Handler) => handlers.set(name, handler),
   };
-  const registry = new WorkerRegistry({ clock: new ManualClock(), locations });
+  const clock = new ManualClock();
+  const registry = new WorkerRegistry({ clock, locations });
   const releases = new Releases();
   machine.onApplied = ({ events }) => releases.applied(events);
   serveWorkers(
@@ -41,7 +42,7 @@ function answering(machine: ObservedMachine, locations: Locations) {
     const asked = { ...rest, complete: true, ...beat };
     return (await handlers.get("heartbeat")!(asked, call)) as HeartbeatReply;
   };
-  return { registry, answer };
+  return { registry, answer, clock };
 }
 
 describe("a heartbeat response", () => {
@@ -93,6 +94,18 @@ describe("a heartbeat response", () => {
     const beat = { worker, incarnation: "a", full: true, sequence: 0, waitMs: 1000, changed };
     assert.deepEqual((await answer(beat)).released, [written]);
     assert.equal(polls, 1);
+  });
+
+  it("comes early enough for the write-back lease to outlast two long polls", async () => {
+    const machine = ObservedMachine.start();
+    const { registry, answer, clock } = answering(machine, new Locations());
+    const beat = { worker: machine.worker("a"), incarnation: "a", full: true, sequence: 0 };
+    const { writebackLeaseMs } = await answer(beat);
+    const waiting = answer({ ...beat, full: false, sequence: 1, waitMs: writebackLeaseMs! });
+    assert.equal(registry.openPolls().length, 1);
+    clock.advance(writebackLeaseMs! / 2 - 1);
+    assert.equal(registry.openPolls().length, 0);
+    await waiting;
   });
 
   it("carries tasks only for workers that follow this leader", async () => {

@@ -78,7 +78,7 @@ export const pipeline: MastersWorkload<Input, string> = {
         await read(options, name, () => buffer(client.readFile(`/${name}`)));
       await list(client, options, { readsFiles: true });
       await publish(client, Number.MAX_SAFE_INTEGER);
-      await list(client, options, { readsFiles: true });
+      await list(client, options, { readsFiles: false });
     }),
   remark: async (options) => `${(await stat(tallyOf(options))).size - steps.length} jobs run again`,
   judge: (history) =>

@@ -41,7 +41,8 @@ export class World {
     syncIntervalMs: 0,
     clusterTimeMs: () => this.machine.clusterTimeMs + 1,
     leaderTerm: this.#term,
-    clock: systemClock,
+    // Time stands still, so that a long listing never sleeps.
+    clock: { ...systemClock, monotonicMs: () => 0 },
     logger: silentLogger,
   });
 

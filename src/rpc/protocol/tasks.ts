@@ -263,6 +263,7 @@ export const task = union({
   },
 });
 export type Task = Infer<typeof task>;
+export type RunJobTask = Extract<Task, { kind: "runJob" }>;
 
 /** Returns the ids of the operations that a write-back task executes. */
 export function opsOf({

@@ -4,7 +4,7 @@ import type { MasterConnection } from "../../rpc/discovery/master-connection.ts"
 import type { CodeFile } from "../../rpc/protocol/job-code.ts";
 import type { InputLayout, OutputPage, StoredFile } from "../../rpc/protocol/job-files.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { RunJobTask } from "./attempt.ts";
+import type { RunJobTask } from "../../rpc/protocol/tasks.ts";
 
 /** Long enough for an election, so that a change of leader does not waste a finished job. */
 const deadlineMs = 60_000;

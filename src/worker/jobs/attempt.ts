@@ -7,7 +7,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { stageCode } from "../../lineage/code-tree.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import type { FileLayout, Job } from "../../rpc/protocol/namespace.ts";
-import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { RunJobTask, TaskResult } from "../../rpc/protocol/tasks.ts";
 import { attemptLeader } from "./attempt-leader.ts";
 import { collectOutputs } from "./collect-outputs.ts";
 import { type OutputStorage, OutputStore } from "./output-store.ts";
@@ -16,8 +16,6 @@ import { type JobUsers, userFor } from "./job-user.ts";
 import { createJobDirectories } from "./staging-paths.ts";
 import { type JobTreeOptions, runInTree } from "./traced-job.ts";
 import type { ScratchSweeper } from "./scratch-sweeper.ts";
-
-export type RunJobTask = Extract<Task, { kind: "runJob" }>;
 
 export interface JobOptions extends JobTreeOptions, JobUsers, OutputStorage {
   readonly masters: Pick<MasterConnection, "call">;

@@ -8,7 +8,7 @@ import type { JobFile } from "../../lineage/runner.ts";
 import { splitGlob } from "../../rpc/protocol/lineage-inputs.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import { latin1Of, textOf } from "../../ufs/paths.ts";
-import type { RunJobTask } from "./attempt.ts";
+import type { RunJobTask } from "../../rpc/protocol/tasks.ts";
 import type { AttemptLeader } from "./attempt-leader.ts";
 import { inLanes } from "./lanes.ts";
 import { baseOf } from "./staging-paths.ts";

@@ -4,14 +4,19 @@ import pMap from "p-map";
 import type { BlockClient } from "../../blocks/types.ts";
 import { partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { type Task, type TaskResult, unmountedId } from "../../rpc/protocol/tasks.ts";
+import {
+  type RunJobTask,
+  type Task,
+  type TaskResult,
+  unmountedId,
+} from "../../rpc/protocol/tasks.ts";
 import { requestConcurrency } from "../../ufs/retries.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { loadObjects } from "./load-task.ts";
 import { compact, type CompactOptions } from "./rewrite-task.ts";
 import { copyBlockFile, type CopyOptions } from "./replicate-task.ts";
-import { type JobOptions, runJob, type RunJobTask } from "../jobs/attempt.ts";
+import { type JobOptions, runJob } from "../jobs/attempt.ts";
 import { deleteStaging, stage } from "../writeback/staging-tasks.ts";
 import { performBatch } from "../writeback/batch.ts";
 import type { UfsMounts } from "./ufs-mounts.ts";

@@ -18,12 +18,12 @@ import {
   type BlockSpan,
   type HeartbeatReply,
   opsOf,
+  type RunJobTask,
   type Task,
   type TaskResult,
 } from "../../rpc/protocol/tasks.ts";
 import type { CopyTask } from "./replicate-task.ts";
 import { WritebackLease } from "../writeback/lease.ts";
-import type { RunJobTask } from "../jobs/attempt.ts";
 import { type JobRun, RunningJobs } from "../jobs/running-jobs.ts";
 
 /**

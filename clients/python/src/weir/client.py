@@ -61,7 +61,7 @@ class Client:
         self._gateways: _Gateways | None = None
 
     def __reduce__(self) -> tuple[Any, ...]:
-        timeouts = {"timeout": self.timeout, "retry_timeout": self.retry_timeout}
+        timeouts: dict[str, Any] = {"timeout": self.timeout, "retry_timeout": self.retry_timeout}
         return partial(Client, **self._arguments, **timeouts), ()
 
     @property

@@ -16,6 +16,7 @@ from uuid import uuid4
 
 import dask
 import distributed
+from dask.base import annotate
 from dask.delayed import Delayed, delayed
 from dask.highlevelgraph import HighLevelGraph, MaterializedLayer
 from dask.task_spec import DataNode, Task, TaskRef
@@ -85,7 +86,7 @@ def map_files(
     tasks = []
     placement = preferred_hosts(files, storage_options=storage_options)
     for file, hosts in zip(files, placement, strict=True):
-        with dask.annotate(workers=hosts, allow_other_workers=not strict):
+        with annotate(workers=hosts, allow_other_workers=not strict):
             tasks.append(delayed(function)(fs.unstrip_protocol(file)))
     return tasks
 

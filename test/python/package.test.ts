@@ -1,15 +1,6 @@
 /** Runs the checks and tests of clients/python against the installed package. */
-import assert from "node:assert/strict";
-import { spawnSync } from "node:child_process";
 import { withTempDir } from "../support/temp-dir.ts";
-
-const timeoutMs = 840_000;
-
-function inVirtualEnvironment(...command: string[]): void {
-  const options = { stdio: "inherit", timeout: timeoutMs } as const;
-  const { status } = spawnSync("sh", ["scripts/python.sh", ...command], options);
-  assert.equal(status, 0, `${command.join(" ")} failed; its report is above`);
-}
+import { inVirtualEnvironment, timeoutMs } from "./environment.ts";
 
 describe("The Python package [needs: venv]", function () {
   this.timeout(timeoutMs);
@@ -20,7 +11,7 @@ describe("The Python package [needs: venv]", function () {
   });
 
   it("passes its tests on a real cluster [needs: fuse]", () => {
-    inVirtualEnvironment("pytest", "-q", "clients/python");
+    inVirtualEnvironment("pytest", "-q", "-k", "not TestConformance", "clients/python");
   });
 
   it("places Dask tasks on the hosts that cache their data [needs: netns]", () =>

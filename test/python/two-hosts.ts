@@ -12,7 +12,7 @@ import { startGateway } from "../support/gateway.ts";
 import { type Host, LocalCluster } from "../support/local-cluster.ts";
 
 assert.deepEqual(Object.keys(networkInterfaces()), ["lo"], "expected a private network");
-process.env["PATH"] += ":/usr/sbin:/sbin";
+process.env["PATH"] = `${process.env["PATH"] ?? ""}:/usr/sbin:/sbin`;
 const directory = process.argv[2]!;
 const hub: Host = { address: "10.9.0.254", command: [] };
 execSync(`ip link add hub up type bridge && ip address add ${hub.address}/24 dev hub`);

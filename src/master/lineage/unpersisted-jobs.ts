@@ -4,7 +4,7 @@
  */
 import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
 import type { UnpersistedJob } from "../../lineage/recovery-time.ts";
-import type { Inode, Lineage } from "../state/core/model.ts";
+import { type Inode, type Lineage, trashInodeId } from "../state/core/model.ts";
 import {
   canBeRecomputed,
   inodeOf,
@@ -55,19 +55,19 @@ export function unpersistedJobOf(
   const deleted: InodeId[] = [];
   let isNeeded = false;
   let hasDeletedParts = false;
-  for (const { inode, kind } of record.outputs) {
+  for (const [index, { inode, kind }] of record.outputs.entries()) {
     const file = inodeOf(reader, inode);
     const tree = kind && record.committed ? outputTreeOf(reader, inode) : undefined;
     if (tree !== undefined) {
       // The files of a replaced directory are unlinked gradually, but are as good as deleted.
       hasDeletedParts ||= tree.deletedInputs > 0 || record.isSuperseded === true;
-      if (tree.unpersistedFiles === 0 || record.isSuperseded === true) continue;
+      if (tree.unpersistedFiles === 0 || file?.link?.parent === trashInodeId) continue;
       const sample = sampleOf(reader, inode);
       isNeeded = true;
       found.readers += Math.max(0, ...sample.map(({ readers = 0 }) => readers));
       found.bytes += Math.max(1, tree.unpersistedBytes);
-      // The root is gone if the user has moved the files out and removed it.
-      const holder = file ?? sample[0];
+      // The root is gone if the user has moved the files out, and it was then removed or replaced.
+      const holder = file ?? sample[0] ?? inodeOf(reader, record.places![index]!.parent);
       if (holder === undefined || !canPersist(reader, holder)) found.isStorable = false;
       else {
         mounts.add(holder.mountId);

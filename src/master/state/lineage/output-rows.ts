@@ -70,6 +70,16 @@ export function totalsOf(inode: Inode): Pick<OutputTree, (typeof treeTotals)[num
   };
 }
 
+/** Records a rename within a directory, which can hide an entry from a search in name order. */
+export function trackRename(
+  { state, index }: { readonly state: StateWriter; readonly index: number },
+  { part }: Inode,
+): void {
+  if (part === undefined) return;
+  const key = outputTreeKey(part.root);
+  state.write(outputTree, key, { ...state.read(outputTree, key)!, changedIndex: index });
+}
+
 /** Updates the summary of a directory output after one of its inodes changed. */
 export function trackPart(
   { state, index }: { readonly state: StateWriter; readonly index: number },

@@ -31,6 +31,7 @@ import {
   mountOf,
   primaryLinkOf,
 } from "../core/queries.ts";
+import { trackRename } from "../lineage/output-rows.ts";
 import {
   forgetFailed,
   queueDelete,
@@ -202,7 +203,8 @@ export function moveLink(
   putEdge(context, child, to);
   setLinks(context, child.id, moved, isShown ? child.nlink : undefined);
   if (from.parent === to.parent) {
-    patchInode(context, to.parent, { mtime: context.wallTime, ctime: context.wallTime });
+    const times = { mtime: context.wallTime, ctime: context.wallTime };
+    trackRename(context, patchInode(context, to.parent, times));
   } else {
     countChild(context, from.parent, child, -1);
     countChild(context, to.parent, child, 1);

@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type LineageId, rootInodeId } from "../../../../src/lib/ids.ts";
+import { CheckpointBatches } from "../../../../src/master/lineage/checkpoint-batches.ts";
+import { unpersistedJobOf } from "../../../../src/master/lineage/unpersisted-jobs.ts";
 import { isHidden } from "../../../../src/master/state/access/visibility.ts";
 import { canBeRecomputed, inodeOf } from "../../../../src/master/state/core/queries.ts";
 import {
@@ -10,7 +12,7 @@ import {
 } from "../../../../src/master/state/lineage/outputs.ts";
 import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 import { checkRows } from "../../../support/check-rows.ts";
-import { cacheOnly, Machine } from "../machine-fixture.ts";
+import { cacheOnly, Machine, nameOf, parentOf } from "../machine-fixture.ts";
 import { Jobs, recording } from "./jobs-fixture.ts";
 
 describe("publishing a job's outputs", () => {
@@ -30,9 +32,19 @@ describe("publishing a job's outputs", () => {
 
   const update = (replaces = first) => jobs.record(["out/", "log"], { replaces });
   const names = (path = "/out") => jobs.names(machine.at(path).id);
+  const numbered = (length: number) => Array.from({ length }, (_, i) => `f${i}`);
   const named = () => lineageByName(machine.state, { uid: 0, isAdmin: true }, "split");
   const truncate = (path: string) =>
     machine.done({ kind: "truncate", inode: machine.at(path).id, size: 3 });
+  const rename = (from: string, to: string) =>
+    machine.done({
+      kind: "rename",
+      sourceParent: machine.at(parentOf(from)).id,
+      sourceName: nameOf(from),
+      targetParent: machine.at(parentOf(to)).id,
+      targetName: nameOf(to),
+      noReplace: false,
+    });
   const chmod = (path: string, mode: number) => {
     const rest = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
     machine.done({ kind: "setAttributes", inode: machine.at(path).id, mode, ...rest });
@@ -104,6 +116,37 @@ describe("publishing a job's outputs", () => {
       assert.match(await jobs.publish(commit, () => change(path)), /^Busy/);
       assert.match(await jobs.publish(commit), new RegExp(`^AlreadyExists: "${path}"`));
       assert(machine.exists(path));
+    });
+  }
+
+  it("keeps a user's file that is renamed between two pages of the check", async () => {
+    machine.isChecked = false;
+    const second = update();
+    await jobs.run(second, numbered(500));
+    machine.create("/out/z");
+    const commit = jobs.stage(update(second), ["x"]);
+    machine.state.readAhead = () => {
+      if (machine.exists("/out/z")) rename("/out/z", "/out/a");
+    };
+    assert.match(await jobs.publish(commit), /^Busy/);
+    assert.match(await jobs.publish(commit), /^AlreadyExists: "\/out\/a"/);
+  });
+
+  for (const [from, count] of [
+    ["/out", 21],
+    ["/out/d", 1],
+    ["/out/d/b", 1],
+  ] as const) {
+    it(`still checkpoints ${from} if it was moved away before an update`, async () => {
+      const second = update();
+      await jobs.run(second, ["d/", "d/b", ...numbered(20)]);
+      rename(from, "/kept");
+      assert.equal(await jobs.run(update(second), ["x"]), "ok");
+      const batch = await new CheckpointBatches(machine.state).next(second, async () => {});
+      await jobs.cleanUp();
+      const job = unpersistedJobOf(machine.state, second, false);
+      assert.deepEqual([job?.bytes, job?.mounts], [10 * count, [machine.at("/kept").mountId]]);
+      assert.equal(batch.length, count, "files in the trash are not uploaded");
     });
   }
 

@@ -11,6 +11,7 @@ import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import type { Caller, FileKind, FileStatus, WriteType } from "../rpc/protocol/namespace.ts";
 import type { Problem } from "../rpc/protocol/problems.ts";
 import { type AccessLists, readAcls, writeAcls } from "./metadata/acls.ts";
+import { defaultCaller } from "./caller.ts";
 import { type ClientOptions, type Connection, connectionAs, openConnection } from "./connection.ts";
 import { Replicas } from "./admin/replicas.ts";
 import { DataPolicies } from "./admin/data-policies.ts";
@@ -97,6 +98,11 @@ export class WeirClient {
   /** Creates a client. It connects lazily, so an unreachable cluster fails the first call. */
   static async connect(options: ClientOptions): Promise<WeirClient> {
     return new WeirClient(await openConnection(options));
+  }
+
+  /** Whether this client acts as a user other than the one that its credential stands for. */
+  get isImpersonating(): boolean {
+    return this.#connection.caller?.uid !== defaultCaller(this.masters.credentials)?.uid;
   }
 
   /**

@@ -144,7 +144,7 @@ export interface JobSelection {
   readonly path?: string | undefined;
   /** A lineage id or job name. */
   readonly job?: number | string | undefined;
-  /** Ignore local edits to the jobs' scripts. Default: false. */
+  /** Ignore local edits to the jobs' scripts. Default: false. Implied for another user. */
   readonly recordedCode?: boolean | undefined;
 }
 
@@ -489,10 +489,12 @@ export class Weir {
   }
 
   async #select({ path, job, recordedCode }: JobSelection): Promise<SurveyOptions> {
+    // Another user's job must not choose which of this process's local files are uploaded.
+    const readsLocalCode = recordedCode !== true && !this.#client.isImpersonating;
     return {
       path: path === undefined ? undefined : fromText(path),
       job: job === undefined ? undefined : await this.#client.jobs.resolve(job),
-      currentCode: recordedCode === true ? undefined : withCurrentCode,
+      currentCode: readsLocalCode ? withCurrentCode : undefined,
     };
   }
 

@@ -1,5 +1,7 @@
 /** RPC handlers that find a job by its name or outputs, and check that its outputs are in place. */
+import { WeirError } from "../../lib/errors.ts";
 import type { LineageId } from "../../lib/ids.ts";
+import { validateJobPaths } from "../../rpc/protocol/job-validation.ts";
 import type { OutputChanges } from "../../rpc/protocol/lineage-status.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { ownsJob } from "../../rpc/protocol/namespace.ts";
@@ -17,6 +19,10 @@ export function serveJobLookup(server: RpcServer, parts: MasterParts, time: Time
   const { metastore } = parts;
 
   server.handle(masterApi.findLineage, async ({ name, outputs, caller }, { signal, principal }) => {
+    const problem = validateJobPaths(outputs);
+    if (problem !== undefined) {
+      throw new WeirError("InvalidArgument", `Cannot find the job: ${problem}`);
+    }
     const viewer = viewerOf(principal, caller);
     await readBarrier(parts, "linearizable", { signal });
     const newestOwn = (id: LineageId | undefined) => {

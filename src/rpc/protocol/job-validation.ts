@@ -1,9 +1,13 @@
 /** Validates a job before it is recorded. Pure, because the state machine also calls it. */
+import { quoted } from "../../lib/truncate-text.ts";
 import { validateCode } from "./job-code.ts";
 import type { Job } from "./namespace.ts";
 
 /** PATH of jobs that do not set their own. */
 export const defaultJobPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/** Linux's PATH_MAX. A job could not open a longer path. */
+export const maxJobPathBytes = 4096;
 
 const maxLabels = 64;
 const maxAttempts = 100;
@@ -53,6 +57,15 @@ export function validateJob({
   if (keys.length > maxLabels)
     return `the job has ${keys.length} labels, expected at most ${maxLabels}`;
   return keys.includes("") ? "a label of the job has no name" : undefined;
+}
+
+/**
+ * Returns why the paths of inputs or outputs are invalid, or undefined if they are valid.
+ * Masters resolve each path without yielding, and repeat a directory's path for each of its files.
+ */
+export function validateJobPaths(paths: readonly string[]): string | undefined {
+  const long = paths.find((path) => path.length >= maxJobPathBytes);
+  return long && `${quoted(long)} has ${long.length} bytes, expected fewer than ${maxJobPathBytes}`;
 }
 
 /** Whether a path is relative and cannot escape its base directory. */

@@ -109,6 +109,11 @@ describe("a user's read", () => {
     await served.call(masterApi.lookup, { parent: closed, name: "f", ...stale, caller: ann });
   });
 
+  it("of a job by its output refuses a path that would stall the master", async () => {
+    const request = { name: undefined, outputs: ["/.".repeat(2048)], caller: bob };
+    await served.denied(masterApi.findLineage, request, "InvalidArgument");
+  });
+
   it("of a path requires search permission on ancestors only", async () => {
     dir("/a", 0o755);
     dir("/a/b", 0o700);

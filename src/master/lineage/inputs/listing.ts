@@ -14,6 +14,7 @@ import { compileGlob, compileGlobAbove } from "../../../lib/glob.ts";
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { quoted } from "../../../lib/truncate-text.ts";
 import { permission } from "../../../rpc/posix/access.ts";
+import { maxJobPathBytes } from "../../../rpc/protocol/job-validation.ts";
 import { type InputFile, maxInputFiles, splitGlob } from "../../../rpc/protocol/lineage-inputs.ts";
 import type { LineageInput } from "../../../rpc/protocol/namespace.ts";
 import { namesBelow } from "../../reads/listings.ts";
@@ -26,8 +27,6 @@ import type { NamespaceView } from "./namespace-view.ts";
 const pageLimit = 500;
 /** Maximum number of directory entries examined for one job, whether they match or not. */
 const maxEntries = 10 * maxInputFiles;
-/** Linux's PATH_MAX. A job could not open a longer path. */
-const maxPathBytes = 4096;
 const maxManifestBytes = 32 * 2 ** 20;
 const maxListings = 5;
 
@@ -134,8 +133,8 @@ class InputWalk {
   async #visit(node: Inode, path: string, selection: Selection, isMatch: boolean): Promise<void> {
     if (node.kind !== "directory" && !(node.kind === "file" && isMatch)) return;
     if (this.#open.has(node.id) || !(await this.#admit(node, path, selection))) return;
-    if (path.length >= maxPathBytes) {
-      throw inputError("NameTooLong", path, `a path must be shorter than ${maxPathBytes} bytes`);
+    if (path.length >= maxJobPathBytes) {
+      throw inputError("NameTooLong", path, `a path must be shorter than ${maxJobPathBytes} bytes`);
     }
     if (node.kind === "file") {
       this.#addFile({ input: selection.input, path, inode: node.id, version: node.version });

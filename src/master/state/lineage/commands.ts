@@ -11,7 +11,7 @@ import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/posix/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import { validateJob } from "../../../rpc/protocol/job-validation.ts";
+import { validateJob, validateJobPaths } from "../../../rpc/protocol/job-validation.ts";
 import type { JobOwner } from "../../../rpc/protocol/namespace.ts";
 import { requireRemovable, requireWriteIn, requireWriteOrOwn } from "../access/permissions.ts";
 import { retireInode } from "../content/block-files.ts";
@@ -89,6 +89,7 @@ export function recordLineage(sent: Context, command: CommandOf<"recordLineage">
   }
   if (job.argv.length === 0) refuse("InvalidArgument", "the job's command is empty");
   requireValid(validateJob(job));
+  requireValid(validateJobPaths([...inputs, ...outputs].map(({ path }) => path)));
   const bound = bindInputs(context, inputs);
   const id = allocateId(context, "Lineage") as LineageId;
   const record: Lineage = {
@@ -212,6 +213,7 @@ export function invalidateLineage(
   ) {
     refuse("InvalidArgument", "the outputs differ from those recorded for the job");
   }
+  requireValid(validateJobPaths(inputs.map(({ path }) => path)));
   const rebound = rebindInputs(context, id, lineage, inputs);
   // Refuse while an output is queued for write-back, because clearing its content would discard
   // data that has yet to reach the UFS.

@@ -13,7 +13,7 @@ import { exchangePath } from "../../../lib/reserved-names.ts";
 import { permission } from "../../../rpc/posix/access.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
-import { requireRemovable, requireWriteIn } from "../access/permissions.ts";
+import { requireRemovable, requireWriteIn, requireWriteOrOwn } from "../access/permissions.ts";
 import { requireNoOtherLease } from "../content/leases.ts";
 import { type Context, patchInode, refuse } from "../core/context.ts";
 import { type Inode, type Lineage, type Link, trashInodeId } from "../core/model.ts";
@@ -22,7 +22,7 @@ import { dropDirectory, requireWritableDirectory } from "../namespace/commands.t
 import { requireDepthToMove } from "../namespace/heights.ts";
 import { dropFileLink, moveLink } from "../namespace/links.ts";
 import { putPolicy } from "../policies/commands.ts";
-import { ownPolicy } from "../policies/path-policies.ts";
+import { defaultsBelow, ownPolicy } from "../policies/path-policies.ts";
 import { requireWithinQuota } from "../quotas/quotas.ts";
 import { moveToTrash } from "../tree-ops/removal.ts";
 import { queue, queueAttributes, queueCreate, ufsMayHold } from "../writeback/queue.ts";
@@ -71,6 +71,9 @@ export function switchOutput(
     if (old.kind === node.kind && isVacant(old)) requireWriteIn(asOwner, old);
     else if (!isOfJob(state, id, record, old)) refuse("AlreadyExists", foreignFileReason(path));
     requireRemovable(asOwner, parent, old);
+    // The new output inherits the old one's owner, so replacing it amounts to writing it. An owner
+    // that a policy assigns is exempt, because any new file would get that owner too.
+    if (old.uid !== defaultsBelow(state, parent.id).owner?.uid) requireWriteOrOwn(asOwner, old);
     requireNoOtherLease(context, old);
     const checkedIndex = checked?.find(({ root }) => root === old.id)?.index ?? -1;
     if (old.childCount > 0 && outputTreeOf(state, old.part!.root)!.changedIndex > checkedIndex) {

@@ -226,6 +226,36 @@ describe("publishing a job's outputs", () => {
     assert.match(await jobs.run(second, ["x"]), /^PermissionDenied/);
   });
 
+  for (const output of ["own", "own/"]) {
+    it(`does not replace "${output}" once it belongs to another user`, async () => {
+      chmod("/", 0o777);
+      assert(machine.runAs(user, recording([output])).ok);
+      const replaces = machine.at("/own").lineageId!;
+      assert.equal(await jobs.run(replaces, ["approved"]), "ok");
+      const rest = { mode: undefined, atime: undefined, mtime: undefined };
+      machine.done({
+        kind: "setAttributes",
+        inode: machine.at("/own").id,
+        uid: 9,
+        gid: 9,
+        ...rest,
+      });
+      const commit = jobs.stage(jobs.record([output], { replaces }), ["forged"]);
+      assert.match(await jobs.publish(commit), /^PermissionDenied/);
+      const owner = { uid: 9, gid: 9, mode: undefined, umask: undefined };
+      machine.done({ kind: "setPathPolicy", inode: rootInodeId, policy: { ...noPolicy, owner } });
+      assert.equal(await jobs.publish(commit), "ok");
+    });
+  }
+
+  it("refuses declared paths that exceed PATH_MAX", () => {
+    const path = "/a".repeat(2048);
+    const inputs = [{ path, inode: rootInodeId, version: 0, kind: "directory" as const }];
+    const outputs = [{ ...recording(["new/"]).outputs[0]!, path }];
+    machine.refused("InvalidArgument", recording(["new/"], { inputs }));
+    machine.refused("InvalidArgument", recording([], { outputs }));
+  });
+
   it("shows a differing result only to its owner until it is accepted", async () => {
     chmod("/", 0o777);
     assert(machine.runAs(user, recording(["own/"])).ok);

@@ -466,9 +466,10 @@ function makeAgainWhatWasLost(home: string): void {
   assert.equal(weir(home, "lineage", "run", "1").status, 0);
   const { memory, run } = layoutOf(home, { ephemeral: true });
   const holders = readdirSync(memory).filter((name) => {
-    const blockFiles = join(memory, name, "block-files");
-    return readdirSync(blockFiles).some(
-      (file) => readFileSync(join(blockFiles, file), "utf8") === "a\nb\n",
+    // A small output shares a pack with other files.
+    const files = readdirSync(join(memory, name), { recursive: true, withFileTypes: true });
+    return files.some(
+      (file) => file.isFile() && readFileSync(join(file.parentPath, file.name)).includes("a\nb\n"),
     );
   });
   assert.equal(holders.length, 1);

@@ -16,12 +16,12 @@ import { validationErrorOf } from "../content/extents.ts";
 import { requireNoOtherLease } from "../content/leases.ts";
 import { type Context, refuse, requireValid } from "../core/context.ts";
 import type { Lineage } from "../core/model.ts";
-import { inodeOf, workerOf } from "../core/queries.ts";
+import { inodeOf, isReachable, workerOf } from "../core/queries.ts";
 import { persistFile } from "../writeback/queue.ts";
 import { discard, removeHidden } from "./hidden-outputs.ts";
 import { requireExpanded } from "./input-commands.ts";
 import { releaseOutput } from "./output-work.ts";
-import { needsContent, outputsToPublish, stagedOutputOf, versionsOf } from "./outputs.ts";
+import { needsContent, outputsToPublish, placeOf, stagedOutputOf, versionsOf } from "./outputs.ts";
 import {
   ended,
   putLineage,
@@ -169,11 +169,25 @@ export function acceptOutputs(
   requireLive(id, lineage);
   const outputs = [...lineage.outputs];
   for (const each of lineage.diverged.outputs) {
+    requireUnmoved(context, lineage, each.index);
     switchOutput(context, command, lineage, each);
     outputs[each.index] = each.output;
   }
   finish(context, id, { ...lineage, diverged: undefined }, outputs);
   return { ok: true };
+}
+
+/** Fails if an output was moved, because the user may have done so to save its surviving files. */
+function requireUnmoved({ state }: Context, lineage: Lineage, index: number): void {
+  const { inode, path } = lineage.outputs[index]!;
+  if (!isReachable(state, inode)) return;
+  const { parent, name } = placeOf(state, lineage, index);
+  const declaredName = path.split("/").findLast((each) => each !== "");
+  if (parent === lineage.places![index]!.parent && name === declaredName) return;
+  refuse(
+    "InvalidArgument",
+    `output "${path}" was moved; copy the files that you want to keep, then move it back or remove it`,
+  );
 }
 
 /**

@@ -162,9 +162,9 @@ export function reasonToKeep(
     const isUnpersisted = `"${path}" is not persisted, and only this job can recompute it`;
     const node = inodeOf(reader, inode);
     if (kind === "directory") {
-      const { deletedInputs, unpersistedBytes } = outputTreeOf(reader, inode)!;
+      const { deletedInputs, unpersistedFiles } = outputTreeOf(reader, inode)!;
       if (deletedInputs > 0) return isRead;
-      if (unpersistedBytes > 0) return isUnpersisted;
+      if (unpersistedFiles > 0) return isUnpersisted;
       // Its files count as deleted inputs only once the reaper has unlinked them.
       if (node?.link?.parent === trashInodeId) return `"${path}" is still being removed`;
     } else if (node?.lineageId === id) {

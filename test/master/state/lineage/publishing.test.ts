@@ -272,6 +272,15 @@ describe("publishing a job's outputs", () => {
     assert(!canBeRecomputed(machine.state, machine.inode(old)));
   });
 
+  it("does not accept a result in the place of an output that was moved away", async () => {
+    assert.match(await jobs.run(first, ["new"]), /^Corrupt/);
+    rename("/out", "/saved");
+    assert.match(await jobs.accept(first), /was moved/);
+    assert.deepEqual(names("/saved"), ["a", "d", "empty"]);
+    rename("/saved", "/out");
+    assert.equal(await jobs.accept(first), "ok");
+  });
+
   it("lets fsck find a missing row", () => {
     for (const table of ["outputEntry/", "outputTree/", "jobName/", "jobVersions/"]) {
       const [missing] = machine.state.entries(table)[0]!;

@@ -98,6 +98,7 @@ export function JobList(props: {
         columns={[
           {
             title: "Job",
+            kind: "text",
             cell: ({ id, name }) =>
               name === undefined ? <span class="muted">#{id}</span> : <Name text={name} />,
           },

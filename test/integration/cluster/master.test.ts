@@ -3,7 +3,7 @@ import { mkdir, mkdtemp, rm, symlink, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { sleep } from "../../../src/lib/clock.ts";
-import { hasCode } from "../../../src/lib/errors.ts";
+import { hasCode, undefinedOn } from "../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId, type SessionId } from "../../../src/lib/ids.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
@@ -342,7 +342,9 @@ describe("Masters", function () {
       await session.create(home, name);
       const request = { parent: home, name, consistency: "linearizable" } as const;
       for (const master of connection.each) {
-        const { status } = await master.call(masterApi.lookup, request, { deadlineMs: 10_000 });
+        const { status } = await despiteElections(() =>
+          master.call(masterApi.lookup, request, { deadlineMs: 10_000 }),
+        );
         assert.equal(status.kind, "file");
       }
     }
@@ -351,9 +353,13 @@ describe("Masters", function () {
   it("each return the feed index that a read reflects", async () => {
     const request = { inode: home, consistency: "linearizable" } as const;
     for (const master of connection.each) {
-      const before = await master.call(masterApi.getStatus, request, { deadlineMs: 10_000 });
+      const before = await despiteElections(() =>
+        master.call(masterApi.getStatus, request, { deadlineMs: 10_000 }),
+      );
       await session.create(home, `told-by-${master.address}`);
-      const after = await master.call(masterApi.getStatus, request, { deadlineMs: 10_000 });
+      const after = await despiteElections(() =>
+        master.call(masterApi.getStatus, request, { deadlineMs: 10_000 }),
+      );
       assert(after.feedIndex > before.appliedIndex, "the feed tells of the new name");
       assert(after.feedIndex <= after.appliedIndex);
       const over = new AbortController();
@@ -481,3 +487,13 @@ describe("Masters with short timeouts", function () {
     }
   });
 });
+
+/** Repeats a read on one master if a leader change interrupts it. Other errors are thrown. */
+async function despiteElections<T>(read: () => Promise<T>): Promise<T> {
+  for (let retries = 0; retries < 100; retries++) {
+    const response = await read().catch(undefinedOn("NotLeader"));
+    if (response !== undefined) return response;
+    await sleep(100);
+  }
+  return read();
+}

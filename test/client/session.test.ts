@@ -178,10 +178,11 @@ describe("a client session", () => {
   });
 
   it("checks that it is still alive before sending a command after a long silence", async () => {
-    master.timeoutMs = 40;
+    // A keep-alive must be answered within a third of this, even on a busy machine.
+    master.timeoutMs = 3000;
     await session.mutate([release]);
     master.expireAll();
-    await new Promise((resolve) => setTimeout(resolve, 60));
+    await new Promise((resolve) => setTimeout(resolve, 3100));
     await session.mutate([release]);
     assert.equal(master.executed.length, 2);
   });

@@ -1,6 +1,6 @@
 """The measurements of `bench dask`: the total spectrum of a pixels × pixels × mass bins cube.
 
-Each round mounts the bucket anew, so a cold read finds neither data nor metadata in Weir. The
+Each round mounts the bucket again, so a cold read finds neither data nor metadata in Weir. The
 first round is a warm-up. Settings arrive as JSON on standard input; see dask.ts.
 """
 

@@ -251,7 +251,7 @@ export class RecoverySurvey {
     if (record.running !== undefined) return [];
     const reader = this.#reader;
     const byJob = new Map<LineageId | undefined, MissingInput>();
-    // Before the first successful run, directories and globs are expanded anew for every run.
+    // Before the first successful run, directories and globs are expanded again for every run.
     for (const input of record.committed ? inputFilesOf(reader, record) : fileInputsOf(record)) {
       const found = inodeOf(reader, input.inode);
       const job = this.producerOf(input.inode);

@@ -142,6 +142,7 @@ export const commands: Readonly<Record<Command["kind"], Command>> = Object.fromE
       },
       { kind: "acceptOutputs", lineage: 4, epoch: 9217, checked: [{ root: 5, index: 8 }] },
       { kind: "stepOutputs", root: 5 },
+      { kind: "inheritOutputRights", lineage: 1, entries: [{ inode: 6, replaces: 5 }] },
       {
         ...{ kind: "commitAttempt", lineage: 4, epoch: 9217, worker: 2, durationMs: 12 },
         outputs: [{ inode: 6, size: 4096, hash: "ab", extents: [extent] }],

@@ -16,7 +16,7 @@ import type { JobStatus, LossImpact, RecoveryInfo } from "../../rpc/protocol/lin
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Paths } from "../paths.ts";
 import { declareInput, selectorOf } from "./lineage-inputs.ts";
-import { placeOutput } from "./lineage-outputs.ts";
+import { nameForeignFile, placeOutput } from "./lineage-outputs.ts";
 import { placeholdersOf } from "./trace-placeholders.ts";
 
 /** Timeout for an explicitly requested run or recovery. */
@@ -61,10 +61,12 @@ export class Lineages {
       })),
     );
     const operation = "Cannot record the lineage";
-    const { id } = await this.#paths.execute(
-      { kind: "recordLineage", inputs, outputs, job, name, replaces, ...this.#paths.owner },
-      operation,
-    );
+    const { id } = await this.#paths
+      .execute(
+        { kind: "recordLineage", inputs, outputs, job, name, replaces, ...this.#paths.owner },
+        operation,
+      )
+      .catch((error: unknown) => nameForeignFile(this.#paths, outputs, error));
     if (id === undefined)
       throw new WeirError("ProtocolError", `${operation}: the response has no id`);
     return id as LineageId;
@@ -388,7 +390,8 @@ export class Lineages {
 
   async #recover(inode: InodeId, signal?: AbortSignal): Promise<number> {
     const options = { deadlineMs: jobsTimeoutMs, idempotent: true, signal };
-    return (await this.#paths.masters.call(masterApi.recover, { inode }, options)).jobs;
+    const request = { inode, verify: true };
+    return (await this.#paths.masters.call(masterApi.recover, request, options)).jobs;
   }
 }
 

@@ -11,7 +11,9 @@ import { lineage, storedId } from "../state/core/model.ts";
 import {
   jobVersions,
   manifestEntry,
+  outputCharge,
   outputTree,
+  outputUsage,
   outputWork,
   treeTotals,
 } from "../state/lineage/output-rows.ts";
@@ -26,6 +28,8 @@ export const outputTables = [
   "outputWork/",
   "outputTree/",
   "outputEntry/",
+  "outputCharge/",
+  "outputUsage/",
 ] as const;
 
 export class OutputRows {
@@ -33,6 +37,8 @@ export class OutputRows {
   /** For each subject, the number of stored rows minus the number of expected ones, unless 0. */
   readonly #excess = new Map<string, number>();
   readonly #names = new Set<string>();
+  readonly #charged: InodeId[] = [];
+  readonly #unpublished = new Set<InodeId>();
   /** The last directory output seen whose inodes are being detached from their job. */
   #released: InodeId | undefined;
 
@@ -76,6 +82,15 @@ export class OutputRows {
         }
         break;
       }
+      case "outputCharge/": {
+        const charge = recordOf(context, outputCharge, key, value);
+        for (const directory of charge?.directories ?? []) this.#addUsage(directory, charge, -1);
+        this.#charged.push(id);
+        break;
+      }
+      case "outputUsage/":
+        this.#addUsage(id, recordOf(context, outputUsage, key, value), 1);
+        break;
       case "outputEntry/":
         recordOf(context, manifestEntry, key, value);
         this.#add(`the manifest of directory ${id}`, 1);
@@ -89,6 +104,7 @@ export class OutputRows {
     const { outputs, staged, diverged, hidden, owner, name } = record;
     if (hidden !== undefined) this.#context.tables.covered.add(hidden);
     const unpublished = [staged, diverged].flatMap((result) => result?.outputs ?? []);
+    for (const { output } of unpublished) this.#unpublished.add(output.inode);
     for (const { inode, kind } of [...outputs, ...unpublished.map(({ output }) => output)]) {
       if (kind === "directory") this.#add(formatKey(outputTreeKey(inode)), -1);
     }
@@ -102,7 +118,20 @@ export class OutputRows {
     if (name !== undefined) this.#names.add(`${formatKey(jobNameKey(owner, name))} ${job}`);
   }
 
+  #addUsage(
+    directory: InodeId,
+    usage: { bytes: number; inodes: number } | undefined,
+    sign: 1 | -1,
+  ): void {
+    for (const unit of ["bytes", "inodes"] as const) {
+      this.#add(`the unpublished ${unit} of directory ${directory}`, sign * (usage?.[unit] ?? 0));
+    }
+  }
+
   end(): void {
+    for (const id of this.#charged) {
+      if (!this.#unpublished.has(id)) this.#add(`the quota charge of output ${id}`, 1);
+    }
     for (const name of this.#names) this.#add(name, -1);
     for (const [subject, excess] of this.#excess) {
       const is = `has ${Math.abs(excess)} rows too ${excess > 0 ? "many" : "few"}`;

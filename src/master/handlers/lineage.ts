@@ -9,6 +9,7 @@ import { inodeOf, lineageInfoOf, lineageOf, may } from "../state/core/queries.ts
 import { graphOf, maxNodes, nodeOf } from "../lineage/graph.ts";
 import { type Inspection, jobStatuses, newestJobs } from "../lineage/job-statuses.ts";
 import { lossImpactOf } from "../lineage/loss-impact.ts";
+import { replicaConfirmation } from "../lineage/replica-confirmation.ts";
 import { TimeSlice } from "../runtime/time-slice.ts";
 import {
   maySee,
@@ -152,12 +153,13 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
     return { lineage: infoOf(lineage, viewer) };
   });
 
-  server.handle(masterApi.recover, async ({ inode, caller }, { signal, principal }) => {
+  server.handle(masterApi.recover, async ({ inode, caller, verify }, { signal, principal }) => {
     const viewer = viewerOf(principal, caller);
     await readBarrier(parts, "linearizable", { signal });
     requireRecoverable(inode, caller);
-    const { recovery } = await parts.leader(signal);
-    const files = await recovery.survey.targetsOf(inode, caller);
+    const { layouts, recovery } = await parts.leader(signal);
+    const confirm = verify === true ? replicaConfirmation(parts, layouts, signal) : undefined;
+    const files = await recovery.survey.targetsOf(inode, caller, confirm);
     return withRedactedError(metastore, viewer, files, async (isVisible) => {
       const { jobs } = await recovery.recoverAll(files, signal, viewer);
       return { jobs: isVisible() ? jobs : Math.min(jobs, 1) };

@@ -112,16 +112,25 @@ export function shownOutputs(record: Pick<Lineage, "outputs">): string {
   return others.length === 0 ? shown : `${shown} and ${others.length} more`;
 }
 
+const refusalPrefix = "Cannot publish ";
+
+/** Describes an attempt whose job succeeded, but whose outputs were refused. */
+export function refusalOf(record: Lineage, detail: string): string {
+  return `${refusalPrefix}${shownOutputs(record)}: ${detail}`;
+}
+
 /** Explains why a job in the `failed` state is not being retried, and what its owner can do. */
 export function failureOf(id: LineageId, record: Lineage): string {
   const last = record.attempts.findLast((attempt) => attempt.error !== undefined);
   const error = last?.error ?? "no error was recorded";
+  if (error.startsWith(refusalPrefix)) return error;
+  const operation = `Cannot rebuild ${shownOutputs(record)}`;
   if (record.diverged === undefined || record.diverged.epoch !== last?.epoch) {
     const times = record.failures === 1 ? "" : ` ${record.failures} times, the last time`;
-    return `its job failed${times}: ${error}`;
+    return `${operation}: its job failed${times}: ${error}`;
   }
   const differing = shownOutputs({ outputs: record.diverged.outputs.map(({ output }) => output) });
-  const result = `its job created ${differing} with different content than the original run`;
+  const result = `${operation}: its job created ${differing} with different content than the original run`;
   if (record.isSuperseded === true) {
     return `${result}. Hint: the job has a newer version; to use it, run weir lineage repro`;
   }

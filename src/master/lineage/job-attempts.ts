@@ -22,7 +22,7 @@ import type { Lineage } from "../state/core/model.ts";
 import { lineageOf, workerOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { proposePublishing } from "./publishing.ts";
-import { type Fault, evaluateAttempt, type AttemptOutput } from "./attempt-verdict.ts";
+import { type Fault, evaluateAttempt, type AttemptOutput, refusalOf } from "./attempt-verdict.ts";
 
 /** A request for a worker to run one attempt. */
 export interface JobAssignment {
@@ -172,7 +172,7 @@ export class JobAttempts {
 
   /** Publishes the job's outputs. */
   async #commit(
-    { id: lineage, epoch, worker }: Started,
+    { id: lineage, record, epoch, worker }: Started,
     { outputs, durationMs, log }: AttemptOutput,
   ): Promise<"committed" | "failed" | Fault> {
     const { logger, reader, writeReplicasFor, pause } = this.#options;
@@ -187,7 +187,7 @@ export class JobAttempts {
         logger.info({ lineage, epoch, worker, durationMs }, "attempt committed");
         return "committed";
       }
-      const { detail: error } = committed;
+      const error = refusalOf(record, committed.detail);
       const code = knownCode(committed.code);
       if (code === "Corrupt") return "failed";
       // An output is being written or cleared. The results remain valid, so retry later.

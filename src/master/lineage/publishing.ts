@@ -1,17 +1,22 @@
 /**
  * Checks that publishing a job's outputs removes only that job's files. A directory is too large to
  * search in one command, so the leader searches it and the command verifies that it is unchanged.
+ * The search also finds entries whose permissions have changed since the new tree was staged.
  */
+import { batchesOf } from "../../lib/collections/batches.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
+import { maxOutputBatch } from "../../rpc/protocol/job-outputs.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { namesBelow } from "../reads/listings.ts";
 import { inodeKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, lineageOf, pathOf } from "../state/core/queries.ts";
+import { hasRightsOf } from "../state/lineage/output-rights.ts";
 import {
+  childOf,
   foreignFileReason,
   isOfJob,
   occupantOf,
@@ -24,10 +29,11 @@ import { ufsMayHold } from "../state/writeback/queue.ts";
 import { shownPath } from "./attempt-verdict.ts";
 
 type Publication = CommandOf<"commitAttempt" | "acceptOutputs">;
+type Inheritance = CommandOf<"inheritOutputRights">;
 
 interface PublishingOptions {
   readonly reader: StateReader;
-  readonly propose: (command: Publication) => Promise<CommandResult>;
+  readonly propose: (command: Publication | Inheritance) => Promise<CommandResult>;
   /** Syncs a directory with the UFS, or only its entry `name`. */
   readonly sync: (directory: InodeId, name?: string) => Promise<unknown>;
 }
@@ -48,26 +54,36 @@ export async function proposePublishing(
   const outputs =
     command.kind === "acceptOutputs" ? record.diverged?.outputs : outputsToPublish(reader, record);
   const checked: { root: InodeId; index: number }[] = [];
-  for (const { index } of outputs ?? []) {
+  for (const { index, output } of outputs ?? []) {
     const place = placeOf(reader, record, index);
     const old = occupantOf(reader, place);
     if (old === undefined || !isOfJob(reader, command.lineage, record, old)) continue;
     if (old.kind === "directory") {
       checked.push({ root: old.id, index: outputTreeOf(reader, old.part!.root)!.changedIndex });
-      const detail = await obstacleIn(options, old);
-      if (detail !== undefined) return { ok: false, code: "AlreadyExists", detail };
+      const found = await search(options, old, inodeOf(reader, output.inode));
+      if (typeof found === "string") return { ok: false, code: "AlreadyExists", detail: found };
+      const { lineage } = command;
+      for (const entries of batchesOf(found, maxOutputBatch)) {
+        const result = await propose({ kind: "inheritOutputRights", lineage, entries });
+        if (!result.ok) return result;
+      }
     } else if (old.persistence === "persisted") await sync(place.parent, place.name);
   }
   return propose(checked.length === 0 ? command : { ...command, checked });
 }
 
-/** Describes the first entry of a directory output that must not be removed. */
-async function obstacleIn(
+/**
+ * Describes the first entry of a directory output that must not be removed. If there is none,
+ * returns the entries below `newRoot` whose permissions differ from those that they replace.
+ */
+async function search(
   { reader, sync }: PublishingOptions,
   root: Inode,
-): Promise<string | undefined> {
-  const directories = [root];
-  for (const directory of directories) {
+  newRoot: Inode | undefined,
+): Promise<string | Inheritance["entries"]> {
+  const outdated: Inheritance["entries"][number][] = [];
+  const directories = [{ directory: root, newDirectory: newRoot }];
+  for (const { directory, newDirectory } of directories) {
     if (ufsMayHold(directory)) await sync(directory.id);
     let after: string | undefined;
     do {
@@ -82,10 +98,14 @@ async function obstacleIn(
         if (node.lease !== undefined)
           return `${shownPath(path())} is being written; close it first`;
         if (isMarkedImmutable(reader, node)) return `${shownPath(path())} is immutable`;
-        if (node.kind === "directory") directories.push(node);
+        const next = childOf(reader, newDirectory, name);
+        if (next?.kind === node.kind && !hasRightsOf(reader, next, node)) {
+          outdated.push({ inode: next.id, replaces: child });
+        }
+        if (node.kind === "directory") directories.push({ directory: node, newDirectory: next });
       }
       after = page[pageSize - 1]?.name;
     } while (after !== undefined);
   }
-  return undefined;
+  return outdated;
 }

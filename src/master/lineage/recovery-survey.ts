@@ -68,6 +68,9 @@ export interface Survey {
   readonly joined: readonly LineageId[];
 }
 
+/** Waits until the known locations of a file's data are up to date. */
+type Confirm = (inode: InodeId) => Promise<void>;
+
 interface MissingInput extends LineageInput {
   readonly reason?: string;
 }
@@ -116,12 +119,18 @@ export class RecoverySurvey {
    * Reduces many files to those that matter for a plan: one missing file per job, whose rerun also
    * restores the others, and the first missing file that cannot be recomputed.
    */
-  async missingAmong(inodes: Iterable<InodeId> | AsyncIterable<InodeId>): Promise<InodeId[]> {
+  async missingAmong(
+    inodes: Iterable<InodeId> | AsyncIterable<InodeId>,
+    confirm?: Confirm,
+  ): Promise<InodeId[]> {
     const byJob = new Map<LineageId | undefined, InodeId>();
     for await (const inode of inodes) {
       const job = this.producerOf(inode);
       if (byJob.has(job)) await this.#pace();
-      else if (await this.isMissing(inode)) byJob.set(job, inode);
+      else {
+        await confirm?.(inode);
+        if (await this.isMissing(inode)) byJob.set(job, inode);
+      }
     }
     return [...byJob.values()];
   }
@@ -144,9 +153,15 @@ export class RecoverySurvey {
   }
 
   /** Returns the files to plan for: a file itself, or the missing readable files of a directory. */
-  async targetsOf(inode: InodeId, caller: Caller | undefined): Promise<InodeId[]> {
+  async targetsOf(
+    inode: InodeId,
+    caller: Caller | undefined,
+    confirm?: Confirm,
+  ): Promise<InodeId[]> {
     const root = inodeOf(this.#reader, inode);
-    return root?.kind === "directory" ? this.missingAmong(this.#treeOf(root, caller)) : [inode];
+    if (root?.kind === "directory") return this.missingAmong(this.#treeOf(root, caller), confirm);
+    await confirm?.(inode);
+    return [inode];
   }
 
   async *#treeOf(root: Inode, caller: Caller | undefined): AsyncGenerator<InodeId> {

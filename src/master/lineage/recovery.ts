@@ -503,8 +503,7 @@ export class RecoveryService {
   }
 
   #failedBefore(id: LineageId, record: Lineage): WeirError {
-    const message = `Cannot rebuild ${shownOutputs(record)}: ${failureOf(id, record)}`;
-    return new WeirError("JobFailed", message);
+    return new WeirError("JobFailed", failureOf(id, record));
   }
 
   #lineage(id: LineageId): Lineage {

@@ -55,7 +55,7 @@ export function unpersistedJobOf(
   const deleted: InodeId[] = [];
   let isNeeded = false;
   let hasDeletedParts = false;
-  for (const [index, { inode, kind }] of record.outputs.entries()) {
+  for (const { inode, kind } of record.outputs) {
     const file = inodeOf(reader, inode);
     const tree = kind && record.committed ? outputTreeOf(reader, inode) : undefined;
     if (tree !== undefined) {
@@ -67,10 +67,11 @@ export function unpersistedJobOf(
       found.readers += Math.max(0, ...sample.map(({ readers = 0 }) => readers));
       found.bytes += Math.max(1, tree.unpersistedBytes);
       // The root is gone if the user has moved the files out, and it was then removed or replaced.
-      const holder = file ?? sample[0] ?? inodeOf(reader, record.places![index]!.parent);
-      if (holder === undefined || !canPersist(reader, holder)) found.isStorable = false;
+      const holder = file ?? sample[0];
+      const isStorable = holder ? canPersist(reader, holder) : isWritable(reader, tree.mountId);
+      if (!isStorable) found.isStorable = false;
       else {
-        mounts.add(holder.mountId);
+        mounts.add(tree.mountId);
         found.isInTransit &&= hasBatch;
       }
       continue;
@@ -135,8 +136,9 @@ export function isPersisted({ job }: Lineage, { size, persistence, part }: Inode
 }
 
 export function canPersist(reader: PointReader, file: Inode): boolean {
-  return (
-    mountOf(reader, file.mountId)?.readOnly === false &&
-    writebackErrorOf(reader, file) === undefined
-  );
+  return isWritable(reader, file.mountId) && writebackErrorOf(reader, file) === undefined;
+}
+
+function isWritable(reader: PointReader, mount: MountId): boolean {
+  return mountOf(reader, mount)?.readOnly === false;
 }

@@ -82,14 +82,15 @@ export async function withRedactedError<T>(
     const operation = `Cannot rebuild inode ${inode}`;
     const { code } = toWeirError(thrown, operation);
     if (code === "NotLeader" || isVisible()) throw thrown;
-    throw new WeirError(code, `${operation}: ${redactedReason(reader, viewer, inode)}`);
+    const id = inodeOf(reader, inode)?.lineageId;
+    const job = id === undefined ? undefined : lineageOf(reader, id);
+    if (job?.state === "failed" && maySee(viewer, job))
+      throw new WeirError(code, failureOf(id!, job));
+    throw new WeirError(code, `${operation}: ${redactedReason(job)}`);
   }
 }
 
-function redactedReason(reader: PointReader, viewer: Viewer, inode: InodeId): string {
-  const id = inodeOf(reader, inode)?.lineageId;
-  const job = id === undefined ? undefined : lineageOf(reader, id);
-  if (job?.state === "failed" && maySee(viewer, job)) return failureOf(id!, job);
+function redactedReason(job: Lineage | undefined): string {
   return job?.diverged === undefined
     ? "the reason may concern another user's job. Hint: an admin can see it with weir lineage recover"
     : "a rerun produced different content. Hint: the job's owner can publish it with weir lineage accept";

@@ -57,6 +57,7 @@ import {
   startAttempt,
 } from "./lineage/attempt-commands.ts";
 import { deleteLineage, invalidateLineage, recordLineage } from "./lineage/commands.ts";
+import { inheritOutputRights } from "./lineage/output-rights.ts";
 import { stepOutputs } from "./lineage/output-work.ts";
 import { fillOutputs, stageOutputs } from "./lineage/stage-commands.ts";
 import { loadPage } from "./mounts/load-commands.ts";
@@ -433,6 +434,7 @@ const leaderHandlers = {
   fillOutputs,
   acceptOutputs,
   stepOutputs,
+  inheritOutputRights,
   commitAttempt,
   failAttempt,
   resetLineage,

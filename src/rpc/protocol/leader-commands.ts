@@ -283,6 +283,8 @@ export const leaderCommands = {
   acceptOutputs: { lineage: lineageId, epoch: writeId, checked: checkedTrees },
   /** Does a bounded part of the background work on a directory output. */
   stepOutputs: { root: inode },
+  /** Gives unpublished entries the owner, mode and ACLs of those that they will replace. */
+  inheritOutputRights: { lineage: lineageId, entries: list(struct({ inode, replaces: inode })) },
   /** Ends an attempt successfully. `outputs` has one element per declared output. */
   commitAttempt: {
     lineage: lineageId,

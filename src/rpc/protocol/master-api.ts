@@ -741,11 +741,11 @@ export const masterApi = {
   ),
   /**
    * Recomputes a lost file, or the lost files of a directory, retrying the caller's failed jobs.
-   * Returns the number of jobs run.
+   * Returns the number of jobs run. With `verify`, first waits for fresh block reports.
    */
   recover: method(
     "recover",
-    struct({ inode, caller: optionalCaller }),
+    struct({ inode, caller: optionalCaller, verify: appended(boolean) }),
     struct({ jobs: unsigned() }),
   ),
 

@@ -55,6 +55,22 @@ describe("Jobs with directory outputs", function () {
     (await client.lineages.run(await record(...args))).id;
   const concatenate = 'cat "$WEIR_IN_0"/*';
 
+  it("are recovered before the leader has noticed that a worker lost its data", async () => {
+    await run("/wiped/", "echo 1 > a");
+    // An output of a lazy job is not checkpointed as long as one job reads it.
+    await record("/unused", "true", { inputs: ["/wiped/a"] });
+    assert.equal(await client.lineages.recover("/wiped"), 0);
+    const worker = cluster.workers[0]!;
+    await worker.kill();
+    await rm(local(`${worker.name}/mem`), { recursive: true });
+    worker.start();
+    await worker.ready();
+    assert.equal(await client.lineages.recover("/wiped"), 1);
+    await cluster.replaceWorkers();
+    assert.equal(await client.lineages.recover("/wiped/a"), 1);
+    await client.lineages.checkpoint("/wiped");
+  });
+
   describe("after all workers were lost", () => {
     let random: LineageId, stamped: LineageId, dependent: LineageId;
     let oldStamp: string;
@@ -183,11 +199,19 @@ describe("Jobs with directory outputs", function () {
     const replaces = await run("/shared/", "mkdir sub; echo 1 > sub/a");
     const update = await record("/shared/", "echo 2 > b", { replaces });
     await client.writeFile("/shared/sub/notes", Buffer.from("mine"));
-    await assert.rejects(client.lineages.run(update), /\/shared\/sub\/notes/);
+    await assert.rejects(client.lineages.run(update), {
+      message: /^Cannot publish "\/shared": "\/shared\/sub\/notes"/,
+    });
     assert.equal(await read("/shared/sub/a"), "1\n");
     await client.rename("/shared/sub/notes", "/notes");
     await client.lineages.run(update);
     assert.deepEqual([await namesIn("/shared"), await read("/notes")], [["b"], "mine"]);
+  });
+
+  it("name a file in a directory that cannot become an output", async () => {
+    await client.mkdir("/occupied");
+    await client.writeFile("/occupied/notes", Buffer.alloc(0));
+    await assert.rejects(record("/occupied/", "true"), /such as "\/occupied\/notes"/);
   });
 
   it("never remove a file that was added directly to the UFS", async () => {

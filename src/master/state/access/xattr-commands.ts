@@ -23,6 +23,7 @@ import type { Inode } from "../core/model.ts";
 import { statusResult } from "../namespace/commands.ts";
 import { requirePrivate } from "../mounts/private-mounts.ts";
 import { xattrOf } from "../core/queries.ts";
+import { trackChange } from "../lineage/output-rows.ts";
 import { queueAttributes } from "../writeback/queue.ts";
 import { xattrRefusal } from "./xattr-permissions.ts";
 import { putXattr } from "./xattrs.ts";
@@ -89,6 +90,7 @@ function requireAcl(value: Uint8Array): Acl | undefined {
 
 function setAcl(context: Context, inode: Inode, name: string, acl: Acl | undefined): CommandResult {
   const { caller, wallTime: ctime } = context;
+  trackChange(context, inode);
   if (name !== accessAclName || acl === undefined) {
     const value = acl === undefined ? undefined : encodeAcl(acl);
     patchInode(context, inode.id, { ...putXattr(context, inode, name, value), ctime });

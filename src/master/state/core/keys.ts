@@ -506,6 +506,12 @@ export function outputTreeKey(root: InodeId): string {
 export function outputEntryKey(root: InodeId, index: number): string {
   return `outputEntry/${id(root)}/${id(index)}`;
 }
+export function outputChargeKey(output: InodeId): string {
+  return `outputCharge/${id(output)}`;
+}
+export function outputUsageKey(directory: InodeId): string {
+  return `outputUsage/${id(directory)}`;
+}
 export function outputWorkKey(root: InodeId): string {
   return `outputWork/${id(root)}`;
 }

@@ -11,6 +11,7 @@ import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/posix/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import { occupiedOutputReason } from "../../../rpc/protocol/job-outputs.ts";
 import { validateJob, validateJobPaths } from "../../../rpc/protocol/job-validation.ts";
 import type { JobOwner } from "../../../rpc/protocol/namespace.ts";
 import { requireRemovable, requireWriteIn, requireWriteOrOwn } from "../access/permissions.ts";
@@ -184,10 +185,7 @@ function requireEmptyDirectory(
   requireWriteIn(context, old);
   if (old.mountPoint) refuse("InvalidArgument", `"${path}" is a mount point; use a subdirectory`);
   if (old.childCount > 0) {
-    refuse(
-      "AlreadyExists",
-      `"${path}" contains files that this job did not produce; move or remove them first`,
-    );
+    refuse("AlreadyExists", occupiedOutputReason(path));
   }
   requireLoaded(old);
 }

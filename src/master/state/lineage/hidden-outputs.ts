@@ -1,24 +1,24 @@
 /**
  * Creates and discards unpublished outputs. They are ordinary inodes below a directory without a
- * parent, so they have no path, count against no quota and are never written back.
+ * parent, so they have no path and are never written back.
  *
  * Invariant: a lineage's `hidden` directory contains only its declared, staged or diverged outputs.
  */
 import { type InodeId, type LineageId, rootInodeId } from "../../../lib/ids.ts";
 import { hiddenOutputPrefix } from "../../../lib/reserved-names.ts";
 import { setGroupId } from "../../../rpc/posix/access.ts";
-import { accessAclName, defaultAclName } from "../../../rpc/posix/acl.ts";
 import type { JobOwner, LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import type { PathPolicy } from "../../../rpc/protocol/path-policy.ts";
-import { putNewRights, putXattr, rightsOfNew } from "../access/xattrs.ts";
+import { putNewRights, rightsOfNew } from "../access/xattrs.ts";
 import { type Context, createInode, patchInode } from "../core/context.ts";
 import { outputTreeKey } from "../core/keys.ts";
 import { type Inode, type Lineage, type Link, trashInodeId } from "../core/model.ts";
-import { inodeOf, nextId, xattrOf } from "../core/queries.ts";
+import { inodeOf, nextId } from "../core/queries.ts";
 import { policyMode } from "../namespace/commands.ts";
 import { addEdge, addLink, forgetFileLink } from "../namespace/links.ts";
 import { defaultsBelow } from "../policies/path-policies.ts";
 import { moveToTrash } from "../tree-ops/removal.ts";
+import { releaseCharge } from "./output-quotas.ts";
 import { outputTree } from "./output-rows.ts";
 import { releaseOutput } from "./output-work.ts";
 import { isHiddenOutput } from "./outputs.ts";
@@ -78,26 +78,17 @@ export function createOutput(
 export function attach(context: Context, lineage: LineageId, id: InodeId): void {
   const isDirectory = inodeOf(context.state, id)!.kind === "directory";
   const part = isDirectory ? { root: id, index: undefined } : undefined;
-  patchInode(context, id, { lineageId: lineage, part });
+  const { mountId } = patchInode(context, id, { lineageId: lineage, part });
   if (!isDirectory) return;
   context.state.write(outputTree, outputTreeKey(id), {
-    ...{ lineage, entries: 0, unfilled: 0, changedIndex: 0 },
+    ...{ lineage, mountId, entries: 0, unfilled: 0, changedIndex: 0 },
     ...{ unpersistedFiles: 0, unpersistedBytes: 0, deletedInputs: 0 },
   });
 }
 
-/** Gives an output the owner, mode and ACLs of the one that it replaces. */
-export function inheritRights(context: Context, id: InodeId, old: Inode): void {
-  const mode = old.kind === "directory" ? old.mode : old.mode & 0o777;
-  let node = patchInode(context, id, { mode, uid: old.uid, gid: old.gid });
-  for (const name of [accessAclName, defaultAclName]) {
-    const acl = xattrOf(context.state, old.id, name);
-    node = patchInode(context, id, putXattr(context, node, name, acl));
-  }
-}
-
 /** Deletes an output if it is hidden. It remains an output of its job. */
 export function removeHidden(context: Context, { inode }: LineageOutput): void {
+  releaseCharge(context, inode);
   const node = inodeOf(context.state, inode);
   if (node?.link === undefined || !isHiddenOutput(node)) return;
   if (node.kind === "directory") moveToTrash(context, node, node.link);

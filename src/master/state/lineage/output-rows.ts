@@ -5,6 +5,7 @@
  */
 import {
   type Infer,
+  list,
   name,
   optional,
   struct,
@@ -12,7 +13,7 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
-import { inodeId, lineageId } from "../../../rpc/protocol/ids.ts";
+import { inodeId, lineageId, mountId } from "../../../rpc/protocol/ids.ts";
 import type { StateWriter } from "../../metastore/types.ts";
 import { outputTreeKey, outputWorkKey } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
@@ -32,6 +33,8 @@ export type ManifestEntry = Infer<typeof manifestEntry>;
 /** `outputTree/<root>`: the summary of a directory output. It may outlive the root's inode. */
 export const outputTree = struct({
   lineage: lineageId,
+  /** The mount of all its files, wherever they have been moved. */
+  mountId,
   /** Number of manifest entries. */
   entries: unsigned(),
   /** Number of files whose content the first attempt has yet to store. */
@@ -41,7 +44,7 @@ export const outputTree = struct({
   unpersistedBytes: unsigned(),
   /** Number of unlinked files that recorded jobs read. */
   deletedInputs: unsigned(),
-  /** Last log index at which the tree may have gained data that the job did not produce. */
+  /** Last log index at which the tree may have gained foreign data or changed its permissions. */
   changedIndex: unsigned(),
 });
 export type OutputTree = Infer<typeof outputTree>;
@@ -57,6 +60,15 @@ export type OutputWork = Infer<typeof outputWork>;
 export const jobVersions = struct({ current: lineageId, pending: optional(lineageId) });
 export type JobVersions = Infer<typeof jobVersions>;
 
+const amounts = { bytes: unsigned(), inodes: unsigned() };
+
+/** `outputCharge/<inode>`: an unpublished output's size, and the quotas that it counts against. */
+export const outputCharge = struct({ directories: list(inodeId), ...amounts });
+export type OutputCharge = Infer<typeof outputCharge>;
+
+/** `outputUsage/<directory>`: the sum of the charges to a directory's quota, unless it is zero. */
+export const outputUsage = struct(amounts);
+
 export const treeTotals = ["unpersistedFiles", "unpersistedBytes", "deletedInputs"] as const;
 
 /** Returns an inode's contribution to the totals of its directory output. */
@@ -70,8 +82,8 @@ export function totalsOf(inode: Inode): Pick<OutputTree, (typeof treeTotals)[num
   };
 }
 
-/** Records a rename within a directory, which can hide an entry from a search in name order. */
-export function trackRename(
+/** Invalidates the leader's search of a tree after a rename or an ACL change in it. */
+export function trackChange(
   { state, index }: { readonly state: StateWriter; readonly index: number },
   { part }: Inode,
 ): void {
@@ -91,6 +103,10 @@ export function trackPart(
   const isTouched =
     after.part === undefined ||
     after.childCount > before.childCount ||
+    after.mode !== before.mode ||
+    after.uid !== before.uid ||
+    after.gid !== before.gid ||
+    after.acl !== before.acl ||
     after.policies !== before.policies ||
     after.lease?.writeId !== before.lease?.writeId;
   if (!isTouched && treeTotals.every((total) => less[total] === more[total])) return;

@@ -151,6 +151,15 @@ export function occupantOf(reader: PointReader, { parent, name }: Link): Inode |
   return edge && inodeOf(reader, edge.child);
 }
 
+export function childOf(
+  reader: PointReader,
+  parent: Inode | undefined,
+  name: string,
+): Inode | undefined {
+  if (parent === undefined || parent.childCount === 0) return undefined;
+  return occupantOf(reader, { parent: parent.id, name });
+}
+
 /** Returns why a lineage cannot be deleted, or undefined if no file depends on it for recovery. */
 export function reasonToKeep(
   reader: PointReader,

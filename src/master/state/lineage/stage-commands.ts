@@ -27,16 +27,13 @@ import { defaultsBelow } from "../policies/path-policies.ts";
 import { persistFile } from "../writeback/queue.ts";
 import { finishStaging, stagingOf } from "../writeback/staging.ts";
 import { requireStorableName } from "../writeback/ufs-limits.ts";
-import {
-  attach,
-  createHidden,
-  createHiddenDirectory,
-  createOutput,
-  inheritRights,
-} from "./hidden-outputs.ts";
+import { attach, createHidden, createHiddenDirectory, createOutput } from "./hidden-outputs.ts";
+import { chargeOutput } from "./output-quotas.ts";
+import { inheritRights, mayReplace } from "./output-rights.ts";
 import { manifestEntry } from "./output-rows.ts";
 import { patchTree } from "./output-work.ts";
 import {
+  childOf,
   isOfJob,
   needsContent,
   occupantOf,
@@ -75,6 +72,7 @@ export function stageOutputs(context: Context, command: CommandOf<"stageOutputs"
     if (from > known) refuse("InvalidArgument", `got entry ${from}, expected entry ${known}`);
     output = addEntries(context, { id, record, output, place }, entries.slice(known - from));
   }
+  chargeOutput(context, record, { index, output });
   const others = record.staged?.outputs.filter((each) => each.index !== index) ?? [];
   const staged = { epoch, outputs: [...others, { index, output }] };
   putLineage(context, id, { ...record, hidden, staged });
@@ -100,7 +98,8 @@ function addEntries(
   const total = tree.entries + entries.length;
   requireAtMost(files, maxOutputFiles, `files in "${output.path}"`);
   requireAtMost(total - files, maxOutputFiles, `directories in "${output.path}"`);
-  const policy = defaultsBelow(state, occupantOf(state, place)?.id ?? place.parent).owner;
+  const replaced = occupantOf(state, place);
+  const policy = defaultsBelow(state, replaced?.id ?? place.parent).owner;
   for (const [i, { path, kind }] of entries.entries()) {
     const names = path.split("/");
     const name = names.pop()!;
@@ -120,6 +119,12 @@ function addEntries(
     const index = tree.entries + i;
     const fields = { link: { parent: parent.id, name }, lineageId: id, part: { root, index } };
     const inode = createOutput(context, { kind, owner: record.owner, parent, policy }, fields);
+    let old = replaced;
+    for (const each of [...names, name]) old = childOf(state, old, each);
+    // Inherit now, so that new entries get the default ACL and the group of their directory.
+    if (old?.kind === kind && old.part?.root === replaced?.id && mayReplace(state, record, old)) {
+      inheritRights(context, inode, old);
+    }
     const entry = { path, kind, inode, size: undefined, hash: undefined };
     state.add(manifestEntry, outputEntryKey(root, index), entry);
   }
@@ -135,6 +140,7 @@ export function fillOutputs(context: Context, command: CommandOf<"fillOutputs">)
   requireAtMost(files.length, maxOutputBatch, "files");
   const staged = new Set<InodeId>(record.staged?.outputs.map(({ output }) => output.inode));
   const declared = new Set(record.outputs.map(({ inode }) => inode));
+  const filled = new Set<InodeId>();
   for (const output of files) {
     const file = inodeOf(state, output.inode);
     if (!needsContent(file, id) || blockFileOf(state, file.id, writeId) !== undefined) continue;
@@ -144,6 +150,7 @@ export function fillOutputs(context: Context, command: CommandOf<"fillOutputs">)
     }
     requireValid(validationErrorOf(output.extents, { writeId, size: output.size, blockSizeBytes }));
     recordHash(context, file, output);
+    filled.add(file.part?.root ?? file.id);
     // Neither a differing result nor that of a nondeterministic job can be recomputed.
     const isUnique = record.job.deterministic === false || (isStaged && record.committed);
     const wanted = isUnique ? 2 : command.wanted;
@@ -154,6 +161,9 @@ export function fillOutputs(context: Context, command: CommandOf<"fillOutputs">)
       wanted,
       version,
     });
+  }
+  for (const each of record.staged?.outputs ?? []) {
+    if (filled.has(each.output.inode)) chargeOutput(context, record, each);
   }
   return { ok: true };
 }

@@ -26,8 +26,9 @@ import { defaultsBelow, ownPolicy } from "../policies/path-policies.ts";
 import { requireWithinQuota } from "../quotas/quotas.ts";
 import { moveToTrash } from "../tree-ops/removal.ts";
 import { queue, queueAttributes, queueCreate, ufsMayHold } from "../writeback/queue.ts";
-import { inheritRights } from "./hidden-outputs.ts";
 import { callerOf, requireAccess } from "./input-commands.ts";
+import { releaseCharge } from "./output-quotas.ts";
+import { inheritRights } from "./output-rights.ts";
 import { persistOutput } from "./output-work.ts";
 import {
   foreignFileReason,
@@ -82,6 +83,7 @@ export function switchOutput(
     if (old.kind === node.kind) inherit(context, output, old);
     remove(context, old, to);
   }
+  releaseCharge(context, inode);
   moveLink(context, inodeOf(state, inode)!, { from: node.link, to, isShown: true });
   const wasInUfs = old !== undefined && ufsMayHold(old);
   const hadData = old?.kind === "file" || old?.childCount !== 0;

@@ -31,7 +31,7 @@ import {
   mountOf,
   primaryLinkOf,
 } from "../core/queries.ts";
-import { trackRename } from "../lineage/output-rows.ts";
+import { trackChange } from "../lineage/output-rows.ts";
 import {
   forgetFailed,
   queueDelete,
@@ -204,7 +204,7 @@ export function moveLink(
   setLinks(context, child.id, moved, isShown ? child.nlink : undefined);
   if (from.parent === to.parent) {
     const times = { mtime: context.wallTime, ctime: context.wallTime };
-    trackRename(context, patchInode(context, to.parent, times));
+    trackChange(context, patchInode(context, to.parent, times));
   } else {
     countChild(context, from.parent, child, -1);
     countChild(context, to.parent, child, 1);

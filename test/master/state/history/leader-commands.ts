@@ -222,6 +222,15 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     const { id, of } = present.lineage(({ diverged }) => diverged !== undefined);
     return { kind: "acceptOutputs", lineage: id, epoch: of?.diverged?.epoch ?? (1 as WriteId) };
   },
+  inheritOutputRights: (present) => {
+    const { id } = present.lineage(({ running }) => running !== undefined);
+    const inode = present.file(({ lineageId }) => lineageId === id);
+    return {
+      kind: "inheritOutputRights",
+      lineage: id,
+      entries: [{ inode, replaces: present.file() }],
+    };
+  },
   stepOutputs: (present) => ({ kind: "stepOutputs", root: present.directory() }),
   failAttempt: (present) => {
     const { id, of } = present.lineage(({ running }) => running !== undefined);

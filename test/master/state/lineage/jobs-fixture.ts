@@ -7,7 +7,7 @@ import { edgeRange, nameOfEdge } from "../../../../src/master/state/core/keys.ts
 import { type Lineage, trashInodeId } from "../../../../src/master/state/core/model.ts";
 import { lineageOf } from "../../../../src/master/state/core/queries.ts";
 import { inodesToStore } from "../../../../src/master/state/lineage/outputs.ts";
-import type { CommandOf } from "../../../../src/rpc/protocol/commands.ts";
+import type { Command, CommandOf } from "../../../../src/rpc/protocol/commands.ts";
 import { maxOutputBatch } from "../../../../src/rpc/protocol/job-outputs.ts";
 import { extentsOver, type Machine } from "../machine-fixture.ts";
 
@@ -82,7 +82,7 @@ export class Jobs {
     command: CommandOf<"commitAttempt" | "acceptOutputs">,
     meanwhile?: () => unknown,
   ): Promise<string> {
-    const propose = async (checked: typeof command) => {
+    const propose = async (checked: Command) => {
       await meanwhile?.();
       return this.#machine.run(checked);
     };

@@ -4,12 +4,18 @@ import { type LineageId, rootInodeId } from "../../../../src/lib/ids.ts";
 import { CheckpointBatches } from "../../../../src/master/lineage/checkpoint-batches.ts";
 import { unpersistedJobOf } from "../../../../src/master/lineage/unpersisted-jobs.ts";
 import { isHidden } from "../../../../src/master/state/access/visibility.ts";
-import { canBeRecomputed, inodeOf } from "../../../../src/master/state/core/queries.ts";
+import { canBeRecomputed, inodeOf, xattrOf } from "../../../../src/master/state/core/queries.ts";
 import {
   lineageByName,
   outputFilesOf,
   outputHashOf,
 } from "../../../../src/master/state/lineage/outputs.ts";
+import {
+  accessAclName,
+  aclOfMode,
+  defaultAclName,
+  encodeAcl,
+} from "../../../../src/rpc/posix/acl.ts";
 import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 import { checkRows } from "../../../support/check-rows.ts";
 import { cacheOnly, Machine, nameOf, parentOf } from "../machine-fixture.ts";
@@ -48,6 +54,16 @@ describe("publishing a job's outputs", () => {
   const chmod = (path: string, mode: number) => {
     const rest = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
     machine.done({ kind: "setAttributes", inode: machine.at(path).id, mode, ...rest });
+  };
+  const setAcl = (path: string, name: string, value: Uint8Array) =>
+    machine.done({ kind: "setXattr", inode: machine.at(path).id, name, value, how: "set" });
+  const setQuota = (path: string, bytes?: number, inodes?: number) => {
+    const policy = { ...noPolicy, quota: { bytes, inodes } };
+    machine.done({ kind: "setPathPolicy", inode: machine.at(path).id, policy });
+  };
+  const recordIn = (directory: string, name: string) => {
+    const parent = machine.at(directory).id;
+    return jobs.record([], { outputs: [{ ...recording([name]).outputs[0]!, parent }] });
   };
   const persist = async (id: LineageId) => {
     for (const { inode } of outputFilesOf(machine.state, jobs.get(id).outputs)) {
@@ -176,12 +192,117 @@ describe("publishing a job's outputs", () => {
 
   it("keeps the mode and the quota of a replaced directory", async () => {
     chmod("/out", 0o700);
-    const policy = { ...noPolicy, quota: { bytes: 50, inodes: undefined } };
-    machine.done({ kind: "setPathPolicy", inode: machine.at("/out").id, policy });
+    setQuota("/out", 50);
     const second = update();
     assert.equal(await jobs.run(second, ["x"], 50), "ok");
     assert.equal(machine.at("/out").mode, 0o700);
-    assert.match(await jobs.run(update(second), ["x"], 51), /^QuotaExceeded/);
+    assert.throws(() => jobs.stage(update(second), ["x"], 51), /is 50 bytes/);
+    const commit = jobs.stage(update(second), ["x"], 50);
+    setQuota("/out", 49);
+    assert.match(await jobs.publish(commit), /^QuotaExceeded/);
+  });
+
+  it("counts the staged outputs of all jobs against a quota, until they are discarded", () => {
+    machine.mkdir("/q");
+    setQuota("/q", undefined, 5);
+    const [one, two] = [recordIn("/q", "one/"), recordIn("/q", "two/")];
+    jobs.stage(one, numbered(3));
+    assert.throws(() => jobs.stage(two, numbered(3)), /is 5 inodes/);
+    for (const id of [one, two]) fail(id);
+    jobs.stage(two, numbered(3));
+  });
+
+  for (const output of ["one", "one/"]) {
+    it(`counts a differing result for "${output}" against a quota, except in its own rerun`, async () => {
+      machine.mkdir("/q");
+      setQuota("/q", 50);
+      const [one, two] = [recordIn("/q", output), recordIn("/q", "two/")];
+      assert.equal(await jobs.run(one, ["x"], 1), "ok");
+      assert.match(await jobs.run(one, ["x"], 40), /^Corrupt/);
+      assert.throws(() => jobs.stage(two, ["x"], 11), /is 50 bytes/);
+      fail(two);
+      machine.done({ kind: "resetLineage", lineage: one });
+      assert.match(await jobs.run(one, ["x"], 41), /^Corrupt/);
+      assert.equal(await jobs.accept(one), "ok");
+      assert.deepEqual(machine.state.entries("outputUsage/"), []);
+    });
+  }
+
+  it("keeps the modes of replaced entries, and applies their default ACLs to new ones", async () => {
+    chmod("/out/a", 0o4700);
+    chmod("/out/d", 0o750);
+    setAcl("/out/d", defaultAclName, encodeAcl(aclOfMode(0o700)));
+    assert.equal(await jobs.run(update(), [...tree, "d/new"]), "ok");
+    const modes = ["a", "d", "d/b", "d/new"].map((path) => machine.at(`/out/${path}`).mode);
+    assert.deepEqual(modes, [0o700, 0o750, 0o644, 0o600]);
+  });
+
+  it("keeps a mode or an ACL that is changed after the check", async () => {
+    const denying = (id: number) => {
+      const [owner, group, other] = aclOfMode(0o644);
+      const mask = { tag: "mask", permissions: 4 } as const;
+      return encodeAcl([owner!, { tag: "user", id, permissions: 0 }, group!, mask, other!]);
+    };
+    setAcl("/out/a", accessAclName, denying(7));
+    const commit = jobs.stage(update(), tree);
+    assert.match(
+      await jobs.publish(commit, () => setAcl("/out/a", accessAclName, denying(8))),
+      /^Busy/,
+    );
+    assert.match(await jobs.publish(commit, () => chmod("/out/d/b", 0o600)), /^Busy/);
+    assert.equal(await jobs.publish(commit), "ok");
+    assert.equal(machine.at("/out/d/b").mode, 0o600);
+    const acl = xattrOf(machine.state, machine.at("/out/a").id, accessAclName);
+    assert.deepEqual([...acl!], [...denying(8)]);
+  });
+
+  it("keeps a mode that is changed while a differing result is kept aside", async () => {
+    assert.match(await jobs.run(first, ["a"]), /^Corrupt/);
+    chmod("/out/a", 0o600);
+    assert.equal(await jobs.accept(first), "ok");
+    assert.equal(machine.at("/out/a").mode, 0o600);
+  });
+
+  it("does not forge an entry that now belongs to another user", async () => {
+    chmod("/", 0o777);
+    assert(machine.runAs(user, recording(["own/"])).ok);
+    const replaces = machine.at("/own").lineageId!;
+    await jobs.run(replaces, ["a"]);
+    const rest = { mode: undefined, atime: undefined, mtime: undefined };
+    machine.done({
+      kind: "setAttributes",
+      inode: machine.at("/own/a").id,
+      uid: 9,
+      gid: 9,
+      ...rest,
+    });
+    const second = jobs.record(["own/"], { replaces });
+    assert.match(await jobs.run(second, ["a"]), /^PermissionDenied: "\/own\/a"/);
+  });
+
+  it("checkpoints a moved file after its output and that one's parent were deleted", async () => {
+    machine.mkdir("/parent", cacheOnly);
+    const id = recordIn("/parent", "parts/");
+    await jobs.run(id, numbered(20));
+    const parent = machine.at("/parent").id;
+    rename("/parent/parts/f0", "/kept");
+    machine.removeTree(rootInodeId, "parent");
+    await jobs.cleanUp();
+    assert.equal(inodeOf(machine.state, parent), undefined);
+    const job = unpersistedJobOf(machine.state, id, false);
+    assert.deepEqual([job?.isStorable, job?.mounts], [true, [machine.at("/kept").mountId]]);
+  });
+
+  it("deletes a job whose unpersisted output is empty, unless that is a deleted input", async () => {
+    const [kept, gone] = [jobs.record(["kept"]), jobs.record(["gone"])];
+    for (const id of [kept, gone]) assert.equal(await jobs.run(id, [], 0), "ok");
+    reader("/kept");
+    reader("/gone", "other");
+    machine.removeTree(rootInodeId, "gone");
+    assert.notEqual(machine.at("/kept").persistence, "persisted");
+    machine.done({ kind: "deleteLineage", lineage: kept });
+    assert.equal(machine.at("/kept").lineageId, undefined);
+    machine.refused("NotEmpty", { kind: "deleteLineage", lineage: gone });
   });
 
   it("keeps a superseded version for as long as a job reads its files", async () => {
@@ -293,6 +414,7 @@ describe("publishing a job's outputs", () => {
     const steps = fc.array(fc.tuple(fc.nat(12), fc.nat(5)), { minLength: 25, maxLength: 40 });
     const property = fc.asyncProperty(steps, async (history) => {
       await prepare();
+      setQuota("/", 1_000_000);
       let own: ReturnType<Machine["create"]> | undefined;
       for (const [i, [action, n]] of history.entries()) {
         const newest = named();

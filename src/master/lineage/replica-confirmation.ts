@@ -1,0 +1,68 @@
+/**
+ * Lets an explicit recovery check its files against fresh block reports. The metadata lists a
+ * worker that restarted without its data as a holder until `HolderCheck` has journaled the loss.
+ */
+import { backoffMs } from "../../lib/backoff.ts";
+import { type Clock, sleepOn } from "../../lib/clock.ts";
+import type { Config } from "../../lib/config/config.ts";
+import { undefinedOn } from "../../lib/errors.ts";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import { layoutPageExtents } from "../../rpc/protocol/namespace.ts";
+import type { PointReader } from "../metastore/types.ts";
+import type { Layouts } from "../reads/layouts.ts";
+import { inodeOf } from "../state/core/queries.ts";
+import type { Locations } from "../workers/locations.ts";
+import type { WorkerRegistry } from "../workers/registry.ts";
+
+/** A request waits for the worker timeout plus this long in total, and then trusts the metadata. */
+const marginMs = 15_000;
+const firstPauseMs = 2;
+const longestPauseMs = 200;
+
+interface Sources {
+  readonly metastore: PointReader;
+  readonly locations: Locations;
+  readonly registry: WorkerRegistry;
+  readonly clock: Clock;
+  readonly config: Config;
+}
+
+/** Returns a function that waits until a file's unpersisted data is reported or known as lost. */
+export function replicaConfirmation(
+  { metastore, locations, registry, clock, config }: Sources,
+  layouts: Layouts,
+  signal: AbortSignal,
+): (inode: InodeId) => Promise<void> {
+  const startMs = clock.monotonicMs();
+  const isFresh = (worker: WorkerId) =>
+    registry.reportProgressOf(worker) !== undefined && registry.lastHeardMs(worker)! > startMs;
+
+  const awaitedWorkers = async (inode: InodeId): Promise<WorkerId[]> => {
+    const file = inodeOf(metastore, inode);
+    if (file?.kind !== "file" || file.form === "source") return [];
+    const layout = await layouts
+      .layoutOf(inode, 0, undefined, layoutPageExtents)
+      .catch(undefinedOn("NotFound"));
+    if (layout === undefined || layouts.isLost(layout)) return [];
+    return layout.segments.flatMap(({ block, locations: expected }) => {
+      if (block === undefined || block.staged !== undefined) return [];
+      const { writeId } = block;
+      if (writeId === layout.ufs?.writeId || writeId === file.lease?.writeId) return [];
+      return locations.workersOf({ inode, writeId }).some(isFresh) ? [] : expected;
+    });
+  };
+
+  let waitedMs = 0;
+  return async (inode) => {
+    for (let retries = 0; waitedMs < config.master.workerTimeoutMs + marginMs; retries++) {
+      const workers = await awaitedWorkers(inode);
+      if (workers.length === 0) return;
+      // A worker sends its next report as soon as its heartbeat is answered.
+      for (const worker of workers) registry.pollOf(worker)?.answer([]);
+      const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
+      await sleepOn(clock, pauseMs, signal);
+      signal.throwIfAborted();
+      waitedMs += pauseMs;
+    }
+  };
+}

@@ -1,0 +1,93 @@
+/**
+ * Limits staged and diverged outputs. Together they must fit each quota that covers their future
+ * paths. They are summed apart from published files, so that an output that fills its quota can
+ * still be updated.
+ *
+ * Invariant: an output stays charged to the same directories until it is published or discarded,
+ * even if its future path is moved or removed.
+ */
+import type { InodeId } from "../../../lib/ids.ts";
+import type { Quota, StagedResult } from "../../../rpc/protocol/namespace.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { type Context, refuse } from "../core/context.ts";
+import { outputChargeKey, outputUsageKey } from "../core/keys.ts";
+import type { Lineage, Link } from "../core/model.ts";
+import { ancestorsOf, inodeOf, lineageOf, pathOf } from "../core/queries.ts";
+import { ownPolicy } from "../policies/path-policies.ts";
+import { type OutputCharge, outputCharge, outputUsage } from "./output-rows.ts";
+import { occupantOf, outputTreeOf, placeOf } from "./outputs.ts";
+
+/** Charges a staged output at its present size. Fails with `QuotaExceeded`. */
+export function chargeOutput(
+  context: Context,
+  record: Lineage,
+  { index, output: { inode } }: StagedResult["outputs"][number],
+): void {
+  if (!context.usage.hasQuotas) return;
+  const { state } = context;
+  const directories =
+    chargeOf(state, inode)?.directories ?? quotasAt(state, placeOf(state, record, index));
+  if (directories.length === 0) return;
+  const tree = outputTreeOf(state, inode);
+  const bytes = tree?.unpersistedBytes ?? inodeOf(state, inode)?.size ?? 0;
+  const charge = { directories, bytes, inodes: tree?.entries ?? 1 };
+  releaseCharge(context, inode);
+  requireSpace(state, record, charge);
+  state.write(outputCharge, outputChargeKey(inode), charge);
+  addUsage(context, charge, 1);
+}
+
+export function releaseCharge(context: Context, output: InodeId): void {
+  const charge = chargeOf(context.state, output);
+  if (charge === undefined) return;
+  context.state.delete(outputChargeKey(output));
+  addUsage(context, charge, -1);
+}
+
+function requireSpace(reader: PointReader, record: Lineage, charge: OutputCharge): void {
+  // A differing result must not block the rerun or the update that makes it obsolete.
+  const obsolete = [record, record.replaces && lineageOf(reader, record.replaces)]
+    .flatMap((version) => version?.diverged?.outputs ?? [])
+    .flatMap(({ output }) => chargeOf(reader, output.inode) ?? []);
+  for (const directory of charge.directories) {
+    for (const unit of ["bytes", "inodes"] as const) {
+      const limit = quotaOf(reader, directory)?.[unit] ?? Number.MAX_SAFE_INTEGER;
+      const total = usageOf(reader, directory)[unit] + charge[unit];
+      let needed = total;
+      for (const each of obsolete) if (each.directories.includes(directory)) needed -= each[unit];
+      if (needed <= limit && Number.isSafeInteger(total)) continue;
+      const quota = `the quota of "${pathOf(reader, directory) ?? ""}" is ${limit} ${unit}`;
+      refuse("QuotaExceeded", `${quota}, but unpublished job outputs need at least ${needed}`);
+    }
+  }
+}
+
+function addUsage({ state }: Context, charge: OutputCharge, sign: 1 | -1): void {
+  for (const directory of charge.directories) {
+    const before = usageOf(state, directory);
+    const bytes = before.bytes + sign * charge.bytes;
+    const inodes = before.inodes + sign * charge.inodes;
+    if (inodes === 0) state.delete(outputUsageKey(directory));
+    else state.write(outputUsage, outputUsageKey(directory), { bytes, inodes });
+  }
+}
+
+/** Returns the directories whose quotas cover an output published at `place`. */
+function quotasAt(reader: PointReader, place: Link): InodeId[] {
+  const old = occupantOf(reader, place);
+  const ancestors = ancestorsOf(reader, old?.kind === "directory" ? old.id : place.parent);
+  return [...ancestors].filter((directory) => quotaOf(reader, directory) !== undefined);
+}
+
+function quotaOf(reader: PointReader, directory: InodeId): Quota | undefined {
+  const node = inodeOf(reader, directory);
+  return node && ownPolicy(reader, node)?.quota;
+}
+
+function chargeOf(reader: PointReader, output: InodeId): OutputCharge | undefined {
+  return reader.read(outputCharge, outputChargeKey(output));
+}
+
+function usageOf(reader: PointReader, directory: InodeId) {
+  return reader.read(outputUsage, outputUsageKey(directory)) ?? { bytes: 0, inodes: 0 };
+}

@@ -100,7 +100,7 @@ export function isListed(path: string, programs: readonly string[]): boolean {
 }
 
 /** PATH for the sandboxing tools. */
-const systemPath = "/usr/sbin:/usr/bin:/sbin:/bin";
+export const systemPath = "/usr/sbin:/usr/bin:/sbin:/bin";
 
 /** Target directory of the /etc/resolv.conf symlink under systemd-resolved. */
 const resolverPath = "/run/systemd/resolve";
@@ -134,7 +134,8 @@ export function confined(
   };
 }
 
-function asUser(
+/** Wraps a command so that it runs with only the privileges of a user. */
+export function asUser(
   command: readonly string[],
   { uid, gid, groups = [] }: JobUser,
 ): ProcessStart["command"] {

@@ -2,9 +2,10 @@
 import { realpath, stat } from "node:fs/promises";
 import { isAbsolute, join, resolve } from "node:path";
 import { WeirError } from "../lib/errors.ts";
-import { type FoundProgram, isInView, type JobView } from "./confinement.ts";
+import { type FoundProgram, type JobView } from "./confinement.ts";
+import { type FoundFile, lookUp } from "./look-up.ts";
 import { hostPath, type MountTree, pathBelow } from "./mount-tree.ts";
-import type { JobFile } from "./runner.ts";
+import type { JobFile, JobUser } from "./runner.ts";
 
 export interface ProgramSearch {
   /** The job's working directory. */
@@ -16,6 +17,8 @@ export interface ProgramSearch {
    * which other files exist.
    */
   readonly view?: JobView | undefined;
+  /** The user whose permissions apply within `view`. Required with it. */
+  readonly user?: JobUser | undefined;
   /** The job's input files. The job may execute them even if they are outside `view`. */
   readonly inputs?: readonly JobFile[];
 }
@@ -29,21 +32,27 @@ export function placesOf(program: string, { directory, searchPath }: ProgramSear
     .map((each) => join(each, program));
 }
 
+async function lookUpOnHost(path: string): Promise<FoundFile | undefined> {
+  const stats = await stat(path).catch(() => undefined);
+  return stats && { stats, realPath: await realpath(path) };
+}
+
 /** @throws WeirError `JobFailed` if the program is missing or not executable */
 export async function findProgram(program: string, search: ProgramSearch): Promise<FoundProgram> {
-  const { view, inputs = [] } = search;
+  const { view, user, inputs = [] } = search;
   let isPresent = false;
   for (const path of placesOf(program, search)) {
     const onHost = hostPath(path, search.mount);
     const isInput =
       onHost !== path || inputs.some((input) => pathBelow(input.path, path) !== undefined);
-    if (view !== undefined && !isInput && !isInView(path, view)) continue;
-    const found = await stat(onHost).catch(() => undefined);
-    if (found?.isFile() !== true) continue;
+    const found = await (view === undefined || isInput
+      ? lookUpOnHost(onHost)
+      : lookUp(path, user!, view));
+    if (found?.stats.isFile() !== true) continue;
     isPresent = true;
-    if ((found.mode & 0o111) === 0) continue;
+    if ((found.stats.mode & 0o111) === 0) continue;
     if (isInput) return { path, realPath: path, isInput };
-    return { path, realPath: await realpath(path) };
+    return { path, realPath: found.realPath };
   }
   const where = program.includes("/") ? "" : ` in PATH "${search.searchPath}"`;
   const reason = isPresent

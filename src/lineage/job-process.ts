@@ -7,9 +7,12 @@
  * 3. The job inherits none of the worker's environment variables and open files.
  */
 import { type ChildProcess, spawn } from "node:child_process";
-import { openSync, readdirSync, readFileSync } from "node:fs";
+import { closeSync, fchownSync, openSync, readdirSync, readFileSync } from "node:fs";
 import { constants } from "node:os";
 import type { Readable } from "node:stream";
+import { finished } from "node:stream/promises";
+import { closeOnExec, openPipe, type Pipe } from "../lib/os/pipe.ts";
+import type { JobUser } from "./runner.ts";
 
 /** Exit status after a timeout, as in timeout(1). */
 export const timedOutExitCode = 124;
@@ -20,8 +23,6 @@ export const maxTimerMs = 2 ** 31 - 1;
  * process group could keep them open forever.
  */
 const streamWaitMs = 500;
-/** Linux's O_CLOEXEC. */
-const closeOnExec = 0o2000000;
 let masks: ReturnType<typeof maskInheritedFiles> | undefined;
 
 export interface ProcessStart {
@@ -38,6 +39,8 @@ export interface ProcessOptions {
    * output are kept.
    */
   readonly stdout: number | undefined;
+  /** The user that the command switches to, who must own the output pipes to reopen them. */
+  readonly user?: JobUser | undefined;
   readonly timeoutMs: number;
   /** Terminates the process when aborted. */
   readonly signal: AbortSignal;
@@ -47,6 +50,8 @@ export interface ProcessOptions {
   readonly tailBytes: number;
 }
 
+type ProcessEnd = { exitCode: number; stdoutTail: string; stderrTail: string };
+
 /**
  * Resolves when the process has ended and its group is gone; rejects with the system's error when
  * it cannot be started.
@@ -54,16 +59,36 @@ export interface ProcessOptions {
 export async function runProcess(
   { command: [program, ...args], directory, environment }: ProcessStart,
   options: ProcessOptions,
-): Promise<{ exitCode: number; stdoutTail: string; stderrTail: string }> {
+): Promise<ProcessEnd> {
+  const { stdout, user } = options;
+  let out: Pipe | undefined, err: Pipe | undefined;
+  try {
+    if (stdout === undefined) out = await openPipe();
+    err = await openPipe();
+    for (const pipe of [out, err]) if (pipe && user) fchownSync(pipe.writeFd, user.uid, user.gid);
+    masks ??= maskInheritedFiles();
+    const child = spawn(program, args, {
+      cwd: directory,
+      env: environment,
+      stdio: ["ignore", stdout ?? out?.writeFd ?? "pipe", err?.writeFd ?? "pipe", ...masks],
+      detached: true,
+    });
+    // Not awaited, so that the write ends are closed now.
+    return supervise(child, [out?.reader ?? child.stdout, err?.reader ?? child.stderr], options);
+  } finally {
+    for (const pipe of [out, err]) if (pipe) closeSync(pipe.writeFd);
+  }
+}
+
+function supervise(
+  child: ChildProcess,
+  streams: readonly [stdout: Readable | null, stderr: Readable | null],
+  options: ProcessOptions,
+): Promise<ProcessEnd> {
   const { signal, timeoutMs } = options;
-  const child = spawn(program, args, {
-    cwd: directory,
-    env: environment,
-    stdio: ["ignore", options.stdout ?? "pipe", "pipe", ...(masks ??= maskInheritedFiles())],
-    detached: true,
-  });
-  const stdout = new Tail(child.stdout, options.tailBytes);
-  const stderr = new Tail(child.stderr, options.tailBytes);
+  const stdout = new Tail(streams[0], options.tailBytes);
+  const stderr = new Tail(streams[1], options.tailBytes);
+  const drained = Promise.allSettled(streams.flatMap((each) => (each ? finished(each) : [])));
   return new Promise((resolve, reject) => {
     let timedOut = false;
     let killTimer: NodeJS.Timeout | undefined;
@@ -93,9 +118,9 @@ export async function runProcess(
       // Kill leftover children, which could also hold the streams open.
       killGroup(child, "SIGKILL");
       const streamTimer = setTimeout(() => {
-        for (const stream of child.stdio) stream?.destroy();
+        for (const stream of streams) stream?.destroy();
       }, streamWaitMs);
-      child.once("close", () => {
+      void drained.then(() => {
         clearTimeout(streamTimer);
         if (timedOut) stderr.add(Buffer.from(timeoutNote(timeoutMs)));
         const status = code ?? 128 + (signalName === null ? 0 : constants.signals[signalName]);

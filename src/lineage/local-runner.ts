@@ -69,6 +69,7 @@ export class LocalRunner implements JobRunner {
       const options = { killGraceMs: this.#killGraceMs, tailBytes: 8192, stdout: capture?.fd };
       const ended = await runProcess(group === undefined ? start : inGroup(start, group.path), {
         ...options,
+        user: confinement.user,
         timeoutMs: job.timeoutMs,
         signal,
       }).catch((cause: unknown) => {
@@ -107,7 +108,7 @@ export class LocalRunner implements JobRunner {
     const start = startOf(attempt);
     const [program, ...args] = start.command;
     const inputs = [...attempt.inputs, ...codePathsOf(attempt).map((path) => ({ path }))];
-    const search = { ...start, view: confinement.view, inputs };
+    const search = { ...start, view: confinement.view, user: confinement.user, inputs };
     const found = await findProgram(program, search);
     requirePermittedProgram(found, confinement, attempt.job.environment);
     await prepareDirectory(attempt, start.directory, confinement.user);

@@ -4,9 +4,10 @@
  * The job chooses these paths and may change them at any time. This module therefore only proposes
  * them: the sandbox checks each directory after it has entered it (confinement.ts).
  */
-import { realpath, stat } from "node:fs/promises";
+import { realpath } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import type { JobView } from "./confinement.ts";
+import { lookUp } from "./look-up.ts";
 import { pathBelow } from "./mount-tree.ts";
 import type { JobAttempt, JobUser } from "./runner.ts";
 
@@ -21,19 +22,21 @@ export async function environmentsOf(
 ): Promise<string[]> {
   const prefix = job.environment["VIRTUAL_ENV"] ?? job.environment["CONDA_PREFIX"];
   if (prefix?.startsWith("/") !== true) return [];
-  const python = await realpath(join(prefix, "bin/python")).catch(() => undefined);
-  if (python === undefined) return [];
   const hidden = await Promise.all(
     (view.hidden ?? []).map((path) => realpath(path).catch(() => path)),
   );
+  const host = { ...view, paths: ["/"], hidden: [...hidden, "/proc"] };
+  const python = await lookUp(join(prefix, "bin/python"), user, host);
+  // Show the environment even if this link dangles, or the job would learn whether it does.
+  const base = python === undefined ? [] : [dirname(dirname(python.realPath))];
   // Creating a mount point below another mount could follow a link that the user controls.
   const mounted = [...view.paths, "/proc", root, ...(job.mount ? [job.mount.point] : [])];
   const found: string[] = [];
-  for (const path of new Set([join(prefix, "."), dirname(dirname(python))])) {
+  for (const path of new Set([join(prefix, "."), ...base])) {
     const overlaps = (other: string) =>
       pathBelow(path, other) !== undefined || pathBelow(other, path) !== undefined;
     if ([...mounted, ...hidden, ...found].some(overlaps)) continue;
-    if ((await stat(path).catch(() => undefined))?.uid === user.uid) found.push(path);
+    if ((await lookUp(path, user, host))?.stats.uid === user.uid) found.push(path);
   }
   return found;
 }

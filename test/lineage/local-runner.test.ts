@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { readFile, stat } from "node:fs/promises";
+import { chmod, chown, mkdir, readFile, rm, stat, symlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
 import { confined, type Confinement } from "../../src/lineage/confinement.ts";
@@ -9,6 +9,7 @@ import { ownPaths } from "../../src/lineage/attempt-steps.ts";
 import { LocalRunner } from "../../src/lineage/local-runner.ts";
 import type { JobOutcome } from "../../src/lineage/runner.ts";
 import { AttemptDirectory, type AttemptOptions, testRunner } from "../contract/runner.ts";
+import { withTempDir } from "../support/temp-dir.ts";
 
 const shell = (script: string) => ["/bin/sh", "-c", script];
 const killGraceMs = 200;
@@ -147,6 +148,40 @@ describe("jobs with a user of their own [needs: root]", () => {
     assert.match(noNewPrivs!, /1$/);
     assert.equal(text.match(/cannot touch/g)?.length, 3, text);
   });
+
+  it("can open /dev/stdout and /dev/stderr, as other jobs can", async () => {
+    const script = shell("echo a >/dev/stdout; echo b >/dev/stderr; echo c >/dev/stderr");
+    for (const options of [{}, { confinement }]) {
+      const { stdoutTail, stderrTail } = await attempt.run(new LocalRunner(options), script);
+      assert.deepEqual([stdoutTail, stderrTail], ["a\n", "b\nc\n"]);
+    }
+  });
+
+  it("cannot probe for host files through links in their environment", () =>
+    withTempDir(async (host) => {
+      const venv = join(host, "venv");
+      await chmod(host, 0o755);
+      for (const name of ["bin", "closed"]) await mkdir(join(venv, name), { recursive: true });
+      await chmod(join(venv, "closed"), 0o750);
+      await chown(venv, 15_001, 15_002);
+      await writeFile(join(venv, "pyvenv.cfg"), "");
+      const python = join(venv, "bin/python");
+      const answer = (...argv: string[]) =>
+        attempt
+          .run(new LocalRunner({ confinement }), argv, { environment: { VIRTUAL_ENV: venv } })
+          .then(({ exitCode }) => exitCode, String);
+      const probe = async () => [await answer(python), await answer("ls", venv)];
+      for (const secret of [join(host, "secret"), join(venv, "closed/secret")]) {
+        await symlink(secret, python);
+        const whenMissing = await probe();
+        await writeFile(secret, "");
+        assert.deepEqual(await probe(), whenMissing);
+        await rm(python);
+      }
+      await chown(join(venv, "closed"), 0, 15_002);
+      await symlink("/bin/true", join(venv, "closed/true"));
+      assert.equal(await answer(join(venv, "closed/true")), 0);
+    }));
 
   it("end with a worker that is killed", async () => {
     const { user } = confinement;

@@ -91,7 +91,8 @@ describe("a job's code", function () {
     it("cannot use its environment to see other directories", async () => {
       const list = 'ls "$VIRTUAL_ENV"';
       await assert.rejects(runAs(15_002, list, "venv"), /No such file/);
-      for (const path of ["home", "link", "closed/venv"]) {
+      await assert.rejects(runAs(15_001, list, "closed/venv"), /No such file/);
+      for (const path of ["home", "link"]) {
         await assert.rejects(runAs(15_001, list, path), /is not a Python environment of user/);
       }
     });

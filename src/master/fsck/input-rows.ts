@@ -2,7 +2,7 @@
 import type { InodeId } from "../../lib/ids.ts";
 import { firstIdOf } from "../state/core/keys.ts";
 import { count, lineage } from "../state/core/model.ts";
-import { fileInputsOf, inputPage } from "../state/lineage/inputs.ts";
+import { fileInputsOf, filesAmong, inputPage } from "../state/lineage/inputs.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
 import { countCodeReferences } from "./code-rows.ts";
 
@@ -32,7 +32,7 @@ export class InputRows {
       this.#addPages(firstIdOf(key), -(recordOf(context, count, key, value) ?? 0));
     } else {
       this.#addPages(firstIdOf(key), 1);
-      this.#addReader(recordOf(context, inputPage, key, value) ?? []);
+      this.#addReader(filesAmong(recordOf(context, inputPage, key, value)));
     }
   }
 

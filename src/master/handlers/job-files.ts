@@ -43,8 +43,10 @@ export function serveJobFiles(server: RpcServer, parts: MasterParts): void {
     const recorded = inputPageOf(metastore, record, page);
     const maxExtents = Math.ceil(layoutPageExtents / recorded.length);
     const files = recorded.map(async (file) => {
+      const { input, path } = file;
+      if (file.isDirectory === true) return { input, path, layout: undefined };
       const layout = await recovery.inputLayout(record, file, maxExtents);
-      if (layout !== undefined) return { input: file.input, path: file.path, layout };
+      if (layout !== undefined) return { input, path, layout };
       const reason = "it was changed or lost after the job had started";
       throw new WeirError("Stale", `Cannot read the input ${shownPath(file.path)}: ${reason}`);
     });

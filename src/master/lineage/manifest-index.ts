@@ -5,7 +5,7 @@
 import type { InodeId, LineageId } from "../../lib/ids.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Lineage } from "../state/core/model.ts";
-import { inputPageOf } from "../state/lineage/inputs.ts";
+import { filesAmong, inputPageOf } from "../state/lineage/inputs.ts";
 import { isInputAtRisk } from "./unpersisted-jobs.ts";
 
 interface IndexedManifest {
@@ -37,7 +37,7 @@ export class ManifestIndex {
       this.#byJob.set(id, index);
     }
     if (index.pages === pages) return true;
-    for (const input of inputPageOf(this.#reader, record, ++index.pages)) {
+    for (const input of filesAmong(inputPageOf(this.#reader, record, ++index.pages))) {
       index.versions.set(input.inode, input.version);
       index.isAtRisk ||= isInputAtRisk(this.#reader, input);
     }

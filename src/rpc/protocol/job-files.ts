@@ -39,8 +39,8 @@ const outputPage = {
 };
 export type OutputPage = Infer<ReturnType<typeof struct<typeof outputPage>>>;
 
-/** A file that the declared input with index `input` selects, by its absolute path. */
-const inputLayout = struct({ input: unsigned(), path: name, layout: fileLayout });
+/** An absolute path that the input with index `input` selects. An empty directory has no layout. */
+const inputLayout = struct({ input: unsigned(), path: name, layout: optional(fileLayout) });
 export type InputLayout = Infer<typeof inputLayout>;
 
 export type StoredFile = Infer<typeof attemptOutput>;

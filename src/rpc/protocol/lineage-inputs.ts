@@ -1,5 +1,14 @@
 /** Wire types and limits for the files that a job's directory and glob inputs select. */
-import { type Infer, list, name, struct, unsigned, word } from "../../lib/codec/schema.ts";
+import {
+  appended,
+  boolean,
+  type Infer,
+  list,
+  name,
+  struct,
+  unsigned,
+  word,
+} from "../../lib/codec/schema.ts";
 import { inodeId, lineageId } from "./ids.ts";
 
 /** Maximum number of files that the directory and glob inputs of one job may select. */
@@ -7,7 +16,7 @@ export const maxInputFiles = 100_000;
 /** Maximum number of files in one page of an input manifest. */
 export const inputPageFiles = 200;
 
-/** A file that a job reads. */
+/** A file or an empty directory that a job reads. */
 export const inputFile = struct({
   /** The index of the declared input that selects the file. */
   input: unsigned(),
@@ -15,6 +24,8 @@ export const inputFile = struct({
   path: name,
   inode: inodeId,
   version: unsigned(),
+  /** Set for an empty directory. Only its path matters, so its inode is not retained. */
+  isDirectory: appended(boolean),
 });
 export type InputFile = Infer<typeof inputFile>;
 

@@ -57,9 +57,10 @@ export async function stageInputs(
         const reason = "it was recorded as a directory, but is now a file";
         throw new WeirError("JobFailed", `Cannot stage "${textOf(absolute)}": ${reason}`);
       }
-      selected[input]!.push(textOf(below));
       globs[input]?.add(below);
-      await createParents(path, directories);
+      await createDirectory(layout === undefined ? path : dirname(path), directories);
+      if (layout === undefined) continue;
+      selected[input]!.push(textOf(below));
       yield { path, layout };
     }
   }
@@ -71,13 +72,12 @@ export async function stageInputs(
   );
 }
 
-/** Creates the ancestors of `path` that are not yet in `directories`, and adds them to it. */
-async function createParents(path: string, directories: Set<string>): Promise<void> {
-  const parent = dirname(path);
-  if (directories.has(parent)) return;
-  await createParents(parent, directories);
-  await mkdir(bytesOf(parent), { recursive: true, mode: 0o700 });
-  directories.add(parent);
+/** Creates `path` and its ancestors unless they are in `directories`, and adds them to it. */
+async function createDirectory(path: string, directories: Set<string>): Promise<void> {
+  if (directories.has(path)) return;
+  await createDirectory(dirname(path), directories);
+  await mkdir(bytesOf(path), { recursive: true, mode: 0o700 });
+  directories.add(path);
 }
 
 /**

@@ -48,6 +48,16 @@ describe("jobs with directory and glob inputs", () => {
     assert.equal(await read("/loaded"), "a.csv;b.txt;deep/er/c.csv;");
   });
 
+  it("see the empty subdirectories that existed at their first run", async () => {
+    await client.mkdir("/hollow/a/b", { parents: true });
+    const job = shellJob('cd "$WEIR_IN_0"; find .', { checkpoint: "lazy" });
+    const id = await client.lineages.record({ inputs: ["/hollow"], outputs: ["/found"], job });
+    await client.lineages.run(id);
+    await client.remove("/hollow/a", { recursive: true });
+    await cluster.replaceWorkers();
+    assert.equal(await read("/found"), ".\n./a\n./a/b\n");
+  });
+
   it("recover from the recorded files after others were added, renamed or removed", async () => {
     for (const name of ["a", "b", "sub/c"]) await write(`/raw/${name}`, name);
     await write("/single", "single");

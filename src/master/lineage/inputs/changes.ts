@@ -4,7 +4,7 @@ import { permission } from "../../../rpc/posix/access.ts";
 import type { InputChanges, InputFile } from "../../../rpc/protocol/lineage-inputs.ts";
 import type { Lineage } from "../../state/core/model.ts";
 import { inodeOf, isUncomputed, may } from "../../state/core/queries.ts";
-import { fileInputsOf, inputFilesOf } from "../../state/lineage/inputs.ts";
+import { fileInputsOf, inputEntriesOf } from "../../state/lineage/inputs.ts";
 import { outputHashOf } from "../../state/lineage/outputs.ts";
 import { listInputs } from "./listing.ts";
 import type { NamespaceView } from "./namespace-view.ts";
@@ -44,7 +44,9 @@ export async function inputChangesOf(
     current.set(keyOf(file), { ...file, inode, version });
     if (lineageId !== undefined && lineageId !== id) producers.set(lineageId, file);
   }
-  for (const read of record.committed ? inputFilesOf(view.reader, record) : fileInputsOf(record)) {
+  for (const read of record.committed
+    ? inputEntriesOf(view.reader, record)
+    : fileInputsOf(record)) {
     await view.rest();
     const now = current.get(keyOf(read));
     current.delete(keyOf(read));
@@ -60,6 +62,9 @@ function keyOf({ input, path }: Place): string {
 }
 
 function hasSameContent({ reader, caller }: NamespaceView, read: InputFile, now: InputFile) {
+  if (read.isDirectory === true || now.isDirectory === true) {
+    return read.isDirectory === now.isDirectory;
+  }
   const [before, after] = [inodeOf(reader, read.inode), inodeOf(reader, now.inode)];
   if (before === undefined || after === undefined) return false;
   // A job may be recorded before its input is computed, which raises the input's version by one.

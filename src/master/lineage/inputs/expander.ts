@@ -22,7 +22,7 @@ import { firstIdOf, inputGarbageRange } from "../../state/core/keys.ts";
 import type { Inode, Lineage } from "../../state/core/model.ts";
 import { inodeOf, lineageOf, may, writebackErrorOf } from "../../state/core/queries.ts";
 import { callerOf } from "../../state/lineage/input-commands.ts";
-import { hasTreeInputs } from "../../state/lineage/inputs.ts";
+import { filesAmong, hasTreeInputs } from "../../state/lineage/inputs.ts";
 import { inputChangesOf } from "./changes.ts";
 import { inputError, listInputs } from "./listing.ts";
 import { NamespaceView, type NamespaceViewOptions } from "./namespace-view.ts";
@@ -75,10 +75,11 @@ export class InputExpander {
       if (record?.committed !== false || record.running !== undefined) return;
       if (!hasTreeInputs(record)) return;
       const view = new NamespaceView(this.#options, callerOf(record), leaderTerm.signal);
-      const files = await this.#listComputed(view, id, record, upstream);
+      const entries = await this.#listComputed(view, id, record, upstream);
+      const files = filesAmong(entries);
       try {
         await this.#persist(view, id, files);
-        await this.#record(view, id, files);
+        await this.#record(view, id, entries);
       } catch (error) {
         const hasChanged = hasCode(error, "VersionConflict", "NotFound", "Stale", "Busy");
         if (!hasChanged || retries === maxRetries) throw error;

@@ -31,6 +31,7 @@ const maxManifestBytes = 32 * 2 ** 20;
 const maxListings = 5;
 
 export interface InputListing {
+  /** Regular files and empty subdirectories. */
   readonly files: InputFile[];
   /** The jobs that produce the inputs, each with one of its outputs. */
   readonly producers: Map<LineageId, Pick<InputFile, "input" | "path">>;
@@ -140,8 +141,10 @@ class InputWalk {
       this.#addFile({ input: selection.input, path, inode: node.id, version: node.version });
       return;
     }
+    let isEmpty = true;
     this.#open.add(node.id);
     for await (const { name, child } of this.#entriesOf(node.id, path)) {
+      isEmpty = false;
       const below = posix.join(path, name);
       const isSelected = isMatch || selection.matches(below);
       if (!isSelected && !selection.mayMatchBelow(below)) continue;
@@ -152,6 +155,15 @@ class InputWalk {
       if (target !== undefined) await this.#visit(target, below, selection, isSelected);
     }
     this.#open.delete(node.id);
+    if (isEmpty && isMatch && this.#open.size > 0) {
+      this.#addFile({
+        input: selection.input,
+        path,
+        inode: node.id,
+        version: 0,
+        isDirectory: true,
+      });
+    }
   }
 
   async *#entriesOf(directory: InodeId, path: string) {

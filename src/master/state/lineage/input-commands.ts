@@ -20,7 +20,7 @@ import { type Context, patchInternal, refuse, requireInode } from "../core/conte
 import { inputGarbageKey, inputPageKey, lineageKey } from "../core/keys.ts";
 import { count, type Lineage, lineage as lineageSchema } from "../core/model.ts";
 import { inodeOf, lineageOf, linksOf, may, mayReach } from "../core/queries.ts";
-import { fileInputsOf, hasTreeInputs, inputPage } from "./inputs.ts";
+import { fileInputsOf, filesAmong, hasTreeInputs, inputPage } from "./inputs.ts";
 
 /** Maximum number of jobs whose outputs one manifest lists. Their ids are in the record. */
 const maxProducers = 10_000;
@@ -98,7 +98,8 @@ export function requireExpanded(record: Lineage): void {
 /** Appends a page to a job's input manifest, or begins a new manifest. Returns its `id`. */
 export function expandInputs(context: Context, command: CommandOf<"expandInputs">): CommandResult {
   const { state } = context;
-  const { lineage: id, files, isLast } = command;
+  const { lineage: id, isLast } = command;
+  const files = filesAmong(command.files);
   const record = lineageOf(state, id) ?? refuse("NotFound", `no lineage ${id} is recorded`);
   if (record.committed || record.running !== undefined) refuse("Stale", "the job has started");
   const isFirst = command.manifest === undefined;
@@ -107,7 +108,7 @@ export function expandInputs(context: Context, command: CommandOf<"expandInputs"
   if (!isFirst && (before?.manifest !== manifest || before.isComplete)) {
     refuse("Stale", "the job's inputs were replaced while they were listed");
   }
-  if (files.length > inputPageFiles) {
+  if (command.files.length > inputPageFiles) {
     refuse("InvalidArgument", `a page has at most ${inputPageFiles} files`);
   }
   const producers = new Set(before?.producers);
@@ -128,7 +129,7 @@ export function expandInputs(context: Context, command: CommandOf<"expandInputs"
     producers: [...producers],
     isComplete: isLast,
   };
-  state.write(inputPage, inputPageKey(manifest, expansion.pages), files);
+  state.write(inputPage, inputPageKey(manifest, expansion.pages), command.files);
   countReader(context, files, 1);
   if (isFirst && record.expansion !== undefined) dropLastPage(context, record.expansion);
   state.write(lineageSchema, lineageKey(id), { ...record, expansion });
@@ -146,7 +147,7 @@ export function dropInputs(context: Context, { manifest }: CommandOf<"dropInputs
 /** Deletes a manifest's last page, and marks the other pages as garbage. */
 function dropLastPage(context: Context, { manifest, pages }: { manifest: number; pages: number }) {
   const { state } = context;
-  countReader(context, state.read(inputPage, inputPageKey(manifest, pages)) ?? [], -1);
+  countReader(context, filesAmong(state.read(inputPage, inputPageKey(manifest, pages))), -1);
   state.delete(inputPageKey(manifest, pages));
   if (pages > 1) state.write(count, inputGarbageKey(manifest), pages - 1);
   else state.delete(inputGarbageKey(manifest));

@@ -36,7 +36,7 @@ export function inputPageCount({ expansion }: Inputs): number {
 }
 
 /**
- * Returns a page of the job's input files, which may be empty. Page 0 has the file inputs. A file
+ * Returns a page of the job's input files and empty directories. Page 0 has the file inputs. A file
  * that several inputs select is listed once for each.
  */
 export function inputPageOf(
@@ -49,8 +49,18 @@ export function inputPageOf(
   return (expansion && reader.read(inputPage, inputPageKey(expansion.manifest, page))) ?? [];
 }
 
+/** Returns the entries of a manifest without its empty directories. */
+export function filesAmong(entries: readonly InputFile[] = []): InputFile[] {
+  return entries.filter(({ isDirectory }) => isDirectory !== true);
+}
+
 /** Yields all input files, reading one page at a time. */
 export function* inputFilesOf(reader: PointReader, record: Inputs): Generator<InputFile> {
+  for (const entry of inputEntriesOf(reader, record)) if (entry.isDirectory !== true) yield entry;
+}
+
+/** Yields all input files and empty directories. */
+export function* inputEntriesOf(reader: PointReader, record: Inputs): Generator<InputFile> {
   for (let page = 0; page < inputPageCount(record); page++) {
     yield* inputPageOf(reader, record, page);
   }

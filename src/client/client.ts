@@ -26,7 +26,12 @@ import type {
   RenameOptions,
   XattrMode,
 } from "./file-system.ts";
-import { openSnapshot, replaceFile, type ReplaceOptions } from "./files/whole-files.ts";
+import {
+  openSnapshot,
+  replaceFile,
+  type ReplaceOptions,
+  type SnapshotOptions,
+} from "./files/whole-files.ts";
 import type { Published } from "./metadata/inode-commands.ts";
 import type { InodeClient } from "./inode-client.ts";
 import { Lineages } from "./admin/lineages.ts";
@@ -316,8 +321,8 @@ export class WeirClient {
   }
 
   /** Opens the current version of a file. Reads return that version, or fail with `Stale`. */
-  openSnapshot(path: string): Promise<FileHandle> {
-    return openSnapshot(this.#paths, path);
+  openSnapshot(path: string, options: SnapshotOptions = {}): Promise<FileHandle> {
+    return openSnapshot(this.#paths, path, options);
   }
 
   /**

@@ -8,6 +8,7 @@ import type { FileLock, LockRange, RequestedLock } from "../rpc/posix/locks.ts";
 import type {
   Caller,
   FileKind,
+  FileLayout,
   FileStatus,
   Timestamp,
   WriteType,
@@ -91,8 +92,19 @@ export interface OpenOptions {
   readonly followsCuts?: boolean | undefined;
   /** Reads only the version that was committed at the open, or fails with `Stale`. */
   readonly snapshot?: boolean | undefined;
+  /**
+   * What the masters returned when they checked the permissions for this open. They are
+   * asked again only to locate the data, which `lazy` leaves to the first read.
+   */
+  readonly resolved?: ResolvedFile & { readonly lazy?: boolean | undefined };
   /** See `CreateOptions.unnamed`. */
   readonly unnamed?: boolean | undefined;
+}
+
+export interface ResolvedFile {
+  readonly status: FileStatus;
+  /** The complete layout of that version. */
+  readonly layout?: FileLayout | undefined;
 }
 
 export interface CreateOptions extends Ownership {

@@ -8,7 +8,7 @@ import type { Method } from "../rpc/transport/method.ts";
 import type { FileStatus } from "../rpc/protocol/namespace.ts";
 import { processCaller } from "./caller.ts";
 import type { Connection } from "./connection.ts";
-import type { ListOptions } from "./file-system.ts";
+import type { ListOptions, ResolvedFile } from "./file-system.ts";
 import type { InodeClient } from "./inode-client.ts";
 import { type PathPlace, splitPath } from "./path-names.ts";
 import type { Session } from "./session.ts";
@@ -53,13 +53,20 @@ export class Paths {
    * @throws WeirError `NotFound`, `NotDirectory`; `InvalidArgument` for a symbolic link loop
    */
   async stat(path: string, { follow = true }: FollowOptions = {}): Promise<FileStatus> {
-    const request = { path, consistency: "linearizable", follow } as const;
-    const { status } = await this.masters.call(masterApi.resolve, request, {
+    return this.inodes.overlaid((await this.resolve(path, { follow })).status);
+  }
+
+  /** Like `stat`, but ignores uncommitted writes. See `masterApi.resolve` for the options. */
+  resolve(
+    path: string,
+    options: FollowOptions & { readonly forReading?: boolean; readonly withLayout?: boolean },
+  ): Promise<ResolvedFile> {
+    const request = { path, consistency: "linearizable", ...options } as const;
+    return this.masters.call(masterApi.resolve, request, {
       deadlineMs: this.config.client.operationTimeoutMs,
       idempotent: true,
       from: this.config.client.reads,
     });
-    return this.inodes.overlaid(status);
   }
 
   /**

@@ -6,6 +6,9 @@ import type { ServerResponse } from "node:http";
 import type { FileHandle, ReadRange } from "../client/file-system.ts";
 
 const chunkBytes = 1024 * 1024;
+const maxSpareBuffers = 32;
+/** Buffers of finished responses. New ones cost page faults and trigger garbage collections. */
+const spareBuffers: Buffer[] = [];
 
 /**
  * Sends `range`, which must lie within the file, and ends the response. Stops early if the client
@@ -25,8 +28,10 @@ export async function sendRange(
   const read = async (index: number) => {
     const done = index * chunkBytes;
     const size = Math.max(0, Math.min(chunkBytes, length - done));
-    const target = (buffers[index % 2] ??= Buffer.allocUnsafeSlow(size)).subarray(0, size);
-    return size === 0 ? target : target.subarray(0, await file.readInto(target, offset + done));
+    if (size === 0) return Buffer.alloc(0);
+    const buffer = (buffers[index % 2] ??= spareBuffers.pop() ?? Buffer.allocUnsafeSlow(size));
+    const target = buffer.subarray(0, size);
+    return target.subarray(0, await file.readInto(target, offset + done));
   };
   let chunk = await read(0);
   if (!writeHead()) return;
@@ -34,6 +39,12 @@ export async function sendRange(
     [, chunk] = await Promise.all([write(response, chunk), read(index)]);
   }
   response.end();
+  // An interrupted write may still refer to its buffer.
+  if (response.req.socket.destroyed) return;
+  for (const buffer of buffers) {
+    const isWanted = buffer.length === chunkBytes && spareBuffers.length < maxSpareBuffers;
+    if (isWanted) spareBuffers.push(buffer);
+  }
 }
 
 /**

@@ -5,6 +5,7 @@
  */
 import { createPublicKey, type KeyObject } from "node:crypto";
 import { LRUCache } from "lru-cache";
+import { type Clock, systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import { hasCode, undefinedOn, WeirError } from "../lib/errors.ts";
 import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
@@ -24,14 +25,23 @@ export class TokenVerifier {
   readonly #masters: MasterConnection;
   readonly #quorum: QuorumWatch;
   readonly #clusterName: string;
-  readonly #accepted = new LRUCache<string, TokenPrincipal>({ max: maxRemembered, ttl: recheckMs });
+  readonly #accepted: LRUCache<string, TokenPrincipal>;
   /** Tokens that the masters have rejected, each with the error that they returned. */
   readonly #revoked = new LRUCache<string, WeirError>({ max: maxRemembered });
+  /** For each token, the running revocation check and the one that is waiting for it. */
+  readonly #checks = new Map<string, { readonly running: Promise<void>; next?: Promise<void> }>();
   #key: KeyObject | undefined;
   #isKeyCurrent = false;
   #keyLoad: Promise<void> | undefined;
 
-  constructor(masters: MasterConnection, quorum: QuorumWatch, config: Config) {
+  constructor(
+    masters: MasterConnection,
+    quorum: QuorumWatch,
+    config: Config,
+    clock: Pick<Clock, "monotonicMs"> = systemClock,
+  ) {
+    const perf = { now: () => clock.monotonicMs() };
+    this.#accepted = new LRUCache({ max: maxRemembered, ttl: recheckMs, perf });
     this.#masters = masters;
     this.#quorum = quorum;
     this.#clusterName = config.clusterName;
@@ -46,29 +56,44 @@ export class TokenVerifier {
 
   /**
    * Returns the token's user.
+   * @param asksLeader The request itself will present the token to the leader.
    * @throws WeirError `Unauthenticated`; `Unavailable` if no master has answered since the start
    */
-  async verify(token: string): Promise<TokenPrincipal> {
+  async verify(token: string, { asksLeader = false } = {}): Promise<TokenPrincipal> {
     let user = this.#accepted.get(token);
+    const isRecent = user !== undefined;
     if (user === undefined) {
       user = await verifyClaims(token, await this.#publicKey(), this.#clusterName);
       this.#accepted.set(token, user);
     }
-    // Check for revocation on every request. The request itself may be served from the gateway's
-    // cache, in which case the masters would never see the token.
-    if (this.#quorum.state === "present" && !this.#revoked.has(token)) {
-      const options = { deadlineMs: masterTimeoutMs, idempotent: true };
-      await this.#masters
-        .call(masterApi.verifyToken, { token }, options)
-        .catch((error: unknown) => {
-          if (hasCode(error, "Unauthenticated") && isRemote(error)) {
-            this.#revoked.set(token, error);
-          }
-        });
-    }
+    // Other requests may be served from the gateway's cache, in which case the masters would never
+    // see the token.
+    const needsCheck = !(asksLeader && isRecent) && !this.#revoked.has(token);
+    if (needsCheck && this.#quorum.state === "present") await this.#checkRevocation(token);
     const refusal = this.#revoked.get(token);
     if (refusal !== undefined) throw refusal;
     return user;
+  }
+
+  /**
+   * Concurrent requests share a check, but never one that was sent before they arrived: its answer
+   * could predate a revocation.
+   */
+  #checkRevocation(token: string): Promise<void> {
+    const check = this.#checks.get(token);
+    if (check !== undefined) {
+      return (check.next ??= check.running.then(() => this.#checkRevocation(token)));
+    }
+    const running = this.#askMasters(token).finally(() => this.#checks.delete(token));
+    this.#checks.set(token, { running });
+    return running;
+  }
+
+  async #askMasters(token: string): Promise<void> {
+    const options = { deadlineMs: masterTimeoutMs, idempotent: true };
+    await this.#masters.call(masterApi.verifyToken, { token }, options).catch((error: unknown) => {
+      if (hasCode(error, "Unauthenticated") && isRemote(error)) this.#revoked.set(token, error);
+    });
   }
 
   async #publicKey(): Promise<KeyObject> {

@@ -62,6 +62,21 @@ def test_large_files_come_from_the_mount(weir_cluster, path):
     assert find_mount("another-cluster") is None
 
 
+def test_a_large_file_after_a_small_one_comes_mostly_from_the_mount(path, monkeypatch):
+    fs = WeirFileSystem(skip_instance_cache=True)
+    assert fs.cat_file(path, 0, 1) == DATA[:1]
+    send, sizes = fs.client.send, []
+
+    def measured(*arguments, **options):
+        response = send(*arguments, **options)
+        sizes.append(len(response.data))
+        return response
+
+    monkeypatch.setattr(fs.client, "send", measured)
+    assert fs.cat_file(path) == DATA
+    assert sizes == [reading.MIN_MOUNT_BYTES]
+
+
 def test_parts_and_ranges_are_read_concurrently(path, monkeypatch):
     monkeypatch.setattr(reading, "PART_BYTES", 300_000)
     fs = WeirFileSystem(mount=False, skip_instance_cache=True)

@@ -3,7 +3,7 @@
  *
  * Invariants
  * 1. An open contacts the masters, for close-to-open consistency and the permission check, unless
- *    it only reads a small file in a leased directory.
+ *    it only reads a small file in a leased directory, or its caller has just done so (`resolved`).
  * 2. An inode has one `SharedFile`, from the first call that needs it until the last close.
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -17,7 +17,7 @@ import { HeldVersions } from "../read/held-versions.ts";
 import type { InodeCommands } from "../metadata/inode-commands.ts";
 import type { InodeMetadata } from "../metadata/inode-metadata.ts";
 import { InodeWriter, type TruncateOptions } from "../write/inode-writer.ts";
-import type { Layouts } from "../read/layouts.ts";
+import { type Layouts, layoutWindowBytes } from "../read/layouts.ts";
 import { type FileHost, OpenFile, SharedFile } from "./open-file.ts";
 import type { Session } from "../session.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
@@ -207,6 +207,13 @@ export class OpenFiles {
 
   /** Checks the permissions for an open and returns the current status. */
   async #opened(inode: InodeId, options: OpenOptions): Promise<FileStatus> {
+    if (options.resolved !== undefined) {
+      const { status, layout, lazy = false } = options.resolved;
+      if (layout !== undefined && status.size <= layoutWindowBytes) this.#layouts.adopt(layout);
+      // A job's output may have to be computed first, which a layout request waits for.
+      const mayBeMissing = status.lineageId !== undefined;
+      if ((lazy && !mayBeMissing) || this.#layouts.cached(status, 0) !== undefined) return status;
+    }
     const needed = options.access ?? accessOf(options);
     const isSuperuser = this.#metadata.caller === undefined;
     // The superuser needs no permission check. Still check write access, so that the open fails on

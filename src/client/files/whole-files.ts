@@ -109,18 +109,29 @@ async function writeThrough({ inodes }: Paths, status: FileStatus): Promise<File
   }
 }
 
+export interface SnapshotOptions {
+  /** Does not locate the data until the first read. For callers that may need only the status. */
+  readonly lazy?: boolean | undefined;
+}
+
 /** Implements `WeirClient.openSnapshot`. */
-export async function openSnapshot(paths: Paths, path: string): Promise<FileHandle> {
-  let { inode } = await paths.stat(path);
+export async function openSnapshot(
+  paths: Paths,
+  path: string,
+  { lazy }: SnapshotOptions,
+): Promise<FileHandle> {
+  const request = { follow: true, forReading: true, withLayout: lazy !== true };
+  let file = await paths.resolve(path, request);
   for (let attempt = 1; ; attempt++) {
     try {
-      return await paths.inodes.open(inode, { read: true, write: false, snapshot: true });
+      const options = { read: true, write: false, snapshot: true, resolved: { ...file, lazy } };
+      return await paths.inodes.open(file.status.inode, options);
     } catch (error) {
       if (!hasCode(error, "NotFound", "Lost") || attempt === maxAttempts) throw error;
       // The file may have been replaced between the lookup and the open.
-      const current = await paths.stat(path);
-      if (current.inode === inode) throw error;
-      inode = current.inode;
+      const current = await paths.resolve(path, request);
+      if (current.status.inode === file.status.inode) throw error;
+      file = current;
     }
   }
 }

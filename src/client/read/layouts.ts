@@ -199,7 +199,7 @@ export class Layouts {
   }
 
   /**
-   * Caches a small file's complete layout, which the masters sent as part of a directory listing.
+   * Caches a small file's complete layout, which the masters sent with a listing or a lookup.
    */
   adopt(layout: FileLayout): void {
     this.#keep(layout.status.inode, 0, readAs(layout, this.#options.readType));

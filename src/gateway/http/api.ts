@@ -36,6 +36,11 @@ declare module "fastify" {
      * timeouts.
      */
     health?: boolean;
+    /**
+     * Marks a route that always calls the masters with the caller's token before it reveals or
+     * changes anything. That call detects a revoked token, so it needs no separate check.
+     */
+    asksMasters?: boolean;
     /** Take the token from the form field `token` instead of the Authorization header. */
     tokenInForm?: boolean;
   }

@@ -78,7 +78,10 @@ async function admit(
     );
   } else {
     request.token = token;
-    request.user = await tokens.verify(token).catch((error: unknown) => {
+    // A follower may not have applied a revocation yet.
+    const asksLeader =
+      request.routeOptions.config.asksMasters === true && config.client.reads === "leader";
+    request.user = await tokens.verify(token, { asksLeader }).catch((error: unknown) => {
       if (hasCode(error, "Unauthenticated")) clients.evict(token);
       throw error;
     });

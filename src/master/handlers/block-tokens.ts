@@ -120,6 +120,24 @@ export function withReadTokens(
 }
 
 /**
+ * Returns the complete layout of this version of a file, if it has few extents, none is lost, and
+ * this master leads. The caller must have checked read permission.
+ */
+export async function shortLayout(
+  parts: MasterParts,
+  { kind, inode, version }: FileStatus,
+  principal: Principal,
+): Promise<FileLayout | undefined> {
+  const layouts = parts.leading()?.layouts;
+  if (kind !== "file" || layouts === undefined) return undefined;
+  const layout = await layouts
+    .layoutOf(inode, 0, undefined, extentsPerListedFile)
+    .catch(undefinedOn("NotFound"));
+  if (layout?.status.version !== version || layout.end !== undefined) return undefined;
+  return layouts.isLost(layout) ? undefined : withReadTokens(parts, layout, principal);
+}
+
+/**
  * Returns the first few extents of each listed file that the caller may read, with one read token
  * that covers them all.
  */

@@ -70,7 +70,7 @@ import {
 import { nameOfCleanFile } from "../ufs-sync/revalidation.ts";
 import { nearestValue } from "../state/policies/path-policies.ts";
 import { isKnownOwner } from "../auth/session-owners.ts";
-import { listedLayouts, withReadTokens } from "./block-tokens.ts";
+import { listedLayouts, shortLayout, withReadTokens } from "./block-tokens.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
 import { isHidden, mayTraverse } from "../state/access/visibility.ts";
 import { acquireForListing, listedLease } from "./directory-leases.ts";
@@ -104,11 +104,13 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     );
   });
 
-  server.handle(masterApi.resolve, ({ path, consistency, caller, follow, holder }, call) => {
+  server.handle(masterApi.resolve, (request, call) => {
+    const { path, consistency, caller, follow, holder, forReading } = request;
     const respond = (found: Found) => {
       if (!found.found) throw missing(found.code, `Cannot find ${quoted(path)}`, caller);
       const { inode, parent } = found;
       checkTrailingSlash(path, inode);
+      if (forReading === true) requireOpenable(metastore, caller, inode, permission.read);
       return { appliedIndex: appliedIndex(), status: statusOf(inode), parent };
     };
     checkLength(path);
@@ -116,11 +118,16 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     const read = () => whenLoaded(parts, find, call, respond);
     const target = () =>
       Array.from(pathSteps(metastore, path, { caller, follow }), ({ directory }) => directory);
-    return withBarriers(parts, { consistency, holder, target }, call, () =>
+    const resolved = withBarriers(parts, { consistency, holder, target }, call, () =>
       isNeverSynced(parts) || consistency === "stale"
         ? read()
         : freshenAlong(parts, path, { caller, follow }, call.signal).then(read),
     );
+    if (forReading !== true || request.withLayout !== true) return resolved;
+    return Promise.resolve(resolved).then(async (response) => ({
+      ...response,
+      layout: await shortLayout(parts, response.status, call.principal),
+    }));
   });
 
   server.handle(masterApi.getStatus, ({ inode, consistency, caller, access, holder }, call) => {

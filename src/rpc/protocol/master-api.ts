@@ -196,8 +196,23 @@ export const masterApi = {
    */
   resolve: method(
     "resolve",
-    struct({ path: name, consistency, caller: optionalCaller, follow: appended(boolean), holder }),
-    struct({ appliedIndex, status: fileStatus, parent: optional(inode) }),
+    struct({
+      path: name,
+      consistency,
+      caller: optionalCaller,
+      follow: appended(boolean),
+      holder,
+      /** Also checks read permission, which saves a round trip when opening a file. */
+      forReading: appended(boolean),
+      /** With `forReading`, the leader adds the file's complete layout if that is short. */
+      withLayout: appended(boolean),
+    }),
+    struct({
+      appliedIndex,
+      status: fileStatus,
+      parent: optional(inode),
+      layout: appended(fileLayout),
+    }),
   ),
   /** Returns an inode's status, after checking the `access` permission bits if given. */
   getStatus: method(

@@ -7,6 +7,7 @@ import { whoami } from "../../../src/gateway/http/schemas/whoami.ts";
 import { clientTlsOptions } from "../../../src/security/tls.ts";
 import { eventually } from "../../support/eventually.ts";
 import { startGateway, type TestGateway } from "../../support/gateway.ts";
+import { configOfUser } from "../../support/users.ts";
 import { assertProblem, beginUpload, useGatewayCluster } from "./gateway-cluster.ts";
 
 const me = "/api/v1/whoami";
@@ -38,6 +39,40 @@ describe("a gateway", () => {
     for (const each of [revoked, expired]) {
       await eventually("a refusal", async () => (await gateway.fetch(me, each)).status === 401);
     }
+  });
+
+  it("refuses a cached download right after a chmod or a revocation", async () => {
+    const { gateway, admin } = parts;
+    const { token } = (await configOfUser(parts.cluster, { uid: 15_002 })).security;
+    for (const method of ["GET", "HEAD"]) {
+      const url = `/api/v1/files/content?path=/${method}`;
+      const statusFor = async (token?: string) =>
+        (await gateway.fetch(url, { method, token })).status;
+      await gateway.fetch(url, { method: "PUT", body: "secret" });
+      assert.equal(await statusFor(token), 200);
+      const chmod = { method: "PATCH", json: { mode: "0600" } };
+      await gateway.fetch(`/api/v1/files/attributes?path=/${method}`, chmod);
+      assert.equal(await statusFor(token), 403);
+
+      const revoked = await admin.users.createToken("admin-0");
+      assert.equal(await statusFor(revoked.token), 200);
+      await admin.users.revokeToken(revoked.id);
+      assert.equal(await statusFor(revoked.token), 401);
+    }
+  });
+
+  it("needs no layout request to open a small file", async () => {
+    const { gateway, admin } = parts;
+    await gateway.fetch("/api/v1/files/content?path=/small", { method: "PUT", body: "abc" });
+    const call = admin.masters.call.bind(admin.masters);
+    const called: string[] = [];
+    admin.masters.call = (method, request, options) => {
+      if (["resolve", "layout"].includes(method.name)) called.push(method.name);
+      return call(method, request, options);
+    };
+    const file = await admin.openSnapshot("/small").finally(() => (admin.masters.call = call));
+    assert.equal(await file.readInto(Buffer.alloc(9), 0).finally(() => file.close()), 3);
+    assert.deepEqual(called, ["resolve"]);
   });
 
   it("answers malformed requests with problem documents, and describes its routes", async () => {

@@ -79,7 +79,8 @@ class Reader:
 
     def _read_unopened(self, path: str, start: int, end: int | None) -> bytes:
         """Saves a request by learning the version from the first part."""
-        middle = start + PART_BYTES if end is None else min(end, start + PART_BYTES)
+        length = MIN_MOUNT_BYTES if self.mount() else PART_BYTES
+        middle = start + length if end is None else min(end, start + length)
         headers = {"Range": f"bytes={start}-{middle - 1}"}
         first = self.client.send(
             "GET", _ROUTE, params={"path": path}, headers=headers, accept=[416]

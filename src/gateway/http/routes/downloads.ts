@@ -45,6 +45,7 @@ export function downloadRoutes(api: Api, { logger }: Gateway): void {
     api.route({
       method,
       url: "/files/content",
+      config: { asksMasters: true },
       schema: { ...common, operationId: "readFile", summary, headers: readHeaders },
       handler: ({ query }, reply) => download(reply, query.path, logger),
     });
@@ -69,8 +70,9 @@ export function downloadRoutes(api: Api, { logger }: Gateway): void {
 }
 
 async function download(reply: FastifyReply, path: string, logger: Logger): Promise<void> {
+  const lazy = reply.request.method === "HEAD";
   for (let attempt = 1; !reply.sent; attempt++) {
-    const file = await reply.request.client.openSnapshot(fromApiPath(path));
+    const file = await reply.request.client.openSnapshot(fromApiPath(path), { lazy });
     try {
       await respond(reply, file, posix.basename(path));
       return;

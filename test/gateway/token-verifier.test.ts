@@ -1,0 +1,53 @@
+import assert from "node:assert/strict";
+import { EventEmitter } from "node:events";
+import { setImmediate } from "node:timers/promises";
+import type { QuorumWatch } from "../../src/gateway/quorum-watch.ts";
+import { TokenVerifier } from "../../src/gateway/token-verifier.ts";
+import type { ClusterSecret } from "../../src/lib/config/cluster-secret.ts";
+import type { Config } from "../../src/lib/config/config.ts";
+import { TokenKeys } from "../../src/master/auth/token-keys.ts";
+import type { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+
+/** Returns a verifier whose first revocation check has been sent, but not answered. */
+async function duringFirstCheck() {
+  const keys = new TokenKeys("secret" as unknown as ClusterSecret, "test");
+  const user = { name: "ann", role: "user", uid: 1, gid: 1, groups: [] } as const;
+  const { token } = await keys.sign(user, Date.now() + 3_600_000);
+  const answers: (() => void)[] = [];
+  const masters = { call: () => new Promise<void>((resolve) => answers.push(resolve)) };
+  const quorum = Object.assign(new EventEmitter(), { state: "present", require: setImmediate });
+  const verifier = new TokenVerifier(
+    masters as unknown as MasterConnection,
+    quorum as unknown as QuorumWatch,
+    { clusterName: "test", security: {} } as Config,
+    { monotonicMs: () => 1 },
+  );
+  const pem = keys.publicKey.export({ type: "spki", format: "pem" });
+  quorum.emit("contact", { call: () => Promise.resolve({ pem }) });
+  const first = verifier.verify(token);
+  while (answers.length === 0) await setImmediate();
+  return { verifier, token, answers, first };
+}
+
+describe("the gateway's token verifier", () => {
+  it("shares one new check among the requests that arrive during a check", async () => {
+    const { verifier, token, answers, first } = await duringFirstCheck();
+    let admitted = 0;
+    const later = [1, 2, 3].map(() => verifier.verify(token).then(() => admitted++));
+    answers[0]!();
+    await first;
+    await setImmediate();
+    assert.deepEqual({ admitted, checks: answers.length }, { admitted: 0, checks: 2 });
+    answers[1]!();
+    await Promise.all(later);
+  });
+
+  it("leaves the check to a request that asks the leader itself", async () => {
+    const { verifier, token, answers, first } = await duringFirstCheck();
+    answers[0]!();
+    await first;
+    const second = verifier.verify(token, { asksLeader: true });
+    assert.equal(answers.length, 1);
+    await second;
+  });
+});

@@ -127,7 +127,8 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   const feed = new ChangeFeed({ masters: masters.each, listener, clock, logger });
   const traffic = TrafficReporter.to(masters, () => {
     const { local, remote } = inodes.readBytes;
-    const [writeBytes, missBytes] = [inodes.writtenBytes, inodes.prefetcher?.missBytes ?? 0];
+    const writeBytes = inodes.writtenBytes;
+    const missBytes = (inodes.prefetcher?.missBytes ?? 0) + inodes.partitions.missBytes;
     return { readBytes: local + remote, shortCircuitBytes: local, writeBytes, missBytes };
   });
   const close = async () => {

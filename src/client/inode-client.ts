@@ -115,6 +115,10 @@ export class InodeClient implements FileSystem {
     return this.#shared.writtenBytes;
   }
 
+  get partitions(): SharedParts["partitions"] {
+    return this.#shared.partitions;
+  }
+
   get prefetcher(): SharedParts["prefetcher"] {
     return this.#shared.prefetcher;
   }
@@ -323,6 +327,7 @@ export class InodeClient implements FileSystem {
   async close(): Promise<void> {
     const { atimes, awakeClock, background, local } = this.#shared;
     this.#shared.prefetcher?.close();
+    this.#shared.partitions.close();
     await this.#files.close();
     // Send buffered access times only if a session is open. They are not worth opening one for.
     if (this.#options.session.current !== undefined) await atimes.flush();

@@ -17,6 +17,7 @@ import type { MetadataCache } from "./metadata/cache.ts";
 import type { SharedFile } from "./files/open-file.ts";
 import { LockOwners } from "./files/lock-owners.ts";
 import { OwnVersions } from "./files/own-versions.ts";
+import { PartitionPrefetcher } from "./prefetch/partitions.ts";
 import { Prefetcher } from "./prefetch/prefetcher.ts";
 import { ReadBudget } from "./read/read-ahead.ts";
 import type { Session } from "./session.ts";
@@ -54,6 +55,7 @@ export interface SharedParts {
   readonly local: LocalStorage;
   /** Undefined without directory leases, or if prefetching is off. */
   readonly prefetcher: Prefetcher | undefined;
+  readonly partitions: PartitionPrefetcher;
   /** Files that are open, being opened or being truncated. */
   readonly files: Map<InodeId, SharedFile>;
   /** Background tasks, awaited when the client closes. */
@@ -117,6 +119,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     smallWrites: new SmallWrites({ ...options, config: config.client, reservations, workers }),
     local,
     prefetcher,
+    partitions: new PartitionPrefetcher({ ...options, workers, sharing: local.sharing }),
     replicas,
     files,
     background: new Set(),

@@ -94,8 +94,8 @@ export class GuardedUfs implements UnderFileSystem {
     );
   }
 
-  stat(path: string): Promise<UfsStat | undefined> {
-    return this.#lookup(cannot(this, "stat", path), undefined, (ufs) => ufs.stat(path));
+  stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined> {
+    return this.#lookup(cannot(this, "stat", path), undefined, (ufs) => ufs.stat(path, listedAs));
   }
 
   propertiesOf(path: string): Promise<PortableProperties | undefined> {

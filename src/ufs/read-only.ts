@@ -16,7 +16,7 @@ export function readOnlyView(
     uri: ufs.uri,
     readOnly: true,
     list: (path, options) => ufs.list(path, options),
-    stat: (path) => ufs.stat(path),
+    stat: (path, listedAs) => ufs.stat(path, listedAs),
     propertiesOf: async (path) => ufs.propertiesOf?.(path),
     previousFingerprints: async (path, fingerprint) =>
       (await ufs.previousFingerprints?.(path, fingerprint)) ?? [],

@@ -247,7 +247,8 @@ export interface UnderFileSystem {
    * key, so they may appear out of order.
    */
   list(path: string, options: ListOptions): Promise<UfsPage>;
-  stat(path: string): Promise<UfsStat | undefined>;
+  /** `listedAs` is the kind that a listing showed. A bucket tries it first, to save requests. */
+  stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined>;
   /** Returns the properties of a file, for a `write` to another UFS; undefined if it is missing. */
   propertiesOf?(path: string): Promise<PortableProperties | undefined>;
   /**

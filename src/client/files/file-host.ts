@@ -49,6 +49,7 @@ export function makeFileHost(
     reads: {
       ...{ layouts, local, workers, blocks, budget, replicas, clock },
       ...{ operationTimeoutMs, recoveryWaitMs, readBytes, prefetcher: shared.prefetcher },
+      partitions: shared.partitions,
     },
     writes: writeTargets(parts),
     defaultWriteType: writeType,

@@ -20,7 +20,7 @@ import { batchesOf, FetchedFiles } from "./fetched-files.ts";
 import { LocatedFiles } from "./located-files.ts";
 import { isSmallSize, type SmallFile, smallFileOf } from "./small-file.ts";
 import { Slots } from "./slots.ts";
-import { UnreadFiles } from "./unread-files.ts";
+import { loadBudgetBytes, UnreadFiles } from "./unread-files.ts";
 import type { BlockClient } from "../../blocks/types.ts";
 import type { LeaseHolder } from "../leases/holder.ts";
 import { PageLoader, type PageLoaderOptions } from "../leases/page-loader.ts";
@@ -42,11 +42,6 @@ const maxWaitMs = 2000;
 const maxAwaitedParts = 32;
 /** Queued work is dropped once no small file has been read for this long. */
 const abandonMs = 5000;
-/**
- * Prefetched files that have not been read yet may fill this fraction of the workers' tiers. The
- * limit keeps them from evicting each other.
- */
-const tierShare = 1 / 4;
 
 export interface PrefetcherOptions extends PageLoaderOptions {
   readonly leaseHolder: LeaseHolder;
@@ -243,9 +238,7 @@ export class Prefetcher {
     const { masters, workers, sharing, config } = this.#options;
     const live = workers.liveNow();
     const near = live.filter(({ id }) => sharing.isProven(id));
-    const tiers = (near.length > 0 ? near : live).flatMap((worker) => worker.tiers);
-    const tierBytes = tiers.reduce((sum, { quotaBytes }) => sum + quotaBytes, 0);
-    const budgetBytes = Math.min(config.client.prefetchBytes, tierShare * tierBytes);
+    const budgetBytes = loadBudgetBytes(config.client.prefetchBytes, near.length > 0 ? near : live);
     const files = entries
       .filter((entry) => this.#isWanted(entry))
       .map(({ inode, status }) => ({ inode, size: status.size, isDone: false }))

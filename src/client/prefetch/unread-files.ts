@@ -7,6 +7,21 @@ import type { InodeId } from "../../lib/ids.ts";
 
 /** After this long, an unread prefetched file may be forgotten to make space for another. */
 const keepMs = 60_000;
+/**
+ * Prefetched files that have not been read yet may fill this fraction of the workers' tiers. The
+ * limit keeps them from evicting each other.
+ */
+const tierShare = 1 / 4;
+
+/** Returns how many bytes of unread files may be loaded onto `workers`. */
+export function loadBudgetBytes(
+  prefetchBytes: number,
+  workers: readonly { readonly tiers: readonly { readonly quotaBytes: number }[] }[],
+): number {
+  const tiers = workers.flatMap((worker) => worker.tiers);
+  const tierBytes = tiers.reduce((sum, { quotaBytes }) => sum + quotaBytes, 0);
+  return Math.min(prefetchBytes, Math.floor(tierShare * tierBytes));
+}
 
 export class UnreadFiles<T extends { readonly size: number }> {
   readonly #clock: Pick<Clock, "monotonicMs">;
@@ -34,6 +49,13 @@ export class UnreadFiles<T extends { readonly size: number }> {
     this.#files.set(inode, { file, atMs });
     this.#bytes += weightOf(file);
     return true;
+  }
+
+  /** Returns the bytes of the files that are too recent to be dropped by `add`. */
+  recentBytes(): number {
+    const nowMs = this.#clock.monotonicMs();
+    const recent = [...this.#files.values()].filter(({ atMs }) => nowMs - atMs < keepMs);
+    return recent.reduce((sum, { file }) => sum + weightOf(file), 0);
   }
 
   get(inode: InodeId): T | undefined {

@@ -28,6 +28,7 @@ import {
   segmentAt,
 } from "./layouts.ts";
 import type { LocalStorage, UfsBlock } from "../short-circuit/local-storage.ts";
+import type { PartitionPrefetcher } from "../prefetch/partitions.ts";
 import type { Prefetcher } from "../prefetch/prefetcher.ts";
 import { isSmallSize } from "../prefetch/small-file.ts";
 import { ReadAhead, type ReadBudget, ReadRun } from "./read-ahead.ts";
@@ -62,6 +63,7 @@ export interface ReadSources {
   readonly layouts: Layouts;
   readonly local: LocalStorage;
   readonly prefetcher: Prefetcher | undefined;
+  readonly partitions?: PartitionPrefetcher;
   readonly workers: Workers;
   readonly blocks: BlockClient;
   readonly budget: ReadBudget;
@@ -95,6 +97,7 @@ export class FileReader {
   #relocating: Promise<void> = Promise.resolve();
   #closed = false;
   #hasToldPrefetcher = false;
+  #bytesRead = 0;
   /**
    * Whether the caller has received data of this version. If so, a retry must not return different
    * data from a newer version.
@@ -190,6 +193,8 @@ export class FileReader {
     const { writeId } = first.segment.block!;
     const holders = this.#holders(first.layout, first.segment);
     const held = await this.#sources.local.hold({ inode, writeId }, holders, size);
+    // The kernel may read the block file without any further call.
+    if (held !== undefined) this.#countRead(size);
     return held && { version, ...held };
   }
 
@@ -232,6 +237,7 @@ export class FileReader {
         if (this.#status.version !== version) continue;
         if (offset <= this.#readUpTo) this.#readUpTo = Math.max(this.#readUpTo, offset + length);
         if (size <= runBytes && this.#readUpTo >= size) this.#cacheLocally();
+        this.#countRead(length);
         return length;
       } catch (error) {
         if (!isRetryable(error) || this.#closed) throw error;
@@ -264,6 +270,7 @@ export class FileReader {
     if (!blockFile?.show(inBlockFile(layout, segment, offset), length, take)) return false;
     this.#hasRead = true;
     this.#run.note(offset, length);
+    this.#countRead(length);
     this.#sources.readBytes.local += length;
     if (this.#isSequential) this.#loadAhead(layout, segment, end);
     return true;
@@ -295,6 +302,15 @@ export class FileReader {
 
   get #isSequential(): boolean {
     return this.#run.streak > 0 && this.#run.bytes >= runBytes;
+  }
+
+  /** Reports the file once half of it is read, so that reading headers prefetches nothing. */
+  #countRead(bytes: number): void {
+    const half = this.#status.size / 2;
+    if (this.#bytesRead >= half) return;
+    this.#bytesRead += bytes;
+    const layout = this.#windows.get(0);
+    if (this.#bytesRead >= half && layout !== undefined) this.#sources.partitions?.onRead(layout);
   }
 
   async #readOnce(target: Uint8Array, offset: number): Promise<void> {

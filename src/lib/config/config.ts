@@ -366,6 +366,7 @@ export const configSchema = z
         /**
          * Total size of the small files that a mount has prefetched and not yet read; 0 turns
          * prefetching off. At most `readAheadBytes` of them are in the mount's own memory.
+         * Every client may also have this many bytes of unread partitions loaded on workers.
          */
         prefetchBytes: z
           .number()

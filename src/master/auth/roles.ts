@@ -47,6 +47,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   list: readers,
   pathOf: readers,
   prefetch: readers,
+  prefetchPartitions: readers,
   renewBlockToken: readers,
   workers: readers,
   mounts: readers,

@@ -1,14 +1,23 @@
-/**
- * RPC handler that loads a directory's small files into worker caches before a client reads them.
- */
+/** RPC handlers that load files into worker caches before a client reads them. */
 import { WeirError } from "../../lib/errors.ts";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/posix/access.ts";
-import { maxBulkLoadFiles } from "../../rpc/protocol/bulk-reads.ts";
+import {
+  isPartitionSize,
+  maxBulkLoadFiles,
+  maxPartitionBytes,
+  partitionSamples,
+} from "../../rpc/protocol/bulk-reads.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
 import { requireAccess, requireReachable } from "../auth/read-permissions.ts";
-import { primaryLinkOf } from "../state/core/queries.ts";
+import { partitionsAfter } from "../reads/partition-walk.ts";
+import { mountOf, primaryLinkOf } from "../state/core/queries.ts";
 import { existingInode, type MasterParts } from "./context.ts";
+
+const partitionsPerCall = 12;
+/** Two such batches leave a worker some of its 16 concurrent loads for demand reads. */
+const partitionsPerWorker = 6;
 
 export function servePrefetch(server: RpcServer, parts: MasterParts): void {
   const { metastore } = parts;
@@ -30,5 +39,40 @@ export function servePrefetch(server: RpcServer, parts: MasterParts): void {
     );
     const files = await bulkLoader.load(wanted, near, { caller, signal });
     return { loaded: files.map(({ id }) => id) };
+  });
+
+  server.handle(masterApi.prefetchPartitions, async (request, { signal }) => {
+    const { samples, after, workers, caller } = request;
+    if (samples.length !== partitionSamples || workers.length === 0) {
+      const reason = `expected ${partitionSamples} samples and at least one worker`;
+      throw new WeirError("InvalidArgument", `Cannot prefetch partitions: ${reason}`);
+    }
+    const { attributes, bulkLoader, layouts, loader } = await parts.leader(signal);
+    for (const inode of [after, ...samples]) requireReachable(metastore, caller, inode, "first");
+    const mount = mountOf(metastore, existingInode(metastore, after).mountId);
+    // A local disk has too little latency to be worth speculative reads.
+    if (mount === undefined || mount.uri.startsWith("file:")) return { loaded: [] };
+
+    const load = (directory: InodeId) =>
+      Promise.all([attributes.load([directory], signal), loader.loadFirstPage(directory, signal)]);
+    const chosen: { inode: InodeId; size: number; worker: WorkerId }[] = [];
+    const batchOf = (id: WorkerId) =>
+      chosen.filter(({ worker }) => worker === id).map(({ inode }) => inode);
+    let leftBytes = request.maxBytes;
+    for await (const file of partitionsAfter({ reader: metastore, caller, load }, after, samples)) {
+      const { id: inode, size } = file;
+      if (!isPartitionSize(size) || !bulkLoader.isLoadable(file, maxPartitionBytes)) continue;
+      if (samples.includes(inode) || layouts.cacheFlagsOf(inode).cache === false) continue;
+      // A reader picks its worker in the same way, and so joins a load that is still running.
+      const worker = workers[inode % workers.length]!;
+      leftBytes -= size;
+      if (leftBytes < 0 || batchOf(worker).length === partitionsPerWorker) break;
+      if (chosen.push({ inode, size, worker }) === partitionsPerCall) break;
+    }
+    const batches = [...new Set(chosen.map(({ worker }) => worker))].map((id) =>
+      bulkLoader.load(batchOf(id), [id], { caller, signal, maxFileBytes: maxPartitionBytes }),
+    );
+    const loaded = new Set((await Promise.all(batches)).flat().map(({ id }) => id));
+    return { loaded: chosen.filter(({ inode }) => loaded.has(inode)) };
   });
 }

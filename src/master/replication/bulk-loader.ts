@@ -39,6 +39,8 @@ export interface BulkLoad {
   /** Files that this user may not read are skipped. */
   readonly caller: Caller | undefined;
   readonly signal: AbortSignal;
+  /** Larger files are skipped. Default: `maxBulkFileBytes`. */
+  readonly maxFileBytes?: number;
 }
 
 export class BulkLoader {
@@ -60,7 +62,7 @@ export class BulkLoader {
    * Returns the files that were loaded.
    */
   async spread(inodes: readonly InodeId[], load: BulkLoad): Promise<Inode[]> {
-    const left = this.#uncached(inodes).map(({ id }) => id);
+    const left = this.#uncached(inodes, load.maxFileBytes).map(({ id }) => id);
     const perWorker = Math.ceil(left.length / this.#options.targets().length);
     const batches: Promise<Inode[]>[] = [];
     while (left.length > 0) {
@@ -78,23 +80,26 @@ export class BulkLoader {
     near: readonly WorkerId[],
     load: BulkLoad,
   ): Promise<Inode[]> {
-    const files = this.#uncached(inodes);
+    const files = this.#uncached(inodes, load.maxFileBytes);
     const worker = this.#assign(files, near);
     if (worker === undefined || files.length === 0) return [];
     const run = () => this.#run(inodes, worker, load).catch(() => []);
     return this.#enqueue(worker, files[0]!.mountId, run);
   }
 
-  #uncached(inodes: readonly InodeId[]): Inode[] {
+  /** Returns whether the file is an uncached UFS object of one block and at most `maxFileBytes`. */
+  isLoadable({ id: inode, form, source, size, nlink }: Inode, maxFileBytes: number): boolean {
     const { reader, locations } = this.#options;
-    const maxBytes = Math.min(maxBulkFileBytes, clusterOf(reader)!.blockSizeBytes);
+    if (form !== "source" || source?.size !== size || nlink === 0) return false;
+    const maxBytes = Math.min(maxFileBytes, clusterOf(reader)!.blockSizeBytes);
+    const { writeId } = source;
+    return size > 0 && size <= maxBytes && locations.workersOf({ inode, writeId }).length === 0;
+  }
+
+  #uncached(inodes: readonly InodeId[], maxFileBytes = maxBulkFileBytes): Inode[] {
     return inodes
-      .flatMap((id) => inodeOf(reader, id) ?? [])
-      .filter(({ id: inode, form, source, size, nlink }) => {
-        if (form !== "source" || source?.size !== size || nlink === 0) return false;
-        const { writeId } = source;
-        return size > 0 && size <= maxBytes && locations.workersOf({ inode, writeId }).length === 0;
-      });
+      .flatMap((id) => inodeOf(this.#options.reader, id) ?? [])
+      .filter((file) => this.isLoadable(file, maxFileBytes));
   }
 
   #assign(files: readonly Inode[], near: readonly WorkerId[]): WorkerId | undefined {
@@ -126,7 +131,7 @@ export class BulkLoader {
   async #run(
     inodes: readonly InodeId[],
     worker: WorkerId,
-    { caller, signal }: BulkLoad,
+    { caller, signal, maxFileBytes }: BulkLoad,
   ): Promise<Inode[]> {
     const { reader, locations, layouts, dispatcher, propose, loadAttributes } = this.#options;
     signal.throwIfAborted();
@@ -134,7 +139,7 @@ export class BulkLoader {
     // file's are stored. For an ordinary user, also load those of the files, to check permissions.
     const parents = new Set(inodes.flatMap((id) => primaryLinkOf(reader, id)?.parent ?? []));
     await loadAttributes(caller === undefined ? [...parents] : inodes, signal);
-    const objects = this.#uncached(inodes).flatMap((file) => {
+    const objects = this.#uncached(inodes, maxFileBytes).flatMap((file) => {
       const ufs = may(reader, caller, file, permission.read) ? layouts.objectOf(file) : undefined;
       return ufs === undefined ? [] : [{ inode: file.id, size: file.size, ufs }];
     });

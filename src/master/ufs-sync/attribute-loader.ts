@@ -142,7 +142,9 @@ export class AttributeLoader {
       .map((inode) => ({ inode, paths: this.#pathsOf(inode, renames) }));
     const found = await this.#stat(
       mountId,
-      asked.flatMap(({ paths }) => paths),
+      asked.flatMap(({ inode, paths }) =>
+        paths.map((path) => ({ path, isDirectory: inode.kind === "directory" })),
+      ),
     );
     const renamesNow = renamesOf(mountId);
     const loaded = asked
@@ -187,7 +189,10 @@ export class AttributeLoader {
     return paths;
   }
 
-  async #stat(mountId: MountId, paths: readonly string[]): Promise<Map<string, UfsEntry>> {
+  async #stat(
+    mountId: MountId,
+    paths: readonly { path: string; isDirectory: boolean }[],
+  ): Promise<Map<string, UfsEntry>> {
     const { reader, dispatcher, leaderTerm } = this.#options;
     const mount = mountOf(reader, mountId);
     if (mount === undefined || paths.length === 0) return new Map();

@@ -148,6 +148,12 @@ export class DirectoryLoader {
     return undefined;
   }
 
+  /** Loads a small directory, or the start of a large one. @throws WeirError as `load` */
+  async loadFirstPage(directory: InodeId, signal: AbortSignal): Promise<void> {
+    if (!this.#isUnloaded(directory) || this.#large.get(directory) !== undefined) return;
+    await this.#next(this.#startOrJoin(directory, false), signal);
+  }
+
   /**
    * Resolves when it is known whether the name exists. A small directory is loaded fully.
    * @throws WeirError as `load`

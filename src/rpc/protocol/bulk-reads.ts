@@ -8,3 +8,12 @@ export const maxBulkLoadFiles = 128;
 export const bulkLoadConcurrency = 16;
 /** Maximum number of block files in one `locateBlockFiles` or `touchBlockFiles` call. */
 export const maxLocatedFiles = 1024;
+
+/** Largest file that is prefetched as a partition of a data set. */
+export const maxPartitionBytes = 16 * 1024 * 1024;
+/** Number of partitions that a client reads before it prefetches others. */
+export const partitionSamples = 4;
+
+export function isPartitionSize(size: number): boolean {
+  return size > maxBulkFileBytes && size <= maxPartitionBytes;
+}

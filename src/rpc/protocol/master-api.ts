@@ -540,6 +540,21 @@ export const masterApi = {
     }),
     struct({ loaded: list(inode) }),
   ),
+  /**
+   * Caches the next few partitions, after the file `after`, of the data set that contains
+   * `samples`. Returns those that were read from the UFS, in order, which total at most `maxBytes`.
+   */
+  prefetchPartitions: method(
+    "prefetchPartitions",
+    struct({
+      samples: list(inode),
+      after: inode,
+      maxBytes: unsigned(),
+      workers: list(unsigned<WorkerId>()),
+      caller: optionalCaller,
+    }),
+    struct({ loaded: list(struct({ inode, size: unsigned() })) }),
+  ),
   /** Returns the cache state of up to 500 inodes, omitting those that do not exist. */
   cacheStates: method(
     "cacheStates",

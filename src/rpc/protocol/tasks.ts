@@ -171,7 +171,7 @@ export const task = union({
     /** Looks up only this name. */
     only: appended(name),
     /** Looks up these mount-relative paths instead of listing. Each result's name is its path. */
-    paths: appended(list(name)),
+    paths: appended(list(struct({ path: name, isDirectory: boolean }))),
   },
   writebackOp: {
     taskId: unsigned(),

@@ -123,16 +123,36 @@ class S3FileSystem implements UnderFileSystem {
     return { entries: [], last: true };
   }
 
-  async stat(path: string): Promise<UfsStat | undefined> {
+  async stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined> {
     const operation = cannot(this, "stat", path);
     const { key, isObject } = await this.#locate(path, operation);
     if (isObject) return this.#statObject(key, operation);
+    const listed = path === "" ? undefined : await this.#statAs(listedAs, key, operation);
+    if (listed !== undefined) return listed;
     const [object, hasBelow] = await Promise.all([
       path === "" ? undefined : this.#statObject(key, operation),
       path === "" ? true : this.#bucket.hasBelow(key, operation),
     ]);
     // If a key is both an object and a prefix, the directory takes precedence.
     if (!hasBelow) return object;
+    return this.#statDirectory(key, operation);
+  }
+
+  /** Takes one round trip. Returns undefined if the key is not of that kind. */
+  async #statAs(
+    kind: UfsStat["kind"] | undefined,
+    key: string,
+    operation: string,
+  ): Promise<UfsStat | undefined> {
+    if (kind !== "directory") return kind && this.#statObject(key, operation);
+    const [directory, exists] = await Promise.all([
+      this.#statDirectory(key, operation),
+      this.#bucket.hasBelow(key, operation),
+    ]);
+    return exists ? directory : undefined;
+  }
+
+  async #statDirectory(key: string, operation: string): Promise<UfsStat> {
     if (key === "" || !this.#bucket.options.attributes) return defaultDirectory;
     const marker = await this.#describe(below(key), operation);
     const attributes = fromMetadata(marker?.Metadata ?? {});

@@ -169,8 +169,8 @@ async function listIn(
   if (paths !== undefined) {
     const found = await pMap(
       paths,
-      async (name) => {
-        const stat = await ufs.stat(name);
+      async ({ path: name, isDirectory }) => {
+        const stat = await ufs.stat(name, isDirectory ? "directory" : "file");
         return stat === undefined ? [] : [{ ...stat, name }];
       },
       requestConcurrency,

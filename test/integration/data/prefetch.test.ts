@@ -1,4 +1,4 @@
-/** Tests the prefetching and bulk loading of small files by counting the requests to S3. */
+/** Tests the prefetching and bulk loading of files by counting the requests to S3. */
 import assert from "node:assert/strict";
 import { mkdtemp, open, readdir, readFile, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -8,6 +8,7 @@ import * as library from "@aws-sdk/client-s3";
 import pMap from "p-map";
 import { WeirClient } from "../../../src/client/client.ts";
 import type { Config } from "../../../src/lib/config/config.ts";
+import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { clientOf } from "../../../src/ufs/s3/client.ts";
@@ -19,10 +20,11 @@ import { weirJson } from "../support/weir-command.ts";
 
 const Bucket = `weir-prefetch-${process.pid}`;
 const fileBytes = 20_000;
+const chunkBytes = 300_000;
 const names = Array.from({ length: 60 }, (_, i) => `f${String(i).padStart(2, "0")}`);
 const [leading, others] = [names.slice(0, 3), names.slice(3)];
 
-describe("Prefetching of small files", function () {
+describe("Prefetching", function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -35,7 +37,8 @@ describe("Prefetching of small files", function () {
   let root: string;
   let mounts = 0;
 
-  const contentOf = (name: string) => Buffer.alloc(fileBytes, `${root}/${name}`);
+  const contentOf = (name: string) =>
+    Buffer.alloc(name.startsWith("c/") ? chunkBytes : fileBytes, `${root}/${name}`);
   const requestsFor = (some: readonly string[]) =>
     tap.requests
       .filter(({ path }) => some.some((name) => path.endsWith(`${root}/${name}`)))
@@ -176,6 +179,80 @@ describe("Prefetching of small files", function () {
     };
     assert.deepEqual(await loadAs(999), []);
     assert.deepEqual(await loadAs(1234), [file.inode]);
+  });
+
+  it("loads a listed file's attributes with one request", async () => {
+    await admin.stat(`${root}/f30`);
+    const key = `${root.slice(1)}/f30`;
+    const sent = tap.requests.filter(({ path, query }) =>
+      (path + decodeURIComponent(query)).includes(key),
+    );
+    assert.deepEqual(
+      sent.map(({ method }) => method),
+      ["HEAD"],
+    );
+  });
+
+  describe("of partitions", () => {
+    const chunks = [0, 1, 2].flatMap((x) => [0, 1, 2, 3, 4, 5].map((y) => `c/${x}/${y}/0`));
+    const samples = ["c/1/3/0", "c/0/1/0", "c/2/0/0", "c/2/4/0"];
+    const rest = chunks.filter((name) => !samples.includes(name));
+    const fetched = () => rest.filter((name) => requestsFor([name]).includes("GET"));
+    const settled = () =>
+      eventually("the prefetch", () => !reader.inodes.partitions.isRunning || undefined);
+
+    const put = (name: string, Body: Buffer, mode = "644") => {
+      const [Key, Metadata] = [`${root.slice(1)}/${name}`, { "weir-mode": mode }];
+      return sdk.send(new library.PutObjectCommand({ Bucket, Key, Body, Metadata }));
+    };
+
+    async function scan(some: string[], settings: Partial<Config["client"]> = {}): Promise<void> {
+      const config = { ...cluster.config, client: { ...cluster.config.client, ...settings } };
+      reader = await WeirClient.connect({ config, logger, name: "reader" });
+      for (const name of some) await read([name]).then(settled);
+    }
+
+    beforeEach(() => pMap(chunks, (name) => put(name, contentOf(name)), { concurrency: 8 }));
+
+    it("loads one batch across directories, wrapping around", async () => {
+      await scan(samples);
+      assert.deepEqual(fetched(), [...rest.slice(0, 5), "c/2/5/0"]);
+    });
+
+    it("stays ahead of the reader, with one GET per object", async () => {
+      await scan([...samples, ...rest]);
+      assert.deepEqual(requestsFor(rest), Array(rest.length).fill("GET"));
+      assert.equal(reader.inodes.partitions.missBytes, rest.length * chunkBytes);
+    });
+
+    for (const [settings, count] of [
+      [{ prefetchBytes: 2 * chunkBytes }, 2],
+      [{ prefetchBytes: 0 }, 0],
+      [{ readType: "NO_CACHE" }, 0],
+    ] as const) {
+      it(`loads ${count} files with ${JSON.stringify(settings)}`, async () => {
+        await scan(samples, settings);
+        assert.equal(fetched().length, count);
+      });
+    }
+
+    it("skips what the caller may not read or list", async () => {
+      await put("c/2/5/0", contentOf("c/2/5/0"), "600");
+      await put("c/0/", Buffer.alloc(0), "711");
+      const inodes = await pMap(
+        samples,
+        async (name) => (await admin.stat(`${root}/${name}`)).inode,
+      );
+      const limits = { deadlineMs: 30_000, idempotent: true };
+      const workers = [1 as WorkerId];
+      const request = { samples: inodes, after: inodes[3]!, maxBytes: 2 ** 30, workers };
+      const masters = admin.masters.as({ uid: 999, gid: 999, groups: [] });
+      await masters.call(masterApi.prefetchPartitions, request, limits);
+      assert.deepEqual(
+        fetched(),
+        rest.filter((name) => name.startsWith("c/1/")),
+      );
+    });
   });
 
   it("lets `weir fs load` send one request per object", async () => {

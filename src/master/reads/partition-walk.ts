@@ -1,0 +1,83 @@
+/**
+ * Finds the other partitions of a data set from a few that were read: the files at the same depth
+ * below their common ancestor. A zarr array may have a directory for each chunk, so the siblings of
+ * a file are not enough.
+ */
+import type { InodeId } from "../../lib/ids.ts";
+import { permission } from "../../rpc/posix/access.ts";
+import type { Caller } from "../../rpc/protocol/namespace.ts";
+import type { StateReader } from "../metastore/types.ts";
+import type { Inode } from "../state/core/model.ts";
+import { inodeOf, may, primaryLinkOf } from "../state/core/queries.ts";
+import { namesBelow } from "./listings.ts";
+
+const maxDepth = 5;
+/** Names that one walk may visit. */
+const maxNames = 256;
+/** Names per page. The directories of a page are loaded concurrently. */
+const pageNames = 16;
+
+export interface PartitionWalk {
+  readonly reader: StateReader;
+  /** Directories that this user may not list are skipped. */
+  readonly caller: Caller | undefined;
+  /** Loads a directory's attributes and first entries from the UFS. */
+  readonly load: (directory: InodeId) => Promise<unknown>;
+}
+
+/**
+ * Yields the partitions that follow `after` in path order, and then those before it. Yields nothing
+ * if `after` and the samples are unrelated. Never leaves their mount.
+ */
+export async function* partitionsAfter(
+  { reader, caller, load }: PartitionWalk,
+  after: InodeId,
+  samples: readonly InodeId[],
+): AsyncGenerator<Inode> {
+  const start = commonAncestorOf(reader, [after, ...samples]);
+  if (start === undefined) return;
+  const { root, path } = start;
+  let namesLeft = maxNames;
+
+  const mayList = (directory: InodeId) => {
+    const node = inodeOf(reader, directory);
+    return node !== undefined && may(reader, caller, node, permission.read | permission.execute);
+  };
+
+  async function* below(directory: InodeId, depth: number, from?: string): AsyncGenerator<Inode> {
+    for (let name = from; namesLeft > 0 && mayList(directory); ) {
+      const page = await namesBelow(reader, directory, pageNames, name);
+      namesLeft -= page.length;
+      const nodes = page
+        .flatMap(({ child }) => inodeOf(reader, child) ?? [])
+        .filter(({ kind, mountPoint }) => !mountPoint && kind === (depth ? "directory" : "file"));
+      if (depth === 0) yield* nodes;
+      else {
+        await Promise.all(nodes.map(({ id }) => load(id)));
+        for (const { id } of nodes) yield* below(id, depth - 1);
+      }
+      if (page.length < pageNames) return;
+      name = page.at(-1)!.name;
+    }
+  }
+
+  for (const [depth, { parent, name }] of path.entries()) yield* below(parent, depth, name);
+  for await (const file of below(root, path.length - 1)) {
+    if (file.id === after) return;
+    yield file;
+  }
+}
+
+/** Returns the ancestor that is equally far above all files, and the first one's links up to it. */
+function commonAncestorOf(reader: StateReader, files: readonly InodeId[]) {
+  const path = [];
+  for (let level = files; path.length < maxDepth; ) {
+    if (level.some((id) => inodeOf(reader, id)?.mountPoint)) break;
+    const links = level.flatMap((id) => primaryLinkOf(reader, id) ?? []);
+    if (links.length < level.length) break;
+    path.push(links[0]!);
+    level = links.map(({ parent }) => parent);
+    if (new Set(level).size === 1) return { root: level[0]!, path };
+  }
+  return undefined;
+}

@@ -3,8 +3,10 @@
 import json
 import random
 import re
+import socket
 import subprocess
 import sys
+import time
 from urllib.request import urlopen
 
 import dask
@@ -27,6 +29,8 @@ def write_chunk(index):
 
 
 def sum_file(url):
+    # The faster host becomes idle, and must not steal the remaining reads.
+    time.sleep(0.1 if socket.gethostname() == "host-1" else 0)
     with fsspec.open(url) as file:
         return np.frombuffer(file.read(), "uint8").sum()
 
@@ -70,12 +74,10 @@ with (
 
     assert local_share("dask.array.from_zarr", da.from_zarr(URL).sum()) < 0.75
     for strict in (False, True):
-        # Whether an idle host steals tasks depends on timing, which a test must not rely on.
-        minimum = 0.9 if strict else 0
         array = weir.dask.from_zarr(URL, strict=strict)
-        assert local_share(f"from_zarr, {strict=}", (array * 1).sum()) >= minimum
+        assert local_share(f"from_zarr, {strict=}", (array * 1).sum()) >= 0.9
         sums = weir.dask.map_files(sum_file, files, strict=strict)
-        assert local_share(f"map_files, {strict=}", dask.delayed(sum)(sums)) >= minimum
+        assert local_share(f"map_files, {strict=}", dask.delayed(sum)(sums)) >= 0.9
 
     total = weir.dask.from_zarr(URL).sum()
     workers[0].kill()

@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 
 StorageOptions = Mapping[str, Any] | None
 
+# A host reads all the files that it caches, unless they exceed this multiple of an even share.
+_MAX_IMBALANCE = 1.5
+
 
 def preferred_hosts(
     paths: Sequence[str], *, storage_options: StorageOptions = None
@@ -85,9 +88,11 @@ def map_files(
     files = fs.expand_path(paths) if isinstance(paths, str) else list(paths)
     tasks = []
     placement = preferred_hosts(files, storage_options=storage_options)
+    prefix = _task_prefix(placement)
     for file, hosts in zip(files, placement, strict=True):
         with annotate(workers=hosts, allow_other_workers=not strict):
-            tasks.append(delayed(function)(fs.unstrip_protocol(file)))
+            key = f"{prefix}-{uuid4().hex}"
+            tasks.append(delayed(function)(fs.unstrip_protocol(file), dask_key_name=key))
     return tasks
 
 
@@ -109,7 +114,7 @@ def from_zarr(url: str, *, strict: bool = False, storage_options: StorageOptions
     if any(placement) and dask.config.get("optimization.fuse.active") is None:
         dask.config.set({"optimization.fuse.active": False})
 
-    name = f"weir-read-{uuid4().hex}"
+    name = f"{_task_prefix(placement)}-{uuid4().hex}"
     source = f"open-{name}"
     keys = [(name, *index) for index in indexes]
     tasks: dict[Any, Any] = {source: DataNode(source, array)}
@@ -120,6 +125,33 @@ def from_zarr(url: str, *, strict: bool = False, storage_options: StorageOptions
         tasks, annotations={"workers": hosts.__getitem__, "allow_other_workers": not strict}
     )
     return Array(HighLevelGraph({name: layer}, {name: set()}), name, chunks, dtype=array.dtype)
+
+
+def _task_prefix(placement: list[list[str]]) -> str:
+    """Returns a name for read tasks that exempts them from work stealing if the load is even.
+
+    Dask takes a task without large dependencies to be free to move, so a host that is idle for a
+    moment would steal reads. Strict placement would prevent that, but hangs if a host is lost.
+    """
+    load: defaultdict[str, float] = defaultdict(float)
+    for hosts in placement:
+        for host in hosts:
+            load[host] += 1 / len(hosts)
+    if not load:
+        return "weir-read"
+    client = distributed.get_client()
+    host_count = len({urlsplit(address).hostname for address in client.nthreads()})
+    if max(load.values()) * host_count > _MAX_IMBALANCE * sum(load.values()):
+        return "weir-read"
+
+    # A nested function is pickled by value, so the scheduler does not need this package.
+    def exempt() -> None:
+        from distributed.stealing import fast_tasks
+
+        fast_tasks.add("weir-local-read")
+
+    client.run_on_scheduler(exempt)
+    return "weir-local-read"
 
 
 def _ips_of(host: str) -> set[object]:

@@ -1,7 +1,9 @@
 import errno
 import os
 import pickle
+from contextlib import ExitStack
 
+import fsspec
 import pytest
 
 from weir import WeirError, WeirFileSystem, filesystem
@@ -75,6 +77,40 @@ def test_a_write_appears_at_close_or_not_at_all(fs, top):
         assert fs.cat(path) == b"old"
     assert fs.cat(path) == data + b"end"
     fs.rm(path)
+
+
+@pytest.mark.parametrize("compression", [None, "gzip", "zip"])
+@pytest.mark.parametrize(("mode", "data"), [("t", "new"), ("b", b"new")])
+def test_a_failed_write_through_wrappers_keeps_the_old_file(fs, top, mode, data, compression):
+    url = f"weir://{top}/d/a"
+    for opener in (fs.open, fsspec.open):
+        fs.pipe(url, b"old")
+        with pytest.raises(KeyError), opener(url, f"w{mode}", compression=compression) as file:
+            file.write(data)
+            raise KeyError
+        del file
+        assert fs.cat(url) == b"old"
+        with opener(url, f"w{mode}", compression=compression) as file:
+            file.write(data)
+        with opener(url, f"r{mode}", compression=compression) as file:
+            assert file.read() == data
+
+
+def test_reports_a_failed_upload_of_a_compressed_file(fs, top):
+    with pytest.raises(FileExistsError), fs.open(f"{top}/new", "xb", compression="gzip"):
+        fs.touch(f"{top}/new")
+
+
+def test_an_error_handler_can_write_files(fs, top):
+    file = fs.open(f"{top}/log", "w")
+    try:
+        with ExitStack() as stack:
+            stack.callback(fs.write_text, f"{top}/report", "failed")
+            raise KeyError
+    except KeyError:
+        file.write("handled")
+        file.close()
+    assert (fs.cat(f"{top}/report"), fs.cat(f"{top}/log")) == (b"failed", b"handled")
 
 
 def test_a_transaction_defers_writes(fs, top):

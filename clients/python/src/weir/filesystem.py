@@ -17,6 +17,8 @@ from time import time
 from typing import IO, Any, Literal
 
 from fsspec.callbacks import DEFAULT_CALLBACK, Callback
+from fsspec.compression import compr
+from fsspec.core import get_compression
 from fsspec.spec import AbstractFileSystem
 from fsspec.utils import stringify_path
 
@@ -25,7 +27,7 @@ from weir.discovery import environment_with
 from weir.errors import WeirError
 from weir.reading import PART_BYTES, Reader, ReadFile
 from weir.threads import map_concurrently
-from weir.writing import WriteFile
+from weir.writing import CompressedFile, WriteFile
 
 Info = dict[str, Any]
 WriteType = Literal["MUST_CACHE", "ASYNC_THROUGH", "CACHE_THROUGH", "THROUGH"]
@@ -253,6 +255,21 @@ class WeirFileSystem(AbstractFileSystem):
         except FileExistsError:
             params, body = {"path": self._strip_protocol(path)}, {"mtimeMs": time() * 1000}
             self.client.request("PATCH", "/files/attributes", params=params, json=body)
+
+    def open(
+        self,
+        path: str,
+        mode: str = "rb",
+        block_size: int | None = None,
+        cache_options: dict[str, Any] | None = None,
+        compression: str | None = None,
+        **kwargs: Any,
+    ) -> Any:
+        codec = compression and get_compression(self._strip_protocol(path), compression)
+        if codec is None or mode not in ("wb", "xb", "ab"):
+            return super().open(path, mode, block_size, cache_options, codec, **kwargs)
+        file = super().open(path, mode, block_size, cache_options, **kwargs)
+        return CompressedFile(compr[codec](file, mode="w"), file)
 
     def _open(
         self,

@@ -3,7 +3,11 @@
 It is spooled locally and uploaded when it is closed, so that another gateway can take over.
 """
 
+import dis
+import io
 import os
+import sys
+import traceback
 from collections.abc import Callable
 from tempfile import SpooledTemporaryFile
 from typing import IO, Any
@@ -14,7 +18,7 @@ _MAX_MEMORY_BYTES = 32 * 2**20
 
 
 class WriteFile(AbstractBufferedFile):
-    """Calls `upload` with its content on commit. An exception in its `with` block discards it."""
+    """Calls `upload` with its content on commit. A `with` block that fails discards it."""
 
     def __init__(
         self,
@@ -28,6 +32,7 @@ class WriteFile(AbstractBufferedFile):
         self._upload = upload
         self._spool = SpooledTemporaryFile(_MAX_MEMORY_BYTES)
         self._pid = os.getpid()
+        self._failing_at_open = _failing_blocks()
         super().__init__(fs, path, mode, autocommit=autocommit)
 
     def _upload_chunk(self, final: bool = False) -> bool:
@@ -40,6 +45,11 @@ class WriteFile(AbstractBufferedFile):
         if final and self.autocommit:
             self.commit()
         return True
+
+    def close(self) -> None:
+        if not self.closed and _failing_blocks() - self._failing_at_open:
+            self.discard()
+        super().close()
 
     def commit(self) -> None:
         if not self.forced:
@@ -64,3 +74,45 @@ class WriteFile(AbstractBufferedFile):
         # A forked child must not publish its parent's half-written file.
         if self._pid == os.getpid():
             self.close()
+
+
+class CompressedFile(io.BufferedIOBase):
+    """Closes `file` after its compressor.
+
+    fsspec leaves that to the garbage collector, which would hide a failed upload.
+    """
+
+    def __init__(self, compressor: IO[bytes], file: WriteFile) -> None:
+        self._compressor = compressor
+        self._file = file
+        self._pid = os.getpid()
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any) -> int:
+        return self._compressor.write(data)
+
+    def tell(self) -> int:
+        return self._compressor.tell()
+
+    def close(self) -> None:
+        if not self.closed and self._pid == os.getpid():
+            super().close()
+            with self._file:
+                self._compressor.close()
+
+
+def _failing_blocks() -> set[int]:
+    """Returns the ids of the calling frames in which an exception is leaving a `with` block.
+
+    Wrappers such as `TextIOWrapper` and `fsspec.open` call `close` without passing the exception
+    on. `sys.exception` alone would also match a deliberate `close` in an `except` clause.
+    """
+    if sys.exception() is None:
+        return set()
+    return {
+        id(frame)
+        for frame, _ in traceback.walk_stack(sys._getframe())
+        if dis.opname[frame.f_code.co_code[frame.f_lasti]] == "WITH_EXCEPT_START"
+    }

@@ -1,6 +1,13 @@
 /** Builds code snapshots from uploaded files. A gateway never reads its own disk for a caller. */
 import { codeFileOf } from "../../client/code/snapshot.ts";
-import { type CodeFile, codeLimits, type JobCode } from "../../rpc/protocol/job-code.ts";
+import { bisect } from "../../lib/collections/sorted-ids.ts";
+import { WeirError } from "../../lib/errors.ts";
+import {
+  type CodeFile,
+  codeLimits,
+  codeSizeHint,
+  type JobCode,
+} from "../../rpc/protocol/job-code.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
 import type { CodeUpload, NewLineageJob } from "./schemas/lineage.ts";
 import type { ReproRequest } from "./schemas/repro.ts";
@@ -29,19 +36,40 @@ export function describeCode(code: JobCode | undefined) {
   };
 }
 
-/** Returns a function that applies to a job's snapshot the edits that concern that job. */
+/**
+ * Returns a function that applies to a job's snapshot the edits that concern that job. Its cost
+ * depends on the size of the job, however many edits there are.
+ * @throws WeirError `InvalidArgument` from that function if the job would have too many files
+ */
 export function withEdits({ code, removedCode }: ReproRequest): (job: Job, id: number) => Job {
-  const edits = code.map((upload) => ({ upload, file: fileOf(upload) }));
+  const removed = new Set(removedCode);
+  const uploads = new Map(code.map((upload) => [upload.path, upload]));
+  const sorted = [...uploads.keys()].sort();
+  const added = new Map<number | undefined, Set<string>>();
+  for (const { job, path } of code) added.set(job, (added.get(job) ?? new Set<string>()).add(path));
+  const compressed = new Map<string, CodeFile>();
   return (job, id) => {
     if (job.code === undefined) return job;
-    const files = new Map(job.code.files.map((file) => [file.path, file]));
-    for (const path of removedCode ?? []) files.delete(path);
-    for (const { upload, file } of edits) {
-      const old = files.get(file.path);
-      const isDeclared = job.code.declared.some((root) => file.path.startsWith(`${root}/`));
-      if (old === undefined && !isDeclared && upload.job !== id) continue;
-      const { isExecutable } = upload.mode === undefined ? (old ?? file) : file;
-      files.set(file.path, { ...file, isExecutable });
+    const kept = job.code.files.filter(({ path }) => !removed.has(path));
+    const files = new Map(kept.map((file) => [file.path, file]));
+    const apply = (path: string) => {
+      const upload = uploads.get(path);
+      if (upload === undefined) return;
+      const file = compressed.get(path) ?? fileOf(upload);
+      compressed.set(path, file);
+      const { isExecutable } = upload.mode === undefined ? (files.get(path) ?? file) : file;
+      if (files.set(path, { ...file, isExecutable }).size <= codeLimits.files) return;
+      const reason = `its code would have more than ${codeLimits.files} files; ${codeSizeHint}`;
+      throw new WeirError("InvalidArgument", `Cannot update lineage ${id}: ${reason}`);
+    };
+    for (const { path } of kept) apply(path);
+    for (const path of added.get(id) ?? []) apply(path);
+    // `next` never moves back, so nested and repeated directories cost nothing.
+    let next = 0;
+    for (const prefix of job.code.declared.map((root) => `${root}/`).sort()) {
+      const first = bisect(sorted.length, (index) => sorted[index]! < prefix);
+      next = Math.max(next, first);
+      while (sorted[next]?.startsWith(prefix) === true) apply(sorted[next++]!);
     }
     return { ...job, code: { ...job.code, files: [...files.values()] } };
   };

@@ -29,7 +29,7 @@ export function definitionOf({ name, inputs, outputs, job }: LineageInfo): JobDe
 /** Lists the changes to a job's code and parameters. Omits values, which may be secrets. */
 export function definitionChanges(record: LineageInfo, wanted: JobDefinition): StaleReason[] {
   const before = parametersOf(definitionOf(record));
-  const after = parametersOf({ ...wanted, name: wanted.name ?? record.name });
+  const after = parametersOf(wanted);
   const parameters = Object.keys({ ...before, ...after })
     .filter((key) => !isDeepStrictEqual(before[key], after[key]))
     .map((key): StaleReason => ({ kind: "parameter", message: `changed ${key}` }));
@@ -39,21 +39,26 @@ export function definitionChanges(record: LineageInfo, wanted: JobDefinition): S
   return [...code, ...parameters];
 }
 
-/** Returns everything that defines a job except its code, with defaults filled in. */
-function parametersOf({ name, inputs, outputs, job }: JobDefinition): Record<string, unknown> {
-  const { argv, shell = false, environment, labels = {}, mount, code, ...rest } = job;
-  const { deterministic = true, checkpoint = "eager", ...limits } = rest;
+/** Returns the settings that cannot affect a job's result, with defaults filled in. */
+export function settingsOf({ name, job }: Pick<JobDefinition, "name" | "job">) {
+  const { labels, timeoutMs, attempts, checkpoint = "eager" } = job;
+  return { name, labels: { ...labels }, timeoutMs, attempts, checkpoint };
+}
+
+/** Returns everything else that defines a job except its code, with defaults filled in. */
+function parametersOf({ inputs, outputs, job }: JobDefinition): Record<string, unknown> {
+  const { argv, shell = false, environment, mount, code, deterministic = true, ...rest } = job;
+  const settings = settingsOf({ job });
+  const others = Object.fromEntries(Object.entries(rest).filter(([key]) => !(key in settings)));
   const usesDirectory = mount !== undefined || (code?.files.length ?? 0) > 0;
   return {
-    name,
     command: [shell, ...argv],
     "list of inputs": inputs.map(plainPath),
     "list of outputs": outputs.map((path) => [plainPath(path), path.endsWith("/")]),
     "working directory": usesDirectory ? code?.directory : undefined,
     "mount point": mountOf(mount),
     ...prefixed("variable", environment),
-    ...prefixed("label", labels),
-    ...prefixed("setting", { ...limits, deterministic, checkpoint }),
+    ...prefixed("setting", { ...others, deterministic }),
   };
 }
 

@@ -147,6 +147,7 @@ export class Jobs {
       if (before.includes(undefined) || signal?.aborted === true) return undefined;
       if (job.reasons.length > 0 || job.parents.some((parent) => stale.has(parent))) stale.add(job);
       try {
+        if (job.own && job.record) await this.#context.versions.configure(job.record, job.wanted);
         const step = stale.has(job)
           ? await this.#refresh(job, options)
           : ({ ...summaryOf(job), result: "unchanged" } as const);

@@ -1,4 +1,5 @@
 /** Finds the recorded version of one job, checks whether it is stale, and updates it. */
+import { isDeepStrictEqual } from "node:util";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { LineageId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -7,7 +8,12 @@ import type { Lineages } from "../admin/lineages.ts";
 import { placeholdersOf } from "../admin/trace-placeholders.ts";
 import { fromText, toText } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
-import { definitionChanges, type JobDefinition, type StaleReason } from "./definition.ts";
+import {
+  definitionChanges,
+  type JobDefinition,
+  settingsOf,
+  type StaleReason,
+} from "./definition.ts";
 import { plainPath } from "./producers.ts";
 
 export interface Submitted {
@@ -76,22 +82,36 @@ export class Versions {
     return { reasons: reasons.length > 0 ? reasons : [neverRan], producers: own.producers };
   }
 
-  /** Records `wanted` as the successor of `record`, unless nothing has changed. */
+  /** Records `wanted` as the successor of `record`, unless its result would be the same. */
   async update(record: LineageInfo | undefined, wanted: JobDefinition): Promise<Submitted> {
     if (record === undefined) return this.#record(undefined, wanted);
-    if (await this.#isCurrent(record, wanted))
-      return { id: record.id, action: "unchanged", isReversible: false };
+    if (await this.#isCurrent(record, wanted)) {
+      const action = (await this.configure(record, wanted)) ? "updated" : "unchanged";
+      return { id: record.id, action, isReversible: false };
+    }
     const previous = await this.#published(record);
     if (previous !== undefined && (await this.#isCurrent(previous, wanted))) {
       // The change was reverted before it ran. Other jobs may already depend on its new outputs.
       const removed = await this.#lineages.delete(record.id).catch(undefinedOn("NotEmpty"));
-      if (removed !== undefined) return { id: previous.id, action: "updated", isReversible: false };
+      if (removed !== undefined) {
+        await this.configure(previous, wanted);
+        return { id: previous.id, action: "updated", isReversible: false };
+      }
     }
     const { mount } = wanted.job;
     if (mount?.trace === undefined) return this.#record(record, wanted);
     const placeholders = await placeholdersOf(this.#paths, { ...record, job: wanted.job });
     const job = { ...wanted.job, mount: { ...mount, trace: { ...mount.trace, placeholders } } };
     return this.#record(record, { ...wanted, job });
+  }
+
+  /** Applies the settings that need no new version. Returns whether any of them changed. */
+  async configure(record: LineageInfo, wanted: JobDefinition): Promise<boolean> {
+    const settings = settingsOf({ name: wanted.name ?? record.name, job: wanted.job });
+    if (isDeepStrictEqual(settings, settingsOf(record))) return false;
+    const command = { kind: "configureLineage", lineage: record.id, ...settings } as const;
+    await this.#paths.execute(command, `Cannot update lineage ${record.id}`);
+    return true;
   }
 
   /** Runs version `id`, or the identical version with which a concurrent caller replaced it. */

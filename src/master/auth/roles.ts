@@ -179,6 +179,7 @@ const commandRoles: Record<ClientCommand["kind"], Roles> = {
   setPathPolicy: users,
   clearPathPolicy: users,
   recordLineage: users,
+  configureLineage: users,
   deleteLineage: users,
   invalidateLineage: users,
 

@@ -56,7 +56,12 @@ import {
   resetLineage,
   startAttempt,
 } from "./lineage/attempt-commands.ts";
-import { deleteLineage, invalidateLineage, recordLineage } from "./lineage/commands.ts";
+import {
+  configureLineage,
+  deleteLineage,
+  invalidateLineage,
+  recordLineage,
+} from "./lineage/commands.ts";
 import { inheritOutputRights } from "./lineage/output-rights.ts";
 import { stepOutputs } from "./lineage/output-work.ts";
 import { fillOutputs, stageOutputs } from "./lineage/stage-commands.ts";
@@ -505,6 +510,7 @@ const handlers: Handlers = {
   deleteDataPolicy,
   runDataPolicy,
   recordLineage,
+  configureLineage,
   deleteLineage,
   invalidateLineage,
   resumeSession,

@@ -381,6 +381,15 @@ export const clientCommands = {
     /** The version to update. Its outputs stay in place until the new version first commits. */
     replaces: appended(lineageId),
   },
+  /** Replaces the settings of a job that cannot affect its result. The fields are those of `job`. */
+  configureLineage: {
+    lineage: lineageId,
+    name: optional(text),
+    labels: textMap,
+    timeoutMs: unsigned(),
+    attempts: optional(unsigned()),
+    checkpoint: word("eager", "lazy"),
+  },
   /** Deletes a recorded job. Fails with `NotEmpty` if it is still needed to recompute a file. */
   deleteLineage: { lineage: lineageId },
   /** Marks a job for recomputation from new `inputs`. `outputs` must list all its outputs. */

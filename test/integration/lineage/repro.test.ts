@@ -144,6 +144,22 @@ describe("Incremental runs", function () {
     assert.deepEqual([await read("/loop/out"), await stale()], ["2\n", []]);
   });
 
+  it("apply a new name, label or timeout without running the job", async () => {
+    const job = { name: "before", argv: ["date +%N"], outputs: ["/labelled"] };
+    const { id } = await submit(job);
+    await repro("/labelled");
+    const changed = { ...job, name: "after", labels: { team: "a" }, timeoutMs: 99_000 };
+    assert.equal((await submit(changed)).action, "updated");
+    assert.equal((await submit(changed)).action, "unchanged");
+    assert.deepEqual(await repro("/labelled"), []);
+    const record = await api.client.lineages.get(await api.client.jobs.resolve("after"));
+    assert.deepEqual(
+      [record.id, record.job.labels?.["team"], record.job.timeoutMs],
+      [id, "a", 99_000],
+    );
+    await api.fails("404 NotFound", "GET /lineage/jobs/before");
+  });
+
   it("take code from REST requests, never from the gateway's disk", async () => {
     const code = (content: string) => [{ path: local("sort.sh"), content: btoa(content) }];
     const job = {

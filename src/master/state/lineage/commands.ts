@@ -26,7 +26,7 @@ import {
   requireMutable,
   requireValid,
 } from "../core/context.ts";
-import { lineageKey, supersededKey } from "../core/keys.ts";
+import { jobNameKey, lineageKey, supersededKey } from "../core/keys.ts";
 import type { Inode, Lineage } from "../core/model.ts";
 import { inodeOf, linksOf } from "../core/queries.ts";
 import { releaseCode, retainCode } from "../job-code.ts";
@@ -105,6 +105,22 @@ export function recordLineage(sent: Context, command: CommandOf<"recordLineage">
   setVersions(context, id, { current: previous?.current ?? id, pending: previous && id });
   context.notes.events.push({ kind: "lineageRecorded", lineage: id });
   return { ok: true, id };
+}
+
+/** Changes a job's name and settings in place, keeping its outputs. */
+export function configureLineage(
+  context: Context,
+  command: CommandOf<"configureLineage">,
+): CommandResult {
+  const { lineage: id, name, labels, timeoutMs, attempts, checkpoint } = command;
+  const record = requireLineage(context, id);
+  requireLive(id, record);
+  const job = { ...record.job, labels, timeoutMs, attempts, checkpoint };
+  requireValid(validateJob(job));
+  if (record.name !== undefined) context.state.delete(jobNameKey(record.owner, record.name));
+  putLineage(context, id, { ...record, name, job });
+  setVersions(context, id, versionsOf(context.state, id, record));
+  return { ok: true };
 }
 
 /** Abandons the job's pending update, if any. Returns the fields that a new version inherits. */

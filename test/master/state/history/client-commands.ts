@@ -427,6 +427,10 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       ...{ uid: 1000, gid: 1000 },
     };
   },
+  configureLineage: (present) => ({
+    ...{ kind: "configureLineage", lineage: present.lineage().id, labels: {}, timeoutMs: 2000 },
+    ...{ name: present.once(2) ? "renamed" : undefined, attempts: undefined, checkpoint: "lazy" },
+  }),
   deleteLineage: (present) => ({ kind: "deleteLineage", lineage: present.lineage().id }),
   invalidateLineage: (present) => {
     const { id, of } = present.lineage();

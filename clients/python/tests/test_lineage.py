@@ -1,6 +1,11 @@
 """Jobs and loads on a real cluster."""
 
 import importlib
+import os
+import runpy
+import subprocess
+import sys
+import tempfile
 import uuid
 from pathlib import Path
 
@@ -101,6 +106,87 @@ def test_agrees_with_the_cli_that_code_is_unchanged(lineage, volatile_cluster):
     job = lineage.run(["python", "main.py"], outputs="/d/one", stdout=True, name="one")
     volatile_cluster.cli("lineage", "repro", "/d/one")
     assert lineage.get("one").id == job.id
+    Path("helper.py").write_text("print(2)")
+    volatile_cluster.cli("lineage", "repro", "/d/one")
+    assert lineage.get("one").id != job.id
+
+
+def test_uploads_no_file_that_only_the_server_names(lineage, tmp_path):
+    Path("key").write_text("secret")
+    job = {"argv": ["true"], "outputs": ["/forged"], "workingDirectory": str(tmp_path)}
+    code = [{"path": f"{tmp_path}/key", "content": ""}]
+    for forged in ({"code": code}, {"declaredCode": [str(tmp_path)]}):
+        id = lineage.client.request("POST", "/lineage/jobs", json=job | forged)["id"]
+        for call in (lineage.status, lineage.repro):
+            with pytest.raises(PermissionError, match="not recorded on this machine"):
+                call("/forged")
+        lineage.remove(id)
+
+
+def test_refuses_to_store_credentials(lineage, fs):
+    @lineage.job
+    def use(target, value):
+        pass
+
+    other = weir.WeirFileSystem(token="other")
+    for value in (lineage, other.cat, other.client, other.get_mapper("/"), fs.storage_args):
+        with pytest.raises(WeirError, match="credentials"):
+            use.record(Out("/leak"), value)
+
+
+@pytest.mark.parametrize("kind", ["file", "notebook"])
+def test_reports_an_edited_function(lineage, monkeypatch, kind):
+    def define(body):
+        file = Path("steps.py" if kind == "file" else f"cell{len(body)}.py").absolute()
+        file.write_text(f"def step(target):\n    {body}\n")
+        step = runpy.run_path(str(file))["step"]
+        if kind == "notebook":
+            del step.__globals__["__file__"]
+            monkeypatch.setattr("__main__.step", lineage.job(step), raising=False)
+        return lineage.job(step)
+
+    first, second = f"/{kind}/first", f"/{kind}/second"
+    define("target.write_text('a')").run(Out(first))
+    lineage.run(["cp", "{in}", "{out}"], inputs=first, outputs=second, name=kind)
+    define("target.write_text('a')  # comment")
+    assert lineage.status(second).stale == ()
+    edited = define("target.write_text('bb')")
+    assert [job.reasons[0].kind for job in lineage.status(second).stale] == ["code", "upstream"]
+    with pytest.raises(WeirError, match='"step" was edited'):
+        lineage.repro(second)
+    edited.record(Out(first))
+    assert ran(lineage.repro(second)) == [None, kind]
+
+
+USER_PROGRAM = """
+import multiprocessing, os, installed, sibling, weir
+
+@weir.Lineage().job(attempts=1)
+def report(target):
+    with multiprocessing.Pool(1) as pool:
+        (target / "text").write_text(f"{pool.apply(os.getuid)} {installed.x} {sibling.x}")
+
+report.run(weir.Out("/ann/report/"))
+"""
+
+
+@pytest.mark.skipif(os.getuid() != 0, reason="the sandbox needs root")
+def test_runs_and_recovers_a_function_in_a_users_own_environment(volatile_cluster, fs):
+    volatile_cluster.cli("user", "add", "ann", "--ids", "15001:15001")
+    token = volatile_cluster.cli("token", "create", "ann").strip()
+    fs.client.request("POST", "/files/mkdir", json={"path": "/ann", "mode": "0777"})
+    with tempfile.TemporaryDirectory(dir="/tmp") as home:
+        subprocess.check_call(["/usr/bin/python3", "-m", "venv", "--without-pip", f"{home}/venv"])
+        [packages] = Path(home).glob("venv/lib/*/site-packages")
+        (packages / "installed.py").write_text("x = 1")
+        (packages / "client.pth").write_text("\n".join(sys.path))
+        Path(home, "sibling.py").write_text("x = 2")
+        Path(home, "main.py").write_text(USER_PROGRAM)
+        subprocess.check_call(["chown", "-R", "15001", home])
+        env = {"HOME": home, "WEIR_ENDPOINT": volatile_cluster.endpoint, "WEIR_TOKEN": token}
+        subprocess.check_call([f"{home}/venv/bin/python", "main.py"], cwd=home, env=env)
+        volatile_cluster.wipe_workers()
+        assert fs.cat_file("/ann/report/text") == b"15001 1 2"
 
 
 def test_snapshots_declared_code_without_hidden_files(lineage, fs):

@@ -12,6 +12,7 @@ import {
   validateCode,
 } from "../../rpc/protocol/job-code.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
+import { type Approval, approvalsIn, approve } from "./approvals.ts";
 import { importRoots, namedFiles } from "./discovery.ts";
 import { importedFiles } from "./imports.ts";
 import { withInterpreter } from "./interpreter.ts";
@@ -43,39 +44,42 @@ export async function withLocalCode(job: Job, options: LocalCodeOptions): Promis
   for (const path of declared) {
     if ((await kindAt(path)) === undefined) throw refusal(`"${path}" is not a file or directory`);
   }
-  return snapshot(await withInterpreter(job, cwd, env), {
-    directory: resolve(cwd),
-    declared,
-    files: [],
-  });
+  const base = { directory: resolve(cwd), declared, files: [] };
+  return snapshot(await withInterpreter(job, cwd, env), base, () => true);
 }
 
 /**
  * Returns a recorded job with the code that is on this machine now. A file that is absent here
  * keeps its recorded version, unless it was removed from a declared directory.
- *
- * The job chooses which local files are read, so never pass another user's job.
- * @throws WeirError as `withLocalCode`
+ * @throws WeirError as `withLocalCode`; `NotPermitted` if a file differs that this account has
+ *   never used as code in the job's working directory
  */
 export async function withCurrentCode(job: Job): Promise<Job> {
-  return job.code === undefined || job.code.files.length === 0 ? job : snapshot(job, job.code);
+  if (job.code === undefined || job.code.files.length === 0) return job;
+  const approvals = await approvalsIn(job.code.directory);
+  return snapshot(job, job.code, (each) => approvals.has(each));
 }
 
-async function snapshot(job: Job, base: JobCode): Promise<Job> {
+async function snapshot(job: Job, base: JobCode, allows: (use: Approval) => boolean): Promise<Job> {
   const recorded = new Map(base.files.map((file) => [file.path, file]));
   const files = new Map(recorded);
   const parent = job.directory === undefined ? undefined : job.mount?.point;
   const startsIn = resolve(parent ?? base.directory, job.directory ?? "");
   const named = await namedFiles(job, startsIn);
-  const roots = importRoots(job, startsIn, named);
+  const roots = importRoots(job, startsIn, named).filter((root) => allows(`imports ${root}`));
   const paths = new Set(recorded.size === 0 ? named : []);
   for (const path of recorded.keys()) if ((await kindAt(path)) === "file") paths.add(path);
+  const approved = new Set([...paths, ...base.declared].filter((path) => allows(`code ${path}`)));
   for (const root of base.declared) {
     if ((await kindAt(root)) === undefined) continue;
     for (const path of recorded.keys()) if (path.startsWith(`${root}/`)) files.delete(path);
-    for await (const path of filesBelow(root)) if (paths.add(path).size > codeLimits.files) break;
+    for await (const path of filesBelow(root)) {
+      if (approved.has(root)) approved.add(path);
+      if (paths.add(path).size > codeLimits.files) break;
+    }
   }
-  for (const path of paths) {
+  for (const path of approved) {
+    if (!paths.has(path)) continue;
     const { content, isExecutable } = await readCode(path);
     const file = codeFileOf(path, content, isExecutable);
     files.set(path, file);
@@ -83,10 +87,32 @@ async function snapshot(job: Job, base: JobCode): Promise<Job> {
     if (problem !== undefined) throw refusal(problem);
     // Another client may have chosen the recorded files, so unchanged ones must not add to them.
     if (recorded.get(path)?.hash === file.hash) continue;
-    for (const each of await importedFiles(path, content.toString(), roots)) paths.add(each);
+    for (const each of await importedFiles(path, content.toString(), roots)) {
+      paths.add(each);
+      approved.add(each);
+    }
+  }
+  for (const path of paths) {
+    if (!approved.has(path)) files.set(path, await requireUnchanged(path, recorded.get(path)));
+  }
+  if (approved.size > 0) {
+    await approve(base.directory, [
+      ...[...approved].map((path) => `code ${path}` as const),
+      ...roots.map((root) => `imports ${root}` as const),
+    ]);
   }
   const sorted = [...files.keys()].sort().map((path) => files.get(path)!);
   return { ...job, code: { ...base, files: sorted } };
+}
+
+/** Fails instead of ignoring an edit, which would report a stale job as up to date. */
+async function requireUnchanged(path: string, recorded: CodeFile | undefined): Promise<CodeFile> {
+  if (recorded && recorded.hash === codeFileOf(path, (await readCode(path)).content).hash)
+    return recorded;
+  throw new WeirError(
+    "NotPermitted",
+    `Cannot use "${path}" as code: the job that names it was not recorded on this machine. Hint: record it again here, or pass --recorded-code. If you do not know the job, revoke your tokens`,
+  );
 }
 
 async function readCode(path: string): Promise<{ content: Buffer; isExecutable: boolean }> {

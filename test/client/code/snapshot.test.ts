@@ -3,7 +3,7 @@ import { randomBytes } from "node:crypto";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join, relative } from "node:path";
-import { withCurrentCode, withLocalCode } from "../../../src/client/code/snapshot.ts";
+import { codeFileOf, withCurrentCode, withLocalCode } from "../../../src/client/code/snapshot.ts";
 import { changedCode } from "../../../src/rpc/protocol/job-code.ts";
 import { writeFiles } from "../../support/local-files.ts";
 import { shellJob } from "../../support/shell-job.ts";
@@ -64,6 +64,30 @@ describe("a code snapshot", () => {
       changedCode(job.code, (await withCurrentCode(job)).code).map((path) => relative(cwd, path)),
       ["pkg/b.py", "pkg/new", "unused.py", "util.py"],
     );
+  });
+
+  it("uploads no file that only the server names", async () => {
+    await writeFiles(cwd, { "own.py": "import keys", "private/keys.py": "secret" });
+    const job = await withLocalCode(shellJob("python own.py"), { cwd });
+    const [own, keys] = ["own.py", "private/keys.py"].map((name) =>
+      codeFileOf(join(cwd, name), Buffer.alloc(0)),
+    );
+    for (const forged of [
+      { files: [keys!] },
+      { declared: [join(cwd, "private")] },
+      { declared: [cwd] },
+    ]) {
+      await assert.rejects(withCurrentCode({ ...job, code: { ...job.code!, ...forged } }), {
+        code: "NotPermitted",
+      });
+    }
+    const environment = { PYTHONPATH: join(cwd, "private") };
+    const current = await withCurrentCode({
+      ...job,
+      environment,
+      code: { ...job.code!, files: [own!] },
+    });
+    assert.deepEqual(current.code, job.code);
   });
 
   it("names a file that is missing or too large", async () => {

@@ -265,7 +265,7 @@ class WeirFileSystem(AbstractFileSystem):
         compression: str | None = None,
         **kwargs: Any,
     ) -> Any:
-        codec = compression and get_compression(self._strip_protocol(path), compression)
+        codec = get_compression(self._strip_protocol(path), compression)
         if codec is None or mode not in ("wb", "xb", "ab"):
             return super().open(path, mode, block_size, cache_options, codec, **kwargs)
         file = super().open(path, mode, block_size, cache_options, **kwargs)

@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 from weir.client import Client
 from weir.errors import WeirError
+from weir.lineage.function_edits import SCRIPT_SUFFIX, edited_functions, remember_functions
 from weir.lineage.graph import Graph, Node
 from weir.lineage.options import JobOptions, Paths, job_settings, listed
 from weir.lineage.results import Attempt, Job, JobStatus, Status, Step, job_of, summary_of
@@ -97,16 +98,30 @@ class Lineage:
     def status(self, path: StrPath | None = None, *, job: JobReference | None = None) -> Status:
         """Reports why jobs are stale: all jobs, or those that a path or job depends on.
 
-        Recorded scripts and modules are compared with the files on this machine.
+        Recorded scripts, modules and functions are compared with those on this machine.
         """
-        body = self._with_edits(self._selection(path, job))
+        selection = self._selection(path, job)
+        body = selection | code_edits(self._own_jobs(selection))
         answer = self.client.request("POST", "/lineage/status", json=body, idempotent=True)
+        _add_function_edits(answer["jobs"])
         return Status(tuple(JobStatus(*summary_of(each)) for each in answer["jobs"]))
 
     def repro(self, path: StrPath | None = None, *, job: JobReference | None = None) -> list[Step]:
-        """Runs the jobs that `status` reports, and stops where an output comes out unchanged."""
+        """Runs the jobs that `status` reports, and stops where an output comes out unchanged.
+
+        Fails if a function was edited, because only a new call can supply the values that it uses.
+        """
+        selection = self._selection(path, job)
+        jobs = self._own_jobs(selection)
+        for each in jobs:
+            for name in edited_functions(each):
+                raise WeirError(
+                    "InvalidArgument",
+                    f'Cannot reproduce "{each["path"]}": the function "{name}" was edited. '
+                    "Hint: repeat the job's run() or record() call first",
+                )
         ran: dict[str, Any] = {}
-        for answer in self._poll("/lineage/repro", self._with_edits(self._selection(path, job))):
+        for answer in self._poll("/lineage/repro", selection | code_edits(jobs)):
             ran |= {each["path"]: each for each in answer["steps"] if each["result"] == "ran"}
         steps = [ran.get(each["path"], each) for each in answer["steps"]]
         return [Step(*summary_of(each), each["result"]) for each in steps]
@@ -143,10 +158,10 @@ class Lineage:
             selection if path is None else {**selection, "path": namespace_path(path, self.client)}
         )
 
-    def _with_edits(self, selection: dict[str, object]) -> dict[str, object]:
+    def _own_jobs(self, selection: dict[str, object]) -> list[Any]:
         jobs = self.client.request("GET", "/lineage/status", params=selection)["jobs"]
         # Another user's job must not choose which local files are uploaded.
-        return selection | code_edits(job for job in jobs if job["own"])
+        return [job for job in jobs if job["own"]]
 
     def _poll(self, route: str, body: object = None) -> Iterator[Any]:
         """Repeats a request that waits for jobs until it is finished, and yields each answer."""
@@ -190,8 +205,15 @@ class JobFunction(Definition, Generic[P, R]):
             raise WeirError(
                 "InvalidArgument", f'Cannot record "{name}": it has no output. Hint: {hint}'
             )
+        if (token := self._lineage.client.settings.token) and token in script.text:
+            raise WeirError(
+                "InvalidArgument",
+                f'Cannot record "{name}": a value that it uses contains your credentials. '
+                "Hint: pass files as In and Out arguments",
+            )
         # This file exists only in the snapshot, and its name cannot shadow a module.
-        file = f"{name}.weir-job.py"
+        file = name + SCRIPT_SUFFIX
+        remember_functions(Path.cwd() / file, script)
         snapshot = Snapshot(sys.path)
         snapshot.add_script(Path.cwd() / file, script.text.encode())
         # A fixed hash seed makes the order of sets repeatable.
@@ -203,6 +225,18 @@ class JobFunction(Definition, Generic[P, R]):
     def run(self, /, *args: object, **kwargs: object) -> Job:
         """Like `record`, but also runs the job unless it is up to date, and waits for it."""
         return self._lineage.compute(self.record(*args, **kwargs))
+
+
+def _add_function_edits(jobs: list[Any]) -> None:
+    """Adds the reasons that a gateway cannot know to jobs that are in dependency order."""
+    labels: dict[int, str] = {}
+    for job in jobs:
+        for name in edited_functions(job):
+            job["reasons"].append({"kind": "code", "message": f'changed function "{name}"'})
+        for label in filter(None, map(labels.get, job["parents"])):
+            job["reasons"].append({"kind": "upstream", "message": f"stale upstream job {label}"})
+        if job["reasons"] and not job["stale"]:
+            labels[job["id"]] = f'"{job["name"]}"' if "name" in job else f'for "{job["path"]}"'
 
 
 def _reference(job: JobReference) -> str:

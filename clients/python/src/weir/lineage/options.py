@@ -52,6 +52,7 @@ def job_settings(options: JobOptions, snapshot: Snapshot) -> dict[str, object]:
     declared = sorted({absolute(path) for path in listed(options.get("code", ()))})
     for path in declared:
         snapshot.add_tree(path)
+    snapshot.approve(os.getcwd(), declared)
     settings = {
         "name": options.get("name"),
         "code": snapshot.uploads(),

@@ -19,6 +19,10 @@ from glob import has_magic
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
+from fsspec.spec import AbstractFileSystem
+
+from weir.client import Client
+from weir.discovery import Settings
 from weir.errors import WeirError
 
 _FUTURE = "from __future__ import annotations"
@@ -48,7 +52,7 @@ class Definition:
 
     def __init__(self, function: Callable[..., object]) -> None:
         self.function = function
-        self.source = _source_of(function)
+        self.source = source_of(function)
 
 
 class Script:
@@ -58,12 +62,14 @@ class Script:
         text: The script. Equal code and values give equal text.
         inputs, outputs: The paths of the `In` and `Out` arguments.
         arguments: The script's command line, on which the worker lists the matches of globs.
+        functions: The functions that the script defines, with their source.
     """
 
     def __init__(self, main: Definition, args: Sequence[object], kwargs: Mapping[str, object]):
         self.inputs: list[str] = []
         self.outputs: list[str] = []
         self.arguments: list[str] = []
+        self.functions: dict[FunctionType, str] = {}
         self._main = main
         self._imports: set[str] = set()
         self._statements: list[str] = []
@@ -101,7 +107,7 @@ class Script:
             return self._define(value.function, value.source)
         if callable(value) and inspect.isfunction(inspect.unwrap(value)) and self._is_own(value):
             is_main = value is self._main.function
-            return self._define(value, self._main.source if is_main else _source_of(value))
+            return self._define(value, self._main.source if is_main else source_of(value))
         return f"_pickle.loads({self._pickled(value)!r})"
 
     def _local_path(self, marker: In | Out) -> str:
@@ -121,9 +127,10 @@ class Script:
 
     def _define(self, function: Callable[..., object], source: str) -> str:
         plain: FunctionType = inspect.unwrap(function)
-        node = _parse(source)
+        node = parse_function(source)
         if not self._declare(node.name, function):
             return node.name
+        self.functions[plain] = source
         # Keep only the decorators that wrap this object, which excludes the job's own.
         surplus = len(node.decorator_list) - _wrapper_count(function)
         if surplus < 0:
@@ -176,6 +183,9 @@ class Script:
             def reducer_override(self, part: Any) -> Any:
                 if isinstance(part, In | Out):
                     raise _refusal(f"{part} is inside an object", "use a list, tuple or dict")
+                if _may_hold_credentials(part):
+                    reason = f"its {type(part).__name__} object may contain credentials"
+                    raise _refusal(reason, "pass files as In and Out arguments")
                 if callable(part) and hasattr(part, "__qualname__"):
                     if script._is_own(part):
                         reason = f'"{part.__qualname__}" is defined in the calling program'
@@ -192,13 +202,19 @@ class Script:
         return buffer.getvalue()
 
 
-def _source_of(function: Callable[..., object]) -> str:
+def _may_hold_credentials(value: object) -> bool:
+    if isinstance(value, AbstractFileSystem):
+        return bool(value.storage_args or value.storage_options)
+    return isinstance(value, Client | Settings)
+
+
+def source_of(function: Callable[..., object]) -> str:
     plain = inspect.unwrap(function)
     if not inspect.isfunction(plain) or plain.__name__ == "<lambda>":
         raise _refusal(f"{function!r} is not a named function", 'define it with "def"')
     try:
         source = inspect.getsource(plain)
-        is_found = _parse(source).name == plain.__code__.co_name
+        is_found = parse_function(source).name == plain.__code__.co_name
     except WeirError:
         raise
     except (OSError, SyntaxError):
@@ -209,7 +225,7 @@ def _source_of(function: Callable[..., object]) -> str:
     return source
 
 
-def _parse(source: str) -> ast.FunctionDef:
+def parse_function(source: str) -> ast.FunctionDef:
     # Removing the indentation of a nested function would change its multi-line strings.
     node = ast.parse(f"if True:\n{source}" if source[0].isspace() else source).body[0]
     node = node.body[0] if isinstance(node, ast.If) else node

@@ -9,11 +9,12 @@ import re
 import sys
 from base64 import b64encode
 from collections.abc import Iterable, Iterator, Sequence
-from hashlib import sha256
+from hashlib import file_digest, sha256
 from pathlib import Path
 from typing import Any
 
 from weir.errors import WeirError
+from weir.lineage import local_state
 
 _MAX_FILES = 500
 _MAX_BYTES = 8 * 2**20
@@ -69,13 +70,8 @@ class Snapshot:
 
     def add_tree(self, path: Path) -> None:
         """Adds a file or directory. Skips hidden names, which often hold secrets, and caches."""
-        if not path.is_dir():
-            self.add_script(path)
-        elif not _is_environment(path):
-            for child in sorted(path.iterdir()):
-                is_plain = child.is_file() or (child.is_dir() and not child.is_symlink())
-                if is_plain and not _IGNORED.fullmatch(child.name):
-                    self.add_tree(child)
+        for file in _files_below(path):
+            self.add_script(file)
 
     def add_script(self, path: Path, content: bytes | None = None) -> None:
         """Adds a file and the local modules that it imports. `content` stands in for the file."""
@@ -87,6 +83,11 @@ class Snapshot:
         """Returns the PYTHONPATH, if any, under which a job finds the modules that were added."""
         roots = dict.fromkeys(str(root) for root in self._roots if root in self._used_roots)
         return {"PYTHONPATH": ":".join(roots)} if roots else {}
+
+    def approve(self, directory: str, declared: Iterable[Path] = ()) -> None:
+        """Lets `repro` upload later versions of this code for jobs with this working directory."""
+        if code := [f"code {path}" for path in (*self.files, *declared)]:
+            local_state.store(directory, [*code, *(f"imports {root}" for root in self._roots)])
 
     def uploads(self) -> list[dict[str, Any]]:
         """Returns the files in the form of the REST API."""
@@ -135,14 +136,23 @@ def code_edits(jobs: Iterable[Any]) -> dict[str, object]:
     removed: set[str] = set()
     for job in jobs:
         recorded = {Path(file["path"]): file["sha256"] for file in job["code"]}
-        snapshot = Snapshot([job.get("workingDirectory", "."), *{path.parent for path in recorded}])
+        directory = job.get("workingDirectory", "/")
+        approved = set(local_state.load(directory))
+        roots = [directory, *{path.parent for path in recorded}]
+        snapshot = Snapshot(root for root in roots if f"imports {root}" in approved)
         for path, digest in recorded.items():
-            if os.path.isfile(path) and sha256(path.read_bytes()).hexdigest() != digest:
+            if os.path.isfile(path) and _digest_of(path) != digest:
+                if f"code {path}" not in approved:
+                    raise _not_approved(path, job)
                 snapshot.add_script(path)
         for root in filter(os.path.isdir, map(Path, job["declaredCode"])):
-            snapshot.add_tree(root)
+            if f"code {root}" in approved:
+                snapshot.add_tree(root)
+            elif any(path not in recorded for path in _files_below(root)):
+                raise _not_approved(root, job)
             below = [path for path in recorded if path.is_relative_to(root)]
             removed.update(str(path) for path in below if not path.exists())
+        snapshot.approve(directory)
         for upload in snapshot.uploads():
             path = Path(upload["path"])
             if path not in recorded:
@@ -150,6 +160,29 @@ def code_edits(jobs: Iterable[Any]) -> dict[str, object]:
             elif sha256(snapshot.files[path]).hexdigest() != recorded[path]:
                 uploads[path] = upload
     return {"code": list(uploads.values()), "removedCode": sorted(removed)}
+
+
+def _not_approved(path: Path, job: Any) -> WeirError:
+    return WeirError(
+        "NotPermitted",
+        f'Cannot use "{path}" as code: job {job["id"]} was not recorded on this machine. '
+        "Hint: record it again here. If you do not know the job, remove it and revoke your tokens",
+    )
+
+
+def _digest_of(path: Path) -> str:
+    with path.open("rb") as file:
+        return file_digest(file, "sha256").hexdigest()
+
+
+def _files_below(path: Path) -> Iterator[Path]:
+    if not path.is_dir():
+        yield path
+    elif not _is_environment(path):
+        for child in sorted(path.iterdir()):
+            is_plain = child.is_file() or (child.is_dir() and not child.is_symlink())
+            if is_plain and not _IGNORED.fullmatch(child.name):
+                yield from _files_below(child)
 
 
 def _imports(source: bytes) -> Iterator[tuple[int, str]]:

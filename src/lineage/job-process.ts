@@ -62,6 +62,7 @@ export async function runProcess(
 ): Promise<ProcessEnd> {
   const { stdout, user } = options;
   let out: Pipe | undefined, err: Pipe | undefined;
+  let ended: Promise<ProcessEnd>;
   try {
     if (stdout === undefined) out = await openPipe();
     err = await openPipe();
@@ -73,11 +74,11 @@ export async function runProcess(
       stdio: ["ignore", stdout ?? out?.writeFd ?? "pipe", err?.writeFd ?? "pipe", ...masks],
       detached: true,
     });
-    // Not awaited, so that the write ends are closed now.
-    return supervise(child, [out?.reader ?? child.stdout, err?.reader ?? child.stderr], options);
+    ended = supervise(child, [out?.reader ?? child.stdout, err?.reader ?? child.stderr], options);
   } finally {
     for (const pipe of [out, err]) if (pipe) closeSync(pipe.writeFd);
   }
+  return ended;
 }
 
 function supervise(

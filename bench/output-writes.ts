@@ -1,12 +1,13 @@
 /**
  * Measures the gain from not persisting job outputs: writing to a worker's memory versus `THROUGH`
  * to a local S3 server. `write` uses the SDK. `write-job` runs a whole recorded job, which also
- * hashes its output, so it cannot exceed the rate that `sha256` reports.
+ * hashes its output, so it cannot exceed the rate that `blake3` reports.
  */
-import { createHash, randomBytes } from "node:crypto";
+import { randomBytes } from "node:crypto";
 import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { CreateBucketCommand } from "@aws-sdk/client-s3";
+import { createOutputHash } from "../src/lib/codec/output-hash.ts";
 import type { WeirClient } from "../src/client/client.ts";
 import type { LocalCluster } from "../test/support/local-cluster.ts";
 import { s3Server } from "../test/support/servers/s3-server.ts";
@@ -37,7 +38,7 @@ export async function measureWrites(client: WeirClient, cluster: LocalCluster): 
   const through = await rateOf("through", (path) =>
     client.writeFile(path, bytes, { writeType: "THROUGH" }),
   );
-  const hashing = await rateOf("hash", async () => createHash("sha256").update(bytes).digest());
+  const hashing = await rateOf("hash", async () => createOutputHash().update(bytes).digest("hex"));
 
   const row = (name: string, value: number, how: string) => {
     const setup = `${how}; ${fileBytes / 2 ** 20} MiB, one holder, tier on tmpfs, median of ${rounds}`;
@@ -48,8 +49,8 @@ export async function measureWrites(client: WeirClient, cluster: LocalCluster): 
   };
   return [
     row("write", inMemory, "MUST_CACHE with our SDK, until it is closed"),
-    row("write-job", byJob, "cat as a job, from its record to its commit, with sha256"),
-    figure("lineage", "sha256", hashing, "MB/s", "one core; the upper bound of write-job"),
+    row("write-job", byJob, "cat as a job, from its record to its commit, with blake3"),
+    figure("lineage", "blake3", hashing, "MB/s", "one core; the upper bound of write-job"),
   ];
 }
 

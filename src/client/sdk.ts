@@ -530,7 +530,7 @@ export class Weir {
   }
 
   /**
-   * Yields the files that a job produced, with their sizes in bytes and hex SHA-256 hashes.
+   * Yields the files that a job produced, with their sizes in bytes and hex BLAKE3 hashes.
    * @param options.diverged List the files of a differing rerun instead. Default: false.
    */
   async *lineageFiles(

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
-import { createHash, randomBytes } from "node:crypto";
+import { randomBytes } from "node:crypto";
 import { mkdir, readdir, readFile, stat, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { createOutputHash } from "../../src/lib/codec/output-hash.ts";
 import { createBlockClient } from "../../src/blocks/client.ts";
 import { type BlockConnection, connectBlocks } from "../../src/blocks/connection.ts";
 import type { BlockClient, BlockFileId } from "../../src/blocks/types.ts";
@@ -457,7 +458,7 @@ describe("worker", () => {
     const expected = Buffer.concat([bytes, Buffer.from("b\na\nc\n")]);
     const [first, second] = result.outputs!;
     assert.deepEqual([first!.size, second!.size], [expected.length, 6]);
-    assert.equal(first!.hash, createHash("sha256").update(expected).digest("hex"));
+    assert.equal(first!.hash, createOutputHash().update(expected).digest("hex"));
     const writeId = 4096 as WriteId;
     const extents: Extent[] = [
       { fileOffset: 0, length: MiB, writeId, blockIndex: 0, offset: 0 },

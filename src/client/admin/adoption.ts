@@ -5,8 +5,9 @@
  *
  * Invariant: each file keeps its name and content throughout. Trial outputs have hidden names.
  */
-import { createHash, randomUUID } from "node:crypto";
+import { randomUUID } from "node:crypto";
 import { dirname, join } from "node:path";
+import { createOutputHash } from "../../lib/codec/output-hash.ts";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
 import type { LineageId } from "../../lib/ids.ts";
 import type { FileStatus, LineageInfo } from "../../rpc/protocol/namespace.ts";
@@ -145,7 +146,7 @@ function refusal(code: ErrorCode, path: string, reason: string): WeirError {
 }
 
 async function hashOf(chunks: AsyncIterable<Uint8Array>): Promise<string> {
-  const hash = createHash("sha256");
+  const hash = createOutputHash();
   for await (const chunk of chunks) hash.update(chunk);
   return hash.digest("hex");
 }

@@ -83,7 +83,7 @@ export class Lineages {
   }
 
   /**
-   * Yields the files that a job produced, with their original paths, sizes and SHA-256 hashes.
+   * Yields the files that a job produced, with their original paths, sizes and BLAKE3 hashes.
    * With `diverged`, yields those of a differing rerun instead; they can be opened by inode.
    */
   async *manifest(

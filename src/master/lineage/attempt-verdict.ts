@@ -87,7 +87,7 @@ export function evaluateAttempt(
     // A differing output that the worker has staged is kept aside by the commit.
     if (differs && stagedOutputOf(record, index) === undefined) {
       return refuse(
-        `The job created ${shownPath(expected.path)} with different content than the original run (sha256 ${actual.hash}, expected ${expected.hash})`,
+        `The job created ${shownPath(expected.path)} with different content than the original run (blake3 ${actual.hash}, expected ${expected.hash})`,
       );
     }
   }

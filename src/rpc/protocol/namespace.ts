@@ -677,7 +677,7 @@ export type LineageInput = Infer<typeof lineageInput>;
 export const lineageOutput = struct({
   path: name,
   inode: inodeId,
-  /** Size in bytes and hex SHA-256 from the first committed attempt. Reruns must match. */
+  /** Size in bytes and hex BLAKE3 from the first committed attempt. Reruns must match. */
   size: optional(unsigned()),
   hash: optional(text),
   /**

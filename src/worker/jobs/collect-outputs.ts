@@ -5,7 +5,7 @@
  * Invariant: a rerun reports content for a recorded inode only if the whole declared output equals
  * the recorded one. An output that differs gets new inodes, which the leader keeps aside.
  */
-import { createHash } from "node:crypto";
+import { createOutputHash } from "../../lib/codec/output-hash.ts";
 import type { JobAttempt } from "../../lineage/runner.ts";
 import type { OutputEntry, StoredFile } from "../../rpc/protocol/job-files.ts";
 import { maxOutputBatch } from "../../rpc/protocol/job-outputs.ts";
@@ -92,11 +92,11 @@ async function collectDirectory(
 
 /** Returns a directory's total size, and a hash of all its paths and contents. */
 function manifestDigest({ entries, digests }: Content): Digest {
-  const hash = createHash("sha256");
+  const hash = createOutputHash();
   let size = 0;
   for (const { path } of entries) {
     const file = digests.get(path);
-    hash.update(`${path}\0${file?.hash ?? ""}\0`, "latin1");
+    hash.update(Buffer.from(`${path}\0${file?.hash ?? ""}\0`, "latin1"));
     size += file?.size ?? 0;
   }
   return { size, hash: hash.digest("hex") };

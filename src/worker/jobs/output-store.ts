@@ -1,6 +1,6 @@
 /** Hashes the output files of one attempt and stores them as dirty block files. */
-import { createHash, type Hash } from "node:crypto";
 import { setImmediate } from "node:timers/promises";
+import { createOutputHash, type OutputHash } from "../../lib/codec/output-hash.ts";
 import type { BlockFileId } from "../../blocks/types.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
@@ -25,7 +25,7 @@ export interface OutputStorage {
   readonly stageOutput: StageOutput;
 }
 
-/** A size in bytes and a hex SHA-256. */
+/** A size in bytes and a hex BLAKE3 hash. */
 export type Digest = Pick<StoredFile, "size" | "hash">;
 
 export class OutputStore {
@@ -48,7 +48,7 @@ export class OutputStore {
 
   /** Hashes and closes a file. */
   async digest(output: OpenOutput): Promise<Digest> {
-    const hash = createHash("sha256");
+    const hash = createOutputHash();
     try {
       for await (const chunk of chunksOf(output, this.#signal)) hash.update(chunk);
       return { size: output.size, hash: hash.digest("hex") };
@@ -77,7 +77,7 @@ export class OutputStore {
     const { size } = output;
     if (this.#cachedBytes + size > this.#limitBytes) return undefined;
     this.#cachedBytes += size;
-    const hash = createHash("sha256");
+    const hash = createOutputHash();
     const chunks = chunksOf(output, this.#signal);
     try {
       if (size > chunkBytes) await this.#stream(id, chunks, hash);
@@ -94,7 +94,7 @@ export class OutputStore {
   }
 
   async #upload(id: BlockFileId, output: OpenOutput): Promise<{ hash: string; staged: string }> {
-    const [hash, signal] = [createHash("sha256"), this.#signal];
+    const [hash, signal] = [createOutputHash(), this.#signal];
     const source = hashed(chunksOf(output, signal), hash);
     const staged = await this.#storage.stageOutput(id, source, { size: output.size, signal });
     return { hash: hash.digest("hex"), staged };
@@ -112,7 +112,11 @@ export class OutputStore {
     if (found !== undefined) blockStore.drop(found);
   }
 
-  async #stream(id: BlockFileId, chunks: AsyncIterable<Uint8Array>, hash: Hash): Promise<void> {
+  async #stream(
+    id: BlockFileId,
+    chunks: AsyncIterable<Uint8Array>,
+    hash: OutputHash,
+  ): Promise<void> {
     const sink = await this.#storage.writers.open(id, { resumeAt: 0 });
     try {
       for await (const chunk of chunks) {
@@ -127,7 +131,10 @@ export class OutputStore {
 }
 
 /** Adds each chunk to `hash` and yields a copy, because the source reuses its buffers. */
-async function* hashed(chunks: AsyncIterable<Uint8Array>, hash: Hash): AsyncGenerator<Uint8Array> {
+async function* hashed(
+  chunks: AsyncIterable<Uint8Array>,
+  hash: OutputHash,
+): AsyncGenerator<Uint8Array> {
   for await (const chunk of chunks) {
     hash.update(chunk);
     yield Buffer.from(chunk);

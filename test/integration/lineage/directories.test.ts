@@ -1,10 +1,10 @@
 /** Directory outputs, job versions and differing reruns, on a cluster of real processes. */
 import assert from "node:assert/strict";
-import { createHash } from "node:crypto";
 import { mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
+import { createOutputHash } from "../../../src/lib/codec/output-hash.ts";
 import type { LineageDefinition } from "../../../src/client/admin/lineages.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import type { LineageId } from "../../../src/lib/ids.ts";
@@ -173,7 +173,7 @@ describe("Jobs with directory outputs", function () {
     assert.equal(await read("/count"), "1100\n");
     const files = await all(client.lineages.manifest(id));
     const { path, size, hash } = files.at(-1)!;
-    const expected = createHash("sha256").update("1100\n").digest("hex");
+    const expected = createOutputHash().update("1100\n").digest("hex");
     assert.deepEqual([files.length, path, size, hash], [1100, "/many/x1099", 5, expected]);
   });
 

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
-import { createHash, randomBytes } from "node:crypto";
+import { randomBytes } from "node:crypto";
 import { appendFile, mkdir, rename, truncate, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { createOutputHash } from "../../../src/lib/codec/output-hash.ts";
 import type { InodeId, WriteId } from "../../../src/lib/ids.ts";
 import type { OutputPage, StoredFile } from "../../../src/rpc/protocol/job-files.ts";
 import { maxOutputBatch } from "../../../src/rpc/protocol/job-outputs.ts";
@@ -13,9 +14,9 @@ import { blockFileOf, collect, never, openStore, temporaryDirectory, twoTiers } 
 
 const MiB = 1024 * 1024;
 const [inode, epoch] = [7 as InodeId, 100 as WriteId];
-const sha256 = (bytes: Uint8Array | string) => createHash("sha256").update(bytes).digest("hex");
+const blake3 = (bytes: Uint8Array | string) => createOutputHash().update(bytes).digest("hex");
 /** Returns the hash of an uploaded file as its fingerprint. */
-const stageOutput: StageOutput = async (_id, source) => sha256(await collect(source));
+const stageOutput: StageOutput = async (_id, source) => blake3(await collect(source));
 
 describe("collecting a job's outputs", () => {
   let root: Awaited<ReturnType<typeof temporaryDirectory>>;
@@ -113,8 +114,8 @@ describe("collecting a job's outputs", () => {
 
   it("keeps a differing file only under its new inode", async () => {
     await writeFile(path, "new");
-    const { hash, extents } = await run({ hash: sha256("old") });
-    assert.deepEqual([hash, extents], [sha256("new"), []]);
+    const { hash, extents } = await run({ hash: blake3("old") });
+    assert.deepEqual([hash, extents], [blake3("new"), []]);
     assert.equal(await storage.blockStore.lookUp(blockFileOf(inode)), undefined);
     assert.equal((await storage.blockStore.lookUp(blockFileOf(1000)))?.kept, true);
   });
@@ -125,11 +126,11 @@ describe("collecting a job's outputs", () => {
     const { files } = await run({ kind: "directory" });
     assert.deepEqual(
       files.map(({ hash }) => hash),
-      [sha256(bytes), sha256(bytes)],
+      [blake3(bytes), blake3(bytes)],
     );
     assert.deepEqual(
       files.flatMap(({ staged }) => staged ?? []),
-      [sha256(bytes)],
+      [blake3(bytes)],
     );
   });
 });

@@ -214,7 +214,7 @@ export function lineageSheet(lineage: LineageInfo): string {
     ...lineage.outputs.map((output) => {
       const { size, hash, files } = output;
       const count = files === undefined ? "" : `${countOf(files, "file")}, `;
-      const content = hash === undefined ? "" : ` (${count}${String(size)} bytes, sha256 ${hash})`;
+      const content = hash === undefined ? "" : ` (${count}${String(size)} bytes, blake3 ${hash})`;
       return ["output", showPath(declaredPath(output)) + content] as const;
     }),
   ]);

@@ -40,7 +40,7 @@ export function registerOutputs(command: AddCommand, context: CliContext): void 
         }
         printResult(output, files, () =>
           table(
-            ["PATH", "BYTES", "SHA-256"],
+            ["PATH", "BYTES", "BLAKE3"],
             files.map(({ path, size, hash }) => [path, size ?? "-", hash ?? "-"]),
           ),
         );

@@ -147,7 +147,7 @@ export function lineageRoutes(api: Api): void {
 }
 
 function fileOf({ path, size, hash }: Pick<LineageOutput, "path" | "size" | "hash">) {
-  return { path: toApiPath(path), size, sha256: hash };
+  return { path: toApiPath(path), size, blake3: hash };
 }
 
 function jobOf(lineage: LineageInfo): schemas.LineageJob {

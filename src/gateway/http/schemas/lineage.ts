@@ -23,7 +23,7 @@ export const recordedCode = {
 const outputFile = z.object({
   path: shownPath,
   size: count.optional(),
-  sha256: z.string().optional(),
+  blake3: z.string().optional(),
 });
 const offset = z
   .string()

@@ -463,7 +463,6 @@ function checkOwners(state: InspectableState, inodes: readonly model.Inode[]): v
     "clearing/",
     "compact/",
     "sparse/",
-    "staging/",
     "blockFile/",
     "recall/",
     "reading/",

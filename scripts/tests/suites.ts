@@ -99,6 +99,7 @@ function suiteOf(file: string): string {
   const text = readFileSync(file, "utf8");
   if (smokeFiles.includes(file)) return "smoke";
   if (file.endsWith(".sim.test.ts")) return "simulation";
+  if (file.startsWith("test/ecosystem/")) return file.split("/")[2]!;
   if (file.startsWith("test/python/")) return "python";
   if (file.startsWith("test/scripts/")) return "tooling";
   if (file.startsWith("test/scenarios/")) return "scenarios";

@@ -13,6 +13,8 @@ export interface GatewayRequest extends Omit<RequestInit, "headers"> {
 export interface TestGateway {
   /** The base URL, without a trailing slash. */
   readonly url: string;
+  /** The endpoint of the S3 API. */
+  readonly s3Url: string;
   /** Empty on an insecure cluster. */
   readonly adminToken: string;
   readonly process: ControlledProcess;
@@ -53,7 +55,8 @@ export async function startGateway(
         ...request.headers,
       },
     });
-  return { url, adminToken, process, fetch: send, stop: () => process.kill() };
+  const s3Url = String(ready["s3Url"]);
+  return { url, s3Url, adminToken, process, fetch: send, stop: () => process.kill() };
 }
 
 async function newAdminToken(cluster: LocalCluster): Promise<string> {

@@ -1,0 +1,127 @@
+/** Reads and writes the XML documents of the S3 API. */
+import { isUtf8 } from "node:buffer";
+import { XMLParser } from "fast-xml-parser";
+import type { ZodType } from "zod";
+import { S3Error } from "./errors.ts";
+import type { S3Request } from "./request.ts";
+
+/** An array repeats its element, and `undefined` omits it. Dates are written in ISO 8601. */
+export type XmlValue =
+  | string
+  | number
+  | boolean
+  | Date
+  | undefined
+  | readonly XmlValue[]
+  | XmlDocument;
+
+/** Elements by name, in order. A whole document has one: `{ Tagging: { TagSet: … } }`. */
+export interface XmlDocument {
+  readonly [name: string]: XmlValue;
+}
+
+export const xmlDeclaration = '<?xml version="1.0" encoding="UTF-8"?>\n';
+const namespace = ' xmlns="http://s3.amazonaws.com/doc/2006-03-01/"';
+/** Room for 10,000 parts with checksums, or for 1,000 keys of the greatest length. */
+const maxDocumentBytes = 4 * 1024 * 1024;
+const entities = new Map([
+  ["&amp;", "&"],
+  ["&lt;", "<"],
+  ["&gt;", ">"],
+  ["&quot;", '"'],
+  ["&apos;", "'"],
+]);
+const entityOf = new Map([...entities].map(([entity, character]) => [character, entity]));
+const special = /[&<>"]|[^ -\ufffd]/g;
+
+/** Serializes a document, without the XML declaration. */
+export function formatXml(document: XmlDocument): string {
+  const [name, value] = Object.entries(document)[0]!;
+  // Some clients do not recognize an error that has a namespace.
+  return `<${name}${name === "Error" ? "" : namespace}>${content(value ?? "")}</${name}>`;
+}
+
+function element(name: string, value: XmlValue): string {
+  if (value === undefined) return "";
+  if (Array.isArray(value)) return value.map((each: XmlValue) => element(name, each)).join("");
+  return `<${name}>${content(value)}</${name}>`;
+}
+
+function content(value: XmlValue): string {
+  if (typeof value === "string") return value.replace(special, escapeCharacter);
+  if (typeof value !== "object") return String(value);
+  if (value instanceof Date) return value.toISOString();
+  const children = value as XmlDocument;
+  let text = "";
+  for (const name in children) text += element(name, children[name]);
+  return text;
+}
+
+function escapeCharacter(character: string): string {
+  return entityOf.get(character) ?? `&#${character.charCodeAt(0)};`;
+}
+
+/**
+ * Reads and validates the request's body. `schema` sees `{ Root: { Child: "text" } }`, or `{}` for
+ * an empty body. All text is a string and is not trimmed, so an empty element is "" or white space.
+ * @param arrays Names of elements that become arrays even if they occur once.
+ * @throws S3Error `MalformedXML`; `MaxMessageLengthExceeded`; any error of the body
+ */
+export async function readXml<T>(
+  request: Pick<S3Request, "body">,
+  schema: ZodType<T>,
+  arrays: readonly string[] = [],
+): Promise<T> {
+  const chunks: Buffer[] = [];
+  let size = 0;
+  for await (const chunk of request.body()) {
+    chunks.push(chunk);
+    size += chunk.length;
+    if (size > maxDocumentBytes) {
+      const message = `Cannot read the XML body: expected at most ${maxDocumentBytes} bytes`;
+      throw new S3Error("MaxMessageLengthExceeded", message);
+    }
+  }
+  const result = schema.safeParse(size === 0 ? {} : parseXml(Buffer.concat(chunks), arrays));
+  if (result.success) return result.data;
+  const { path, message } = result.error.issues[0]!;
+  throw malformed(`${path.join(".")}: ${message}`);
+}
+
+/** Parses a document as `readXml` describes. @throws S3Error `MalformedXML` */
+export function parseXml(bytes: Buffer, arrays: readonly string[] = []): unknown {
+  if (!isUtf8(bytes)) throw malformed("expected UTF-8");
+  // Turn CDATA into ordinary text first, because the parser would decode references inside it.
+  const text = bytes
+    .toString()
+    .replace(/<!\[CDATA\[([^]*?)(?:\]\]>|$)/g, (_section, data: string) => content(data));
+  if (/<!(?!--)/.test(text)) throw malformed("a DOCTYPE is not allowed");
+  const parser = new XMLParser({
+    processEntities: false,
+    parseTagValue: false,
+    trimValues: false,
+    removeNSPrefix: true,
+    ignoreDeclaration: true,
+    ignorePiTags: true,
+    isArray: (name) => arrays.includes(name),
+    tagValueProcessor: (_name, value) => value.replace(/&[^&;]*;/g, decodeReference),
+  });
+  try {
+    return parser.parse(text, true);
+  } catch (error) {
+    throw malformed((error as Error).message.slice(0, 200));
+  }
+}
+
+/** Decodes a character reference or one of the five predefined entities (XML 1.0, section 4). */
+function decodeReference(reference: string): string {
+  const known = entities.get(reference);
+  if (known !== undefined) return known;
+  const code = Number(`0${/^&#(\d+|x[\da-fA-F]+);$/.exec(reference)?.[1] ?? ""}`);
+  if (code === 0 || (code >= 0xd800 && code < 0xe000)) throw new Error(`"${reference}" is invalid`);
+  return String.fromCodePoint(code);
+}
+
+function malformed(reason: string): S3Error {
+  return new S3Error("MalformedXML", `Cannot read the XML body: ${reason}`);
+}

@@ -33,6 +33,27 @@ export type Principal =
 
 export type TokenPrincipal = Extract<Principal, { kind: "token" }>;
 
+/** Returns the name of the user that a token or S3 access key with this id belongs to. */
+export function userNameOf(tokenId: string): string {
+  return tokenId.slice(0, tokenId.lastIndexOf("-"));
+}
+
+/**
+ * Returns whether `id` has the form of an S3 access key id. The id of an ordinary token cannot have
+ * this form, because only hex digits follow its last hyphen.
+ */
+export function isAccessKeyId(id: string): boolean {
+  return /^[\w.-]{1,64}-S3[0-9a-f]{16}$/.test(id);
+}
+
+/**
+ * Returns whether the principal is a gateway that acts for the holder of an S3 access key. Any
+ * gateway can obtain a key's token, so that token must never allow more than the role `gateway`.
+ */
+export function isAccessKey(principal: Principal): boolean {
+  return principal.kind === "token" && isAccessKeyId(principal.tokenId);
+}
+
 /**
  * Returns whether two principals are the same token-authenticated user. Only then may one token
  * replace the other on renewal.
@@ -53,8 +74,12 @@ export function refusedToken(reason: string): WeirError {
 
 export const insecurePrincipal = { kind: "insecure", role: "admin", name: "anonymous" } as const;
 
-/** Returns whether the principal has one of the roles. Always true if security is disabled. */
+/**
+ * Returns whether the principal has one of the roles. An S3 access key has the role `gateway`.
+ * Always true if security is disabled.
+ */
 export function hasRole(principal: Principal, ...roles: Principal["role"][]): boolean {
+  if (isAccessKey(principal)) return roles.includes("gateway");
   return principal.kind === "insecure" || roles.includes(principal.role);
 }
 

@@ -5,6 +5,7 @@ import type { User, UserInfo } from "../../rpc/protocol/users.ts";
 import type { Paths } from "../paths.ts";
 
 export const defaultTokenTtlMs = 30 * 86_400_000;
+export const defaultS3KeyTtlMs = 3650 * 86_400_000;
 
 export class Users {
   readonly #paths: Paths;
@@ -48,6 +49,18 @@ export class Users {
     { ttlMs = defaultTokenTtlMs }: { ttlMs?: number | undefined } = {},
   ): Promise<{ id: string; token: string; expiresAtMs: number }> {
     return this.#paths.read(masterApi.createToken, { name, ttlMs });
+  }
+
+  /**
+   * Creates an access key for the S3 API. This is the only time that the secret is returned. The
+   * key counts as one of the user's tokens: `list` shows its id, and `revokeToken` revokes it.
+   * @throws WeirError `NotFound`; `QuotaExceeded` if the user has 256 valid tokens
+   */
+  createS3Key(
+    name: string,
+    { ttlMs = defaultS3KeyTtlMs }: { ttlMs?: number | undefined } = {},
+  ): Promise<{ accessKeyId: string; secretAccessKey: string; expiresAtMs: number }> {
+    return this.#paths.read(masterApi.createS3Key, { name, ttlMs });
   }
 
   /** Revokes a token, which also ends its connections. @throws WeirError `NotFound` */

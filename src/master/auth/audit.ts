@@ -15,7 +15,7 @@ import { type AuditCategory, type AuditLog, isDenial } from "../../security/audi
 import type { PointReader } from "../metastore/types.ts";
 import { pathOf } from "../state/core/queries.ts";
 import { type Roles, rolesOfCommand, rolesOfMethod } from "./roles.ts";
-import { ordinaryUserOf } from "../../security/principal.ts";
+import { hasRole, ordinaryUserOf } from "../../security/principal.ts";
 
 type Fields = Readonly<Record<string, unknown>>;
 
@@ -50,11 +50,12 @@ export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome)
   // Do not record a redirect: the client repeats the call on the leader, which records it.
   if (error?.code === "NotLeader" && error.outcome !== "unknown") return;
   const request = (call.request ?? {}) as { caller?: Caller; commands?: ClientCommand[] };
+  const isAdmin = principal !== undefined && hasRole(principal, "admin");
   const record = (operation: string, fields: Fields, roles: Roles, result: string) => {
     let category: AuditCategory;
     // Only calls by admins go to admin.log, so that other users cannot flood that log until
     // rotation deletes its older records.
-    if (principal?.role === "admin" && isAdministration(operation, roles)) category = "admin";
+    if (isAdmin && isAdministration(operation, roles)) category = "admin";
     else if (isDenial(result)) category = "denied";
     else if (log.hasFileOperations && fileFields.some((key) => key in fields)) category = "files";
     else return;
@@ -94,6 +95,7 @@ function isAdministration(operation: string, roles: Roles): boolean {
 function tokenIdOf(operation: string, fields: Fields, response: unknown, result: string): unknown {
   if (result !== "ok") return undefined;
   if (operation === "createToken") return (response as Fields)["id"];
+  if (operation === "createS3Key") return (response as Fields)["accessKeyId"];
   return operation === "revokeToken" ? fields["id"] : undefined;
 }
 

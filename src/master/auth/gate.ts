@@ -7,11 +7,12 @@
  *    admin, a worker, or root on a trusted mount. That does not imply the right to administer the
  *    cluster.
  * 2. A request with a non-admin token always runs as the token's user, whichever caller it claims.
+ * 3. An S3 access key allows only the calls that both its user and a gateway may make.
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
-import { ordinaryUserOf, type Principal } from "../../security/principal.ts";
+import { isAccessKey, ordinaryUserOf, type Principal } from "../../security/principal.ts";
 import type { Identities } from "./identities.ts";
 import { type Roles, rolesOfCommand, rolesOfMethod } from "./roles.ts";
 
@@ -34,9 +35,18 @@ export function authorize<Q>(
   if (principal.kind === "insecure") return request;
   const { caller, commands = [] } = request as GatedFields;
   const role = principal.role === "admin" && caller !== undefined ? "user" : principal.role;
+  requireAllowed(role, method, commands);
+  if (isAccessKey(principal)) requireAllowed("gateway", method, commands);
+  return request;
+}
+
+function requireAllowed(
+  role: Principal["role"],
+  method: string,
+  commands: readonly ClientCommand[],
+): void {
   requireRole(role, rolesOfMethod(method), method);
   for (const command of commands) requireRole(role, rolesOfCommand(command), command.kind);
-  return request;
 }
 
 function withCaller<Q>(identities: Identities, principal: Principal, request: Q): Q {

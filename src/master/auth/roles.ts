@@ -104,6 +104,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   fsck: admins,
   users: admins,
   createToken: admins,
+  createS3Key: admins,
 
   processes: readers,
   pollRelay: ["admin", "mount", "gateway"],
@@ -138,6 +139,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
 
   verifyToken: ["worker", "gateway"],
   tokenKey: ["gateway"],
+  findS3Key: ["gateway"],
 };
 
 const commandRoles: Record<ClientCommand["kind"], Roles> = {

@@ -4,7 +4,7 @@
  */
 import type { SessionId } from "../../lib/ids.ts";
 import type { CallContext } from "../../rpc/transport/server.ts";
-import type { Principal } from "../../security/principal.ts";
+import { isAccessKey, type Principal } from "../../security/principal.ts";
 import { type MasterParts, readBarrier } from "../handlers/context.ts";
 import { sessionOf } from "../state/core/queries.ts";
 import { userOwnerPrefix } from "../state/sessions/commands.ts";
@@ -12,12 +12,13 @@ import { userOwnerPrefix } from "../state/sessions/commands.ts";
 /**
  * Returns the owner name to record in a session. The name depends only on the user or role, so the
  * session stays usable after a token or certificate is renewed. All certificates of one role have
- * the same rights and count as one owner.
+ * the same rights and count as one owner. A user's S3 access keys are a separate owner, because
+ * every gateway can use them.
  */
 export function sessionOwnerOf(principal: Principal): string {
-  return principal.kind === "token"
-    ? `${userOwnerPrefix}${principal.name}:${principal.uid}`
-    : principal.role;
+  if (principal.kind !== "token") return principal.role;
+  const user = `${userOwnerPrefix}${principal.name}:${principal.uid}`;
+  return isAccessKey(principal) ? `${user}:s3` : user;
 }
 
 /**

@@ -1,6 +1,7 @@
 /** Checks users' tokens against the replicated state, which shows whether they were revoked. */
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import { refusedToken, type TokenPrincipal } from "../../security/principal.ts";
+import type { User } from "../../rpc/protocol/users.ts";
+import { isAccessKeyId, refusedToken, type TokenPrincipal, userNameOf } from "../../security/principal.ts";
 import { type MasterParts, readBarrier } from "../handlers/context.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { accountOf } from "../state/access/users.ts";
@@ -28,6 +29,23 @@ export async function verifyToken(
   const holder = holderOf(parts.metastore, name, token);
   if (holder === undefined) throw refusedToken("was revoked, or its user was removed");
   return holder;
+}
+
+/** Returns an S3 access key, or undefined if it is unknown, revoked or expired. */
+export async function findS3Key(
+  parts: MasterParts,
+  id: string,
+): Promise<{ user: User; secret: string; token: string } | undefined> {
+  // Without this check, a gateway could obtain an admin's ordinary token from its id.
+  if (!isAccessKeyId(id)) return undefined;
+  const account = accountOf(parts.metastore, userNameOf(id));
+  const stored = account?.tokens.find((each) => each.id === id);
+  if (!account || !stored || stored.expiresAtMs <= parts.clock.wallMs()) return undefined;
+  const keys = requireTokenKeys(parts);
+  const { token } = await keys.sign(account.user, stored.expiresAtMs, id);
+  // The hash differs if the cluster secret has changed since the key was created.
+  if (hashOf(token) !== stored.hash) return undefined;
+  return { user: account.user, secret: keys.secretOf(id), token };
 }
 
 export function isRevoked(reader: PointReader, { name, tokenId }: TokenPrincipal): boolean {

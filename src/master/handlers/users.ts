@@ -1,10 +1,12 @@
-/** RPC handlers for users and tokens. */
+/** RPC handlers for users, tokens and S3 access keys. */
 import { decode } from "../../lib/codec/schema.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
-import { requireTokenKeys, verifyToken } from "../auth/tokens.ts";
+import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
+import { isAccessKeyId } from "../../security/principal.ts";
+import { newAccessKeyId, newTokenId } from "../auth/token-keys.ts";
+import { findS3Key, requireTokenKeys, verifyToken } from "../auth/tokens.ts";
 import { accountOf } from "../state/access/users.ts";
 import { userRange } from "../state/core/keys.ts";
 import { account } from "../state/core/model.ts";
@@ -15,7 +17,7 @@ const usersPerPage = 32;
 const maxTtlDays = 3650;
 
 export function serveUsers(server: RpcServer, parts: MasterParts): void {
-  const { metastore, proposer, clock } = parts;
+  const { metastore, clock } = parts;
 
   server.handle(masterApi.whoami, (_request, { principal }) =>
     principal.kind === "token" ? { ...principal, user: principal } : principal,
@@ -39,22 +41,42 @@ export function serveUsers(server: RpcServer, parts: MasterParts): void {
     return { users, more: rows.length === usersPerPage };
   });
 
-  server.handle(masterApi.createToken, async ({ name, ttlMs }, call) => {
-    const operation = `Cannot create a token for "${name}"`;
-    if (ttlMs === 0 || ttlMs > maxTtlDays * 86_400_000) {
-      const expected = `expected a positive lifetime of at most ${maxTtlDays} days`;
-      throw new WeirError("InvalidArgument", `${operation}: ${expected}`);
-    }
-    await readBarrier(parts, "linearizable", call);
-    const user = accountOf(metastore, name)?.user;
-    if (user === undefined) {
-      throw new WeirError("NotFound", `${operation}: no such user. Hint: see weir user add`);
-    }
-    const nowMs = Math.floor(clock.wallMs());
-    const { token, stored } = await requireTokenKeys(parts).sign(user, nowMs + ttlMs);
-    const command = { kind: "addToken", name, token: stored, nowMs } as const;
-    const [result] = await proposer.propose([command], call.signal);
-    unwrap(result!, operation);
-    return { id: stored.id, token, expiresAtMs: stored.expiresAtMs };
+  server.handle(masterApi.createToken, ({ name, ttlMs }, call) =>
+    issue(parts, call, { name, ttlMs, id: newTokenId(name) }),
+  );
+
+  server.handle(masterApi.createS3Key, async ({ name, ttlMs }, call) => {
+    const { id, expiresAtMs } = await issue(parts, call, { name, ttlMs, id: newAccessKeyId(name) });
+    return { accessKeyId: id, secretAccessKey: requireTokenKeys(parts).secretOf(id), expiresAtMs };
   });
+
+  server.handle(masterApi.findS3Key, async ({ id }, call) => {
+    await readBarrier(parts, "linearizable", call);
+    return { key: await findS3Key(parts, id) };
+  });
+}
+
+/** Signs a token and adds it to the user's account. */
+async function issue(
+  parts: MasterParts,
+  call: CallContext,
+  { name, ttlMs, id }: { name: string; ttlMs: number; id: string },
+) {
+  const { metastore, proposer, clock } = parts;
+  const operation = `Cannot create ${isAccessKeyId(id) ? "an S3 key" : "a token"} for "${name}"`;
+  if (ttlMs === 0 || ttlMs > maxTtlDays * 86_400_000) {
+    const expected = `expected a positive lifetime of at most ${maxTtlDays} days`;
+    throw new WeirError("InvalidArgument", `${operation}: ${expected}`);
+  }
+  await readBarrier(parts, "linearizable", call);
+  const user = accountOf(metastore, name)?.user;
+  if (user === undefined) {
+    throw new WeirError("NotFound", `${operation}: no such user. Hint: see weir user add`);
+  }
+  const nowMs = Math.floor(clock.wallMs());
+  const { token, stored } = await requireTokenKeys(parts).sign(user, nowMs + ttlMs, id);
+  const command = { kind: "addToken", name, token: stored, nowMs } as const;
+  const [result] = await proposer.propose([command], call.signal);
+  unwrap(result!, operation);
+  return { id, token, expiresAtMs: stored.expiresAtMs };
 }

@@ -804,6 +804,17 @@ export const masterApi = {
     struct({ name: text, ttlMs: unsigned(), caller: optionalCaller }),
     struct({ id: text, token: text, expiresAtMs: unsigned() }),
   ),
+  createS3Key: method(
+    "createS3Key",
+    struct({ name: text, ttlMs: unsigned(), caller: optionalCaller }),
+    struct({ accessKeyId: text, secretAccessKey: text, expiresAtMs: unsigned() }),
+  ),
+  /** Gives a gateway the secret of a valid S3 access key, and a token for its user's files. */
+  findS3Key: method(
+    "findS3Key",
+    struct({ id: text }),
+    struct({ key: optional(struct({ user: struct(userFields), secret: text, token: text })) }),
+  ),
   /** Returns the public key that verifies users' tokens. Needs no leader. */
   tokenKey: method("tokenKey", nothing, struct({ pem: text })),
   /** Checks a token for a worker or gateway. Returns the user, or fails with `Unauthenticated`. */

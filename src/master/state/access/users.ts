@@ -2,6 +2,7 @@
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { maxId } from "../../../rpc/protocol/users.ts";
+import { userNameOf } from "../../../security/principal.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../core/context.ts";
 import { userKey } from "../core/keys.ts";
@@ -56,7 +57,7 @@ export function addToken(
 
 export function revokeToken(context: Context, { id }: CommandOf<"revokeToken">): CommandResult {
   requireSuperuser(context);
-  const found = accountOf(context.state, id.slice(0, id.lastIndexOf("-")));
+  const found = accountOf(context.state, userNameOf(id));
   if (found?.tokens.some((token) => token.id === id) !== true) {
     refuse("NotFound", "there is no such token. Hint: see weir token ls");
   }

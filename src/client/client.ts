@@ -24,6 +24,7 @@ import type {
   ListOptions,
   FileHandle,
   RenameOptions,
+  ResolvedFile,
   XattrMode,
 } from "./file-system.ts";
 import {
@@ -40,7 +41,7 @@ import { Mounts } from "./admin/mounts.ts";
 import { Processes } from "./admin/processes.ts";
 import { splitPath } from "./path-names.ts";
 import { PathPolicies } from "./admin/path-policies.ts";
-import { type FollowOptions, Paths } from "./paths.ts";
+import { type FollowOptions, Paths, type ResolveOptions } from "./paths.ts";
 import { listProblems } from "./admin/problems.ts";
 import { removeTree } from "./metadata/removal.ts";
 import type { SessionTicket } from "./session.ts";
@@ -145,6 +146,11 @@ export class WeirClient {
   /** Like lstat(2), or stat(2) with `follow`. @throws WeirError `NotFound`, `NotDirectory` */
   stat(path: string, { follow = false }: FollowOptions = {}): Promise<FileStatus> {
     return this.#paths.stat(path, { follow });
+  }
+
+  /** Returns the committed state of a path, with one linearizable call. @throws as `stat` */
+  resolve(path: string, options: ResolveOptions = {}): Promise<ResolvedFile> {
+    return this.#paths.resolve(path, options);
   }
 
   async exists(path: string): Promise<boolean> {

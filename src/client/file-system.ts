@@ -5,6 +5,7 @@
  */
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/posix/locks.ts";
+import type { Xattr } from "../rpc/posix/xattr.ts";
 import type {
   Caller,
   FileKind,
@@ -105,6 +106,8 @@ export interface ResolvedFile {
   readonly status: FileStatus;
   /** The complete layout of that version. */
   readonly layout?: FileLayout | undefined;
+  /** The requested extended attributes that exist and are readable. */
+  readonly xattrs?: readonly Xattr[] | undefined;
 }
 
 export interface CreateOptions extends Ownership {

@@ -1,4 +1,5 @@
 /** The `FileSystem` implementation that talks to a Weir cluster. Each instance acts as one user. */
+import type { Xattr } from "../rpc/posix/xattr.ts";
 import { undefinedOn } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/posix/locks.ts";
@@ -172,8 +173,8 @@ export class InodeClient implements FileSystem {
    * @throws WeirError `VersionConflict` if the file currently at that name does not match
    *   `expected`
    */
-  publish(inode: InodeId, place: PathPlace, expected?: ExpectedFile): Promise<Published> {
-    return this.#commands.publish(inode, place, expected);
+  publish(inode: InodeId, place: PathPlace, expected?: ExpectedFile, xattrs?: readonly Xattr[]): Promise<Published> {
+    return this.#commands.publish(inode, place, expected, xattrs);
   }
 
   link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {

@@ -21,6 +21,14 @@ export interface FollowOptions {
   readonly follow?: boolean | undefined;
 }
 
+/** See `masterApi.resolve`. */
+export interface ResolveOptions extends FollowOptions {
+  readonly forReading?: boolean | undefined;
+  readonly withLayout?: boolean | undefined;
+  readonly noSymlinks?: boolean | undefined;
+  readonly xattrs?: readonly string[] | undefined;
+}
+
 export class Paths {
   readonly config: Config;
   readonly masters: MasterConnection;
@@ -56,11 +64,8 @@ export class Paths {
     return this.inodes.overlaid((await this.resolve(path, { follow })).status);
   }
 
-  /** Like `stat`, but ignores uncommitted writes. See `masterApi.resolve` for the options. */
-  resolve(
-    path: string,
-    options: FollowOptions & { readonly forReading?: boolean; readonly withLayout?: boolean },
-  ): Promise<ResolvedFile> {
+  /** Like `stat`, but ignores uncommitted writes. */
+  resolve(path: string, options: ResolveOptions): Promise<ResolvedFile> {
     const request = { path, consistency: "linearizable", ...options } as const;
     return this.masters.call(masterApi.resolve, request, {
       deadlineMs: this.config.client.operationTimeoutMs,

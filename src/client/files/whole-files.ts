@@ -1,5 +1,6 @@
 /** Replaces a file atomically, and reads a single version of it, as an object store does. */
 import { hasCode, undefinedOn, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
+import type { Xattr } from "../../rpc/posix/xattr.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
 import type { FileHandle } from "../file-system.ts";
@@ -22,7 +23,11 @@ export interface ReplaceOptions {
    * Receives the existing file, or undefined if there is none, and returns whether to replace it.
    * If the file changes before it is replaced, this is called again, as in a compare-and-swap.
    */
-  readonly precondition?: ((current: FileStatus | undefined) => boolean) | undefined;
+  readonly precondition?: ((current: FileStatus | undefined) => boolean | Promise<boolean>) | undefined;
+  /** The directory and name of the path, if the caller has resolved it. No link is followed. */
+  readonly place?: PathPlace | undefined;
+  /** Returns the `user` attributes to publish with the file, once all its content is written. */
+  readonly xattrs?: ((file: FileStatus) => readonly Xattr[]) | undefined;
 }
 
 /** Implements `WeirClient.replaceFile`. */
@@ -30,16 +35,16 @@ export async function replaceFile(
   paths: Paths,
   path: string,
   source: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
-  { precondition, mode = 0o644, writeType, writeReplicas }: ReplaceOptions,
+  { precondition, mode = 0o644, writeType, writeReplicas, place: known, xattrs }: ReplaceOptions,
 ): Promise<Published> {
   if (splitPath(path).length === 0 || path.endsWith("/")) {
     throw new WeirError("IsDirectory", `Cannot write "${path}": the path ends in "/"`);
   }
-  const place = await paths.placeOfTarget(path);
+  const place = known ?? (await paths.placeOfTarget(path));
   const check = async (): Promise<ExpectedFile | undefined> => {
     if (precondition === undefined) return undefined;
     const current = await currentAt(paths, place);
-    if (precondition(current)) return { inode: current?.inode, version: current?.version };
+    if (await precondition(current)) return { inode: current?.inode, version: current?.version };
     throw new WeirError("VersionConflict", `Cannot write "${path}": the precondition failed`);
   };
   let expected = await check();
@@ -66,9 +71,10 @@ export async function replaceFile(
       await handle.write(handle.size, chunk);
     }
     await handle.flush();
+    const file = handle.status;
     for (let attempt = 1; ; attempt++) {
       try {
-        const published = await paths.inodes.publish(handle.status.inode, place, expected);
+        const published = await paths.inodes.publish(file.inode, place, expected, xattrs?.(file));
         return { ...published, status: await writeThrough(paths, published.status) };
       } catch (error) {
         if (!hasCode(error, "VersionConflict") || attempt === maxAttempts) throw error;

@@ -3,6 +3,7 @@
  *
  * Invariant (read-your-writes): a command updates the cache before the call returns.
  */
+import type { Xattr } from "../../rpc/posix/xattr.ts";
 import { hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId, TreeOpId, WriteId } from "../../lib/ids.ts";
 import { type FileStatus, maxNameBytes, type WriteType } from "../../rpc/protocol/namespace.ts";
@@ -99,10 +100,10 @@ export class InodeCommands {
     return { status: this.#cacheNewName(parent, name, status, at), writeId, token };
   }
 
-  async publish(inode: InodeId, place: PathPlace, expected?: ExpectedFile): Promise<Published> {
+  async publish(inode: InodeId, place: PathPlace, expected?: ExpectedFile, xattrs?: readonly Xattr[]): Promise<Published> {
     const { parent, name } = place;
     const { status, id, ...at } = await this.#session.execute(
-      { kind: "publish", inode, parent, name, expected },
+      { kind: "publish", inode, parent, name, expected, xattrs },
       `Cannot write "${name}"`,
     );
     if (id !== undefined) this.#cache.invalidateStatus(id as InodeId, at.index);

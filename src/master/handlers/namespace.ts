@@ -48,6 +48,7 @@ import {
   yieldBeforeListing,
   xattrNames,
 } from "../reads/listings.ts";
+import { readableXattrs, withXattr } from "../reads/xattrs.ts";
 import {
   withReadBarrier,
   freshen,
@@ -105,23 +106,25 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.resolve, (request, call) => {
-    const { path, consistency, caller, follow, holder, forReading } = request;
+    const { path, consistency, caller, follow, noSymlinks, holder, forReading } = request;
+    const options = { caller, follow, noSymlinks };
     const respond = (found: Found) => {
       if (!found.found) throw missing(found.code, `Cannot find ${quoted(path)}`, caller);
       const { inode, parent } = found;
       checkTrailingSlash(path, inode);
       if (forReading === true) requireOpenable(metastore, caller, inode, permission.read);
-      return { appliedIndex: appliedIndex(), status: statusOf(inode), parent };
+      const xattrs = request.xattrs && readableXattrs(metastore, caller, inode, request.xattrs);
+      return { appliedIndex: appliedIndex(), status: statusOf(inode), parent, xattrs };
     };
     checkLength(path);
-    const find = () => resolvePath(metastore, path, { caller, follow });
+    const find = () => resolvePath(metastore, path, options);
     const read = () => whenLoaded(parts, find, call, respond);
     const target = () =>
-      Array.from(pathSteps(metastore, path, { caller, follow }), ({ directory }) => directory);
+      Array.from(pathSteps(metastore, path, options), ({ directory }) => directory);
     const resolved = withBarriers(parts, { consistency, holder, target }, call, () =>
       isNeverSynced(parts) || consistency === "stale"
         ? read()
-        : freshenAlong(parts, path, { caller, follow }, call.signal).then(read),
+        : freshenAlong(parts, path, options, call.signal).then(read),
     );
     if (forReading !== true || request.withLayout !== true) return resolved;
     return Promise.resolve(resolved).then(async (response) => ({
@@ -245,7 +248,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       if (entries.length === 0 && upTo !== undefined) continue;
       const page = {
         appliedIndex: readAtIndex,
-        entries,
+        entries: request.xattr === undefined ? entries : await withXattr(metastore, entries, request.xattr, caller),
         more: more || upTo !== undefined,
         ...listedLease(parts, request, leaseId),
       };

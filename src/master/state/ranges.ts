@@ -137,7 +137,7 @@ class RangeCollector {
       if (inodeOf(this.#reader, inode) !== undefined) return;
       this.#inodes.add(inode);
       this.#marked.add(inode);
-    } else if (command.kind === "setXattr") {
+    } else if (command.kind === "setXattr" || command.kind === "publish") {
       this.#marked.add(command.inode);
     } else if (command.kind === "commitAttempt") {
       for (const { inode } of command.outputs) this.#extents(inode, rangesOfAll);

@@ -4,6 +4,11 @@
  */
 import { accessAclName, defaultAclName } from "./acl.ts";
 
+export interface Xattr {
+  readonly name: string;
+  readonly value: Uint8Array;
+}
+
 /** The Linux limits for one name, including its namespace, and one value. */
 export const maxXattrNameBytes = 255;
 export const maxXattrValueBytes = 65_536;

@@ -105,6 +105,8 @@ export const clientCommands = {
      * not exist. A mismatch fails with `VersionConflict`.
      */
     expected: optional(struct({ inode: optional(inode), version: optional(unsigned()) })),
+    /** Extended attributes of the `user` namespace that appear together with the file. */
+    xattrs: appended(list(struct({ name, value: bytes }))),
   },
   link: { inode, parent: inode, name },
   /**

@@ -206,12 +206,18 @@ export const masterApi = {
       forReading: appended(boolean),
       /** With `forReading`, the leader adds the file's complete layout if that is short. */
       withLayout: appended(boolean),
+      /** Follows no symbolic link. One before the last component fails with `NotDirectory`. */
+      noSymlinks: appended(boolean),
+      /** Names of extended attributes to read together with the status. */
+      xattrs: appended(list(name)),
     }),
     struct({
       appliedIndex,
       status: fileStatus,
       parent: optional(inode),
       layout: appended(fileLayout),
+      /** The requested attributes that exist and that the caller may read. */
+      xattrs: appended(list(struct({ name, value: bytes }))),
     }),
   ),
   /** Returns an inode's status, after checking the `access` permission bits if given. */
@@ -280,10 +286,12 @@ export const masterApi = {
        * it.
        */
       lease: appended(leaseMode),
+      /** An extended attribute to return with each entry, if it is readable and at most 1 KiB. */
+      xattr: appended(name),
     }),
     struct({
       appliedIndex,
-      entries: list(struct({ name, status: fileStatus })),
+      entries: list(struct({ name, status: fileStatus, xattr: appended(bytes) })),
       more: boolean,
       /**
        * The data locations of the listed files that the caller may read, limited to their first

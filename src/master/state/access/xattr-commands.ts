@@ -10,9 +10,16 @@ import {
 } from "../../../rpc/posix/acl.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import { maxXattrNameBytes, maxXattrValueBytes } from "../../../rpc/posix/xattr.ts";
+import {
+  maxXattrNameBytes,
+  maxXattrs,
+  maxXattrValueBytes,
+  namespaceOf,
+  type Xattr,
+} from "../../../rpc/posix/xattr.ts";
 import {
   type Context,
+  requireAtMost,
   requireInode,
   requireWritable,
   patchInode,
@@ -36,6 +43,13 @@ function requireChangeable(
   const inode = requireInode(context, command.inode);
   requireWritable(context, inode);
   const { name } = command;
+  requireXattrName(name);
+  const refusal = xattrRefusal(context.state, context.caller, inode, { name, isWrite: true });
+  if (refusal !== undefined) throw new Refusal(refusal.code, refusal.detail);
+  return inode;
+}
+
+function requireXattrName(name: string): void {
   if (name.length > maxXattrNameBytes) {
     refuse(
       "NameTooLong",
@@ -43,19 +57,33 @@ function requireChangeable(
     );
   }
   if (name.includes("\0")) refuse("InvalidArgument", "the name contains a NUL byte");
-  const refusal = xattrRefusal(context.state, context.caller, inode, { name, isWrite: true });
-  if (refusal !== undefined) throw new Refusal(refusal.code, refusal.detail);
-  return inode;
+}
+
+function requireXattrSize({ name, value }: Xattr): void {
+  if (value.length <= maxXattrValueBytes) return;
+  const expected = `expected at most ${maxXattrValueBytes}`;
+  refuse("TooLarge", `the value of "${name}" has ${value.length} bytes, ${expected}`);
+}
+
+/**
+ * Sets `user` attributes of a file that the caller is creating, and returns the changed inode. The
+ * mode is not checked, because an owner policy may have given the file to another user.
+ */
+export function setInitialXattrs(context: Context, file: Inode, xattrs: readonly Xattr[]): Inode {
+  requireAtMost(xattrs.length, maxXattrs, "extended attributes");
+  return xattrs.reduce((inode, { name, value }) => {
+    requireXattrName(name);
+    requireXattrSize({ name, value });
+    if (namespaceOf(name) !== "user") refuse("NotSupported", `"${name}" is not a user attribute`);
+    return patchInode(context, inode.id, putXattr(context, inode, name, value));
+  }, file);
 }
 
 /** Sets an extended attribute and returns the inode's status. */
 export function setXattr(context: Context, command: CommandOf<"setXattr">): CommandResult {
   const inode = requireChangeable(context, command);
   const { name, value, how } = command;
-  if (value.length > maxXattrValueBytes) {
-    const expected = `expected at most ${maxXattrValueBytes}`;
-    refuse("TooLarge", `the value of "${name}" has ${value.length} bytes, ${expected}`);
-  }
+  requireXattrSize(command);
   const exists = xattrOf(context.state, inode.id, name) !== undefined;
   if (exists && how === "create") refuse("AlreadyExists", `it has an attribute "${name}" already`);
   if (!exists && how === "replace") refuse("NoData", `it has no attribute "${name}"`);

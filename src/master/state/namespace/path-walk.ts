@@ -16,6 +16,8 @@ export interface PathOptions {
   readonly caller?: Caller | undefined;
   /** Whether to follow a final symbolic link. A trailing slash always follows it. */
   readonly follow?: boolean | undefined;
+  /** Treats symbolic links like other special files, and never follows them. */
+  readonly noSymlinks?: boolean | undefined;
 }
 
 /** Resolves an absolute path. The result's `parent` is undefined for `/`. */
@@ -31,7 +33,7 @@ export function resolvePath(reader: PointReader, path: string, options: PathOpti
 export function* pathSteps(
   reader: PointReader,
   path: string,
-  { caller, follow = false }: PathOptions,
+  { caller, follow = false, noSymlinks = false }: PathOptions,
 ): Generator<UnloadedName, Found> {
   const followsLast = follow || path.endsWith("/");
   const rest = namesOf(path);
@@ -41,7 +43,7 @@ export function* pathSteps(
     const name = rest.pop()!;
     yield { directory: above.id, name };
     at = lookup(reader, above.id, name, caller);
-    const target: string | undefined = at.found ? at.inode.target : undefined;
+    const target: string | undefined = at.found && !noSymlinks ? at.inode.target : undefined;
     if (!at.found || target === undefined || (rest.length === 0 && !followsLast)) continue;
     if (!mayFollow(caller, above, at.inode)) return deniedBy(above);
     if (++links > maxLinks) return { found: false, code: "InvalidArgument", unloaded: undefined };

@@ -9,6 +9,7 @@ import { encodeAcl, accessAclName } from "../../../rpc/posix/acl.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { requireWriteIn } from "../access/permissions.ts";
+import { setInitialXattrs } from "../access/xattr-commands.ts";
 import { putXattr } from "../access/xattrs.ts";
 import { type Context, patchInode, refuse, requireInode, requireInTree } from "../core/context.ts";
 import type { Inode, Link } from "../core/model.ts";
@@ -46,6 +47,7 @@ export function publish(context: Context, command: CommandOf<"publish">): Comman
     refuse("VersionConflict", `"${link.name}" has changed`);
   }
   if (old !== undefined) takeOver(context, { file, old }, link);
+  setInitialXattrs(context, requireInode(context, file.id), command.xattrs ?? []);
   const now = context.wallTime;
   const named = { nlink: 1, unpublished: undefined, mtime: now, ctime: now };
   addLink(context, patchInode(context, file.id, named), link);

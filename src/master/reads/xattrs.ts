@@ -1,0 +1,57 @@
+/** Reads the extended attributes that lookups and listings return together with a status. */
+import { WeirError } from "../../lib/errors.ts";
+import { maxXattrNameBytes, maxXattrs, type Xattr } from "../../rpc/posix/xattr.ts";
+import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { PointReader, StateReader } from "../metastore/types.ts";
+import { xattrRefusal } from "../state/access/xattr-permissions.ts";
+import { xattrKey } from "../state/core/keys.ts";
+import type { Inode } from "../state/core/model.ts";
+import { inodeOf, xattrOf } from "../state/core/queries.ts";
+
+/** Listings omit larger values, which bounds the size of a page. */
+const maxListedBytes = 1024;
+
+/** Returns the attributes in `names` that exist and that the caller may read. */
+export function readableXattrs(
+  reader: PointReader,
+  caller: Caller | undefined,
+  inode: Inode,
+  names: readonly string[],
+): Xattr[] {
+  checkNames(names);
+  const found: Xattr[] = [];
+  for (const name of new Set(names)) {
+    if (found.length === (inode.xattrCount ?? 0)) break;
+    const value = readable(reader, caller, inode, name);
+    if (value !== undefined) found.push({ name, value });
+  }
+  return found;
+}
+
+/** Adds the value of one attribute to the entries of a listing. */
+export async function withXattr(
+  reader: StateReader,
+  entries: readonly { name: string; status: FileStatus }[],
+  xattrName: string,
+  caller: Caller | undefined,
+): Promise<{ name: string; status: FileStatus; xattr: Uint8Array | undefined }[]> {
+  checkNames([xattrName]);
+  const candidates = entries.filter(({ status }) => status.hasXattrs === true);
+  await reader.readAhead(candidates.map(({ status }) => xattrKey(status.inode, xattrName)));
+  return entries.map(({ name, status }) => {
+    const inode = status.hasXattrs === true ? inodeOf(reader, status.inode) : undefined;
+    const value = inode && readable(reader, caller, inode, xattrName);
+    return { name, status, xattr: value && value.length <= maxListedBytes ? value : undefined };
+  });
+}
+
+function readable(reader: PointReader, caller: Caller | undefined, inode: Inode, name: string) {
+  const refusal = xattrRefusal(reader, caller, inode, { name, isWrite: false });
+  return refusal === undefined ? xattrOf(reader, inode.id, name) : undefined;
+}
+
+function checkNames(names: readonly string[]): void {
+  if (names.length <= maxXattrs && names.every(({ length }) => length <= maxXattrNameBytes)) return;
+  const expected = `expected at most ${maxXattrs} names of up to ${maxXattrNameBytes} bytes`;
+  throw new WeirError("InvalidArgument", `Cannot read extended attributes: ${expected}`);
+}

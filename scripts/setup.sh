@@ -9,6 +9,7 @@
 #     --s3              add the S3 test server
 #     --programs        add the programs that are tested on a mount
 #     --venv            add Python with virtual environments
+#     --maven           add a JDK and Maven
 #     --netns           add the tools for network namespaces and partitions
 #     --prometheus      add Prometheus and promtool
 #     --browser         add Chromium, unless CHROMIUM names an executable
@@ -17,11 +18,12 @@
 set -u
 cd "$(dirname "$0")/.." || exit 1
 want_fuse=yes want_s3=no want_programs=no want_netns=no want_slurm=no want_dask=no
-want_prometheus=no want_browser=no want_venv=no want_torch=no
+want_prometheus=no want_browser=no want_venv=no want_torch=no want_maven=no
 for argument in "$@"; do
   case $argument in
     --no-fuse) want_fuse=no ;;
     --venv) want_venv=yes ;;
+    --maven) want_maven=yes ;;
     --s3) want_s3=yes ;;
     --programs) want_programs=yes ;;
     --netns) want_netns=yes ;;
@@ -110,6 +112,10 @@ missing_packages() {
     command -v nft >/dev/null 2>&1 || echo nftables
     command -v mkfs.ext4 >/dev/null 2>&1 || echo e2fsprogs
   fi
+  if [ "$want_maven" = yes ]; then
+    command -v javac >/dev/null 2>&1 || echo default-jdk-headless
+    command -v mvn >/dev/null 2>&1 || echo maven
+  fi
   if [ "$want_prometheus" = yes ]; then
     command -v prometheus >/dev/null 2>&1 || echo prometheus
   fi
@@ -133,6 +139,7 @@ purpose_of() {
   case $1 in
     nats-server) echo "carries block bytes between workers and clients" ;;
     python3-venv) echo "installs the Python packages that tests use" ;;
+    default-jdk-headless | maven) echo "builds and runs the Java programs that tests use" ;;
     fuse3) echo "mounts file systems (fusermount)" ;;
     libfuse2) echo "libfuse.so.2, used by the fuse-native package" ;;
     git | rsync | gcc | make | python3 | fio | libc6-dev) echo "run on a mount by the tests" ;;

@@ -12,6 +12,7 @@ export const needs = [
   "s3",
   "netns",
   "venv",
+  "maven",
   "prometheus",
   "browser",
   "slurm",
@@ -107,6 +108,13 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
     spawnSync("python3", ["-c", "import ensurepip"], { stdio: "ignore" }).status === 0
       ? undefined
       : { problem: "python3 has no venv module", hint: "sudo apt-get install python3-venv" },
+  maven: () =>
+    hasProgram("mvn") && hasProgram("javac")
+      ? undefined
+      : {
+          problem: "Maven or the JDK is missing",
+          hint: "sudo apt-get install --no-install-recommends maven default-jdk-headless",
+        },
   s3: () => withPackages(["radosgw", "ceph-mon", "ceph-osd"]),
   netns: () =>
     spawnSync("unshare", ["--net", "true"], { stdio: "ignore" }).status === 0

@@ -37,7 +37,7 @@ describe("development scripts", () => {
     assert.deepEqual([ended.status, ended.stdout], [64, ""]);
     assert.match(
       ended.stderr,
-      /^Cannot leave out "fuze" .*: expected one or more of root, fuse, programs, s3, netns, venv, prometheus, browser, slurm, dask, torch\n/,
+      /^Cannot leave out "fuze" .*: expected one or more of root, fuse, programs, s3, netns, venv, maven, prometheus, browser, slurm, dask, torch\n/,
     );
   }).timeout(60_000);
 });

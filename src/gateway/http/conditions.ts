@@ -12,6 +12,16 @@ export function etagOf({ inode, version, mtime }: FileStatus): string {
   return `"${[inode, version, mtime.sec, mtime.nsec].map((part) => part.toString(36)).join("-")}"`;
 }
 
+/** The properties of a file that conditions refer to. `etag` includes its quotes. */
+export interface Validators extends Pick<FileStatus, "mtime"> {
+  readonly etag: string;
+}
+
+/** Adds the REST API's entity tag to a status. */
+export function withEtag(file: FileStatus): FileStatus & Validators {
+  return { ...file, etag: etagOf(file) };
+}
+
 /** Returns the `Last-Modified` date, which must not lie in the future. */
 export function lastModifiedOf({ mtime }: FileStatus): string {
   return new Date(Math.min(Math.max(mtime.sec * 1000, 0), Date.now())).toUTCString();
@@ -21,26 +31,28 @@ export function lastModifiedOf({ mtime }: FileStatus): string {
  * Returns whether the `If-Match` or `If-Unmodified-Since` precondition holds. `file` is undefined
  * if it does not exist.
  */
-export function isExpected(headers: IncomingHttpHeaders, file: FileStatus | undefined): boolean {
+export function isExpected(headers: IncomingHttpHeaders, file: Validators | undefined): boolean {
   const { "if-match": tags, "if-unmodified-since": date = "" } = headers;
   if (tags !== undefined) return isListed(tags, file);
   return !(file !== undefined && file.mtime.sec * 1000 > Date.parse(date));
 }
 
 /** Returns whether `If-None-Match` matches the file's ETag, ignoring any weak (`W/`) prefix. */
-export function isExcluded(headers: IncomingHttpHeaders, file: FileStatus | undefined): boolean {
+export function isExcluded(headers: IncomingHttpHeaders, file: Validators | undefined): boolean {
   return isListed(headers["if-none-match"]?.replaceAll('W/"', '"') ?? "", file);
 }
 
 /** Returns whether the caller of a GET or HEAD already has this version. */
-export function isUnmodified(headers: IncomingHttpHeaders, file: FileStatus): boolean {
+export function isUnmodified(headers: IncomingHttpHeaders, file: Validators): boolean {
   if (headers["if-none-match"] !== undefined) return isExcluded(headers, file);
   return file.mtime.sec * 1000 <= Date.parse(headers["if-modified-since"] ?? "");
 }
 
-function isListed(tags: string, file: FileStatus | undefined): boolean {
+function isListed(tags: string, file: Validators | undefined): boolean {
   if (file === undefined) return false;
-  return tags === "*" || tags.split(",").some((tag) => tag.trim() === etagOf(file));
+  // Many S3 clients leave out the quotes.
+  const forms = [file.etag, file.etag.slice(1, -1)];
+  return tags === "*" || tags.split(",").some((tag) => forms.includes(tag.trim()));
 }
 
 /**
@@ -49,10 +61,10 @@ function isListed(tags: string, file: FileStatus | undefined): boolean {
  */
 export function rangeOf(
   { range = "", "if-range": validator }: IncomingHttpHeaders,
-  file: FileStatus,
+  file: { readonly size: number; readonly etag: string },
 ): ReadRange | "unsatisfiable" | undefined {
   if (!/^bytes=/i.test(range)) return undefined;
-  if (validator !== undefined && validator !== etagOf(file)) return undefined;
+  if (validator !== undefined && validator !== file.etag) return undefined;
   // `bytes=-N` requests the last N bytes. If the file is shorter than that, return all of it.
   const suffixBytes = Number(/=-(\d+)$/.exec(range)?.[1]);
   const ranges = parseRange(file.size, suffixBytes > file.size ? "bytes=0-" : range);

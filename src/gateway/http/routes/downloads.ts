@@ -12,7 +12,7 @@ import type { Logger } from "../../../lib/logger.ts";
 import type { Gateway } from "../../context.ts";
 import { sendRange } from "../../send-range.ts";
 import type { Api } from "../api.ts";
-import { etagOf, isExpected, isUnmodified, lastModifiedOf, rangeOf } from "../conditions.ts";
+import { isExpected, isUnmodified, lastModifiedOf, rangeOf, withEtag } from "../conditions.ts";
 import { fromApiPath } from "../paths.ts";
 import { sendProblem } from "../problem.ts";
 import { noContent, pathQuery } from "../schemas/common.ts";
@@ -91,14 +91,15 @@ async function download(reply: FastifyReply, path: string, logger: Logger): Prom
 
 async function respond(reply: FastifyReply, file: FileHandle, name: string): Promise<void> {
   const { method, headers } = reply.request;
-  const { status, size } = file;
+  const { size } = file;
+  const status = withEtag(file.status);
   if (!isExpected(headers, status)) {
     throw new WeirError(
       "VersionConflict",
       "Cannot read the file: the If-Match or If-Unmodified-Since precondition failed",
     );
   }
-  const validators = { etag: etagOf(status), "last-modified": lastModifiedOf(status) };
+  const validators = { etag: status.etag, "last-modified": lastModifiedOf(status) };
   if (isUnmodified(headers, status)) return reply.code(304).headers(validators).send();
   const range = method === "GET" ? rangeOf(headers, status) : undefined;
   if (range === "unsatisfiable") {

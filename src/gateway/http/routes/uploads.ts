@@ -5,7 +5,7 @@ import type { FastifyRequest } from "fastify";
 import { splitPath } from "../../../client/path-names.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { Api } from "../api.ts";
-import { etagOf, isExcluded, isExpected } from "../conditions.ts";
+import { etagOf, isExcluded, isExpected, withEtag } from "../conditions.ts";
 import { fileInfoOf, parseMode } from "../file-info.ts";
 import { fromApiPath } from "../paths.ts";
 import { fileBytes, fileInfo, writeHeaders, writeQuery } from "../schemas/files.ts";
@@ -44,7 +44,10 @@ export function uploadRoutes(api: Api): void {
         ...query,
         mode: parseMode(query.mode),
         precondition: isConditional
-          ? (current) => isExpected(headers, current) && !isExcluded(headers, current)
+          ? (file) => {
+              const current = file && withEtag(file);
+              return isExpected(headers, current) && !isExcluded(headers, current);
+            }
           : undefined,
       });
       reply.code(isNew ? 201 : 200).header("etag", etagOf(status));

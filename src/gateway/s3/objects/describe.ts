@@ -1,0 +1,71 @@
+/**
+ * Finds and opens objects. One linearizable call returns an object's status, record and layout, so
+ * they describe the same version. Symbolic links and special files are not objects.
+ */
+import type { WeirClient } from "../../../client/client.ts";
+import type { FileHandle, ResolvedFile } from "../../../client/file-system.ts";
+import { undefinedOn } from "../../../lib/errors.ts";
+import { S3Error } from "../errors.ts";
+import { objectPath, requireBucket } from "../paths.ts";
+import type { S3Request } from "../request.ts";
+import {
+  decodeRecord,
+  digestXattr,
+  headersXattr,
+  type ObjectRecord,
+  partsXattr,
+  tagsXattr,
+} from "./record.ts";
+
+export type ObjectAddress = Pick<S3Request, "client" | "bucket" | "key">;
+
+export interface S3Object extends ObjectRecord, ResolvedFile {
+  /** In bytes; 0 for a directory marker. */
+  readonly size: number;
+}
+
+export interface FindOptions {
+  /** Also locates the data, which saves a call when the object is opened. */
+  readonly withLayout?: boolean | undefined;
+  readonly withParts?: boolean | undefined;
+}
+
+/**
+ * Describes the file or directory marker at a Weir path, if there is one.
+ * @throws WeirError `PermissionDenied` unless the user may read it
+ */
+export async function findObject(
+  client: WeirClient,
+  path: string,
+  { withLayout, withParts = false }: FindOptions = {},
+): Promise<S3Object | undefined> {
+  const names = [digestXattr, headersXattr, tagsXattr, ...(withParts ? [partsXattr] : [])];
+  const found = await client
+    .resolve(path, { noSymlinks: true, forReading: true, withLayout, xattrs: names })
+    .catch(undefinedOn("NotFound", "NotDirectory"));
+  if (found === undefined) return undefined;
+  const { status, layout, xattrs = [] } = found;
+  const isMarker =
+    status.kind === "directory" &&
+    (status.size === 0 || xattrs.some(({ name }) => name === digestXattr));
+  if (status.kind !== "file" && !isMarker) return undefined;
+  return { status, layout, size: isMarker ? 0 : status.size, ...decodeRecord(status, xattrs) };
+}
+
+/** Like `findObject`, for a key. @throws S3Error `NoSuchBucket`, `NoSuchKey` */
+export async function requireObject(at: ObjectAddress, options?: FindOptions): Promise<S3Object> {
+  const object = await findObject(at.client, objectPath(at), options);
+  if (object?.status.kind === (at.key.endsWith("/") ? "directory" : "file")) return object;
+  await requireBucket(at);
+  throw noSuchKey(at);
+}
+
+export function noSuchKey({ key }: ObjectAddress): S3Error {
+  return new S3Error("NoSuchKey", `Cannot find the key "${key}"`);
+}
+
+/** Opens the described version of a file. Reads fail with `Stale` if that version is gone. */
+export function openObject(client: WeirClient, { status, layout }: S3Object): Promise<FileHandle> {
+  const resolved = { status, layout, lazy: true };
+  return client.inodes.open(status.inode, { read: true, write: false, snapshot: true, resolved });
+}

@@ -1,0 +1,136 @@
+/**
+ * Stores the properties of an object in extended attributes of its file. Anyone who may write the
+ * file can set these attributes, so a malformed one counts as absent.
+ *
+ * Invariant: the digest names an inode and its version. The digest, headers and parts are ignored
+ * once the content changes, and in a copy of the file. Tags stay with the file.
+ */
+import {
+  decode,
+  encode,
+  list,
+  optional,
+  type Schema,
+  struct,
+  text,
+  textMap,
+  unsigned,
+  word,
+} from "../../../lib/codec/schema.ts";
+import { maxXattrValueBytes, type Xattr } from "../../../rpc/posix/xattr.ts";
+import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
+import { type Checksum, checksumAlgorithms } from "../checksums.ts";
+import { isStoredHeader, type ObjectMetadata, type TextMap } from "./metadata.ts";
+
+export const digestXattr = "user.s3.digest";
+export const headersXattr = "user.s3.headers";
+export const partsXattr = "user.s3.parts";
+export const tagsXattr = "user.s3.tags";
+/** The MD5 of no bytes, which is the ETag of a directory marker. */
+export const emptyEtag = "d41d8cd98f00b204e9800998ecf8427e";
+
+export interface ObjectPart {
+  readonly size: number;
+  /** In base64, computed with the algorithm of the object's checksum. */
+  readonly checksum?: string | undefined;
+}
+
+export interface ObjectDigest {
+  /** Without quotes. */
+  readonly etag: string;
+  /** The value of a composite checksum ends in "-" and the number of parts. */
+  readonly checksum?: Checksum | undefined;
+  /** Only for an object from a multipart upload. */
+  readonly parts?: readonly ObjectPart[] | undefined;
+}
+
+export interface ObjectRecord extends ObjectDigest, ObjectMetadata {}
+
+const digestSchema = struct({
+  inode: unsigned(),
+  version: unsigned(),
+  etag: text,
+  checksum: optional(struct({ algorithm: word(...checksumAlgorithms), value: text })),
+});
+const partsSchema = struct({ sizes: list(unsigned()), checksums: list(text) });
+
+/** Returns the attributes that describe this version of `file`. */
+export function encodeRecord(file: FileStatus, record: ObjectRecord): Xattr[] {
+  const { etag, checksum, parts, headers, tags } = record;
+  const { inode, version } = file;
+  return Object.entries({
+    [digestXattr]: encode(digestSchema, { inode, version, etag, checksum }),
+    [headersXattr]: encodeTextMap(headers),
+    [tagsXattr]: encodeTextMap(tags),
+    [partsXattr]: parts && encodeParts(parts),
+  }).flatMap(([name, value]) => (value === undefined ? [] : [{ name, value }]));
+}
+
+/** Encodes headers or tags. Returns undefined if there are none. */
+export function encodeTextMap(map: TextMap): Buffer | undefined {
+  return Object.keys(map).length === 0 ? undefined : encode(textMap, map);
+}
+
+/** The sizes of 10,000 parts fit in one attribute. Their checksums are kept if they fit too. */
+function encodeParts(parts: readonly ObjectPart[]): Buffer {
+  const sizes = parts.map(({ size }) => size);
+  const checksums = parts.flatMap(({ checksum }) => checksum ?? []);
+  const full = encode(partsSchema, { sizes, checksums });
+  const isUsable = full.length <= maxXattrValueBytes && checksums.length === sizes.length;
+  return isUsable ? full : encode(partsSchema, { sizes, checksums: [] });
+}
+
+export function decodeRecord(file: FileStatus, xattrs: readonly Xattr[] = []): ObjectRecord {
+  const valueOf = (wanted: string) => xattrs.find(({ name }) => name === wanted)?.value;
+  const digest = digestOf(file, valueOf(digestXattr));
+  const tags = tryDecode(textMap, valueOf(tagsXattr)) ?? {};
+  if (digest === undefined) return { etag: versionEtag(file), headers: {}, tags };
+  const headers = Object.entries(tryDecode(textMap, valueOf(headersXattr)) ?? {});
+  const parts = tryDecode(partsSchema, valueOf(partsXattr));
+  const isWhole = parts?.sizes.reduce((sum, size) => sum + size, 0) === file.size;
+  return {
+    etag: digest.etag,
+    checksum: digest.checksum,
+    headers: Object.fromEntries(headers.filter(([name, value]) => isStoredHeader(name, value))),
+    tags,
+    parts: isWhole
+      ? parts.sizes.map((size, index) => ({ size, checksum: parts.checksums[index] }))
+      : undefined,
+  };
+}
+
+/** Returns the ETag without quotes, given the value of the file's `digestXattr`. */
+export function etagOf(file: FileStatus, value: Uint8Array | undefined): string {
+  return digestOf(file, value)?.etag ?? versionEtag(file);
+}
+
+export function checksumTypeOf({ value }: Checksum): "COMPOSITE" | "FULL_OBJECT" {
+  return value.includes("-") ? "COMPOSITE" : "FULL_OBJECT";
+}
+
+function digestOf(file: FileStatus, value: Uint8Array | undefined): ObjectDigest | undefined {
+  if (file.kind === "directory") return { etag: emptyEtag };
+  const digest = tryDecode(digestSchema, value);
+  if (digest?.inode !== file.inode || digest.version !== file.version) return undefined;
+  const isValid =
+    /^[\da-f]{32}(-\d{1,5})?$/.test(digest.etag) &&
+    /^[\w+/=-]{0,64}$/.test(digest.checksum?.value ?? "");
+  return isValid ? digest : undefined;
+}
+
+/**
+ * The ETag of a file without a digest. The suffix tells clients that it is not an MD5. The mtime is
+ * left out, because a listing of a mounted bucket may not know it yet.
+ */
+function versionEtag({ inode, version, size }: FileStatus): string {
+  const hex = (value: number, digits: number) => value.toString(16).padStart(digits, "0");
+  return `${hex(inode, 14)}${hex(version, 10)}${hex(size % 2 ** 32, 8)}-1`;
+}
+
+function tryDecode<T>(schema: Schema<T>, value: Uint8Array | undefined): T | undefined {
+  try {
+    return value && decode(schema, value, "an S3 attribute");
+  } catch {
+    return undefined;
+  }
+}

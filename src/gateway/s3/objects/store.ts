@@ -1,0 +1,49 @@
+/** Publishes an object's content and record in one step. */
+import type { ReplaceOptions } from "../../../client/files/whole-files.ts";
+import { undefinedOn } from "../../../lib/errors.ts";
+import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
+import { bucketPath, objectPath } from "../paths.ts";
+import type { S3Request } from "../request.ts";
+import { checkWrite, isConditionalWrite } from "./conditions.ts";
+import type { ObjectMetadata } from "./metadata.ts";
+import { digestXattr, encodeRecord, etagOf, type ObjectDigest } from "./record.ts";
+
+export interface StoreOptions extends Omit<ReplaceOptions, "xattrs"> {
+  readonly metadata: ObjectMetadata;
+  /** Called after the source has ended, possibly more than once. */
+  readonly digest: () => ObjectDigest;
+}
+
+/**
+ * Creates or replaces the request's object and its parent directories, if the request's `If-Match`
+ * and `If-None-Match` hold at that moment. Nothing changes if `source` throws.
+ * @throws S3Error as `checkWrite`; WeirError as `replaceFile`
+ */
+export async function storeObject(
+  request: S3Request,
+  source: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
+  { metadata, digest, precondition, ...options }: StoreOptions,
+): Promise<FileStatus> {
+  const path = objectPath(request);
+  const check = async (status: FileStatus | undefined) => {
+    const current =
+      status?.kind === "file" ? { status, etag: await currentEtag(request, status) } : undefined;
+    checkWrite(request, current);
+    return precondition?.(status) ?? true;
+  };
+  const { status } = await request.client.replaceFile(path, source, {
+    ...options,
+    beneath: bucketPath(request.bucket),
+    precondition: isConditionalWrite(request.headers) ? check : precondition,
+    xattrs: (file) => encodeRecord(file, { ...metadata, ...digest() }),
+  });
+  return status;
+}
+
+/** If the file has been replaced meanwhile, returns the newer ETag. Publishing then checks again. */
+async function currentEtag(request: S3Request, file: FileStatus): Promise<string> {
+  const found = await request.client
+    .resolve(objectPath(request), { noSymlinks: true, xattrs: [digestXattr] })
+    .catch(undefinedOn("NotFound", "NotDirectory"));
+  return etagOf(found?.status ?? file, found?.xattrs?.[0]?.value);
+}

@@ -106,6 +106,11 @@ export class WeirClient {
     return new WeirClient(await openConnection(options));
   }
 
+  /** The owner that this client gives to new files. */
+  get owner(): Paths["owner"] {
+    return this.#paths.owner;
+  }
+
   /** Whether this client acts as a user other than the one that its credential stands for. */
   get isImpersonating(): boolean {
     return this.#connection.caller?.uid !== defaultCaller(this.masters.credentials)?.uid;

@@ -104,6 +104,8 @@ export interface OpenOptions {
 
 export interface ResolvedFile {
   readonly status: FileStatus;
+  /** The directory in which the path's last name was found. */
+  readonly parent?: InodeId | undefined;
   /** The complete layout of that version. */
   readonly layout?: FileLayout | undefined;
   /** The requested extended attributes that exist and are readable. */
@@ -140,6 +142,8 @@ export interface NodeOptions extends Ownership {
   readonly rdev?: number | undefined;
   /** Target of a symbolic link. */
   readonly target?: string | undefined;
+  /** Lets a removal with `prune` remove the new directory together with its last entry. */
+  readonly implicit?: boolean | undefined;
 }
 
 export type SymlinkOptions = Readonly<{ target: string; uid: number; gid: number }>;

@@ -23,12 +23,12 @@ import type {
   XattrMode,
 } from "./file-system.ts";
 import { FileLocks } from "./files/file-locks.ts";
-import { type ExpectedFile, InodeCommands, type Published } from "./metadata/inode-commands.ts";
+import { type ExpectedFile, InodeCommands, type PruneOptions, type Published } from "./metadata/inode-commands.ts";
 import { InodeMetadata } from "./metadata/inode-metadata.ts";
 import type { DirectoryLeases } from "./leases/directory-leases.ts";
 import type { Layouts } from "./read/layouts.ts";
 import { OpenFiles } from "./files/open-files.ts";
-import type { PathPlace } from "./path-names.ts";
+import type { DeepPlace, PathPlace } from "./path-names.ts";
 import { type InodeClientOptions, makeSharedParts, type SharedParts } from "./shared-parts.ts";
 import { untilPersisted } from "./write/until-persisted.ts";
 import type { Workers } from "./workers.ts";
@@ -173,7 +173,7 @@ export class InodeClient implements FileSystem {
    * @throws WeirError `VersionConflict` if the file currently at that name does not match
    *   `expected`
    */
-  publish(inode: InodeId, place: PathPlace, expected?: ExpectedFile, xattrs?: readonly Xattr[]): Promise<Published> {
+  publish(inode: InodeId, place: DeepPlace, expected?: ExpectedFile, xattrs?: readonly Xattr[]): Promise<Published> {
     return this.#commands.publish(inode, place, expected, xattrs);
   }
 
@@ -187,6 +187,14 @@ export class InodeClient implements FileSystem {
 
   rmdir(parent: InodeId, name: string): Promise<void> {
     return this.#commands.rmdir(parent, name);
+  }
+
+  /**
+   * Removes the file or empty directory that was `found` at `place`, and the implicit directories
+   * that become empty. The cache learns of the latter through the change feed.
+   */
+  prune(place: PathPlace, found: FileStatus, options: PruneOptions = {}): Promise<void> {
+    return this.#commands.prune(place, found, options);
   }
 
   /** Removes a tree. @throws WeirError `NotEmpty` if the caller must remove it entry by entry */

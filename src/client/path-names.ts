@@ -8,6 +8,11 @@ export interface PathPlace {
   readonly name: string;
 }
 
+/** A relative path: `name` in the directory `parent`, followed by the names in `below`. */
+export interface DeepPlace extends PathPlace {
+  readonly below?: readonly string[];
+}
+
 const longestName = 255;
 
 /**

@@ -1,12 +1,14 @@
 /** Replaces a file atomically, and reads a single version of it, as an object store does. */
+import { randomUUID } from "node:crypto";
 import { hasCode, undefinedOn, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { Xattr } from "../../rpc/posix/xattr.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
 import type { FileHandle } from "../file-system.ts";
 import type { ExpectedFile, Published } from "../metadata/inode-commands.ts";
-import { type PathPlace, splitPath } from "../path-names.ts";
+import { type DeepPlace, splitPath } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
+import { atDeepPlace } from "./deep-places.ts";
 
 /** How often to try again when other clients keep replacing the file. */
 const maxAttempts = 20;
@@ -24,8 +26,11 @@ export interface ReplaceOptions {
    * If the file changes before it is replaced, this is called again, as in a compare-and-swap.
    */
   readonly precondition?: ((current: FileStatus | undefined) => boolean | Promise<boolean>) | undefined;
-  /** The directory and name of the path, if the caller has resolved it. No link is followed. */
-  readonly place?: PathPlace | undefined;
+  /**
+   * An existing ancestor of the path. Missing directories below it appear together with the file, as
+   * implicit directories. No symbolic link is followed.
+   */
+  readonly beneath?: string | undefined;
   /** Returns the `user` attributes to publish with the file, once all its content is written. */
   readonly xattrs?: ((file: FileStatus) => readonly Xattr[]) | undefined;
 }
@@ -35,15 +40,15 @@ export async function replaceFile(
   paths: Paths,
   path: string,
   source: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
-  { precondition, mode = 0o644, writeType, writeReplicas, place: known, xattrs }: ReplaceOptions,
+  { precondition, mode = 0o644, writeType, writeReplicas, beneath, xattrs }: ReplaceOptions,
 ): Promise<Published> {
   if (splitPath(path).length === 0 || path.endsWith("/")) {
     throw new WeirError("IsDirectory", `Cannot write "${path}": the path ends in "/"`);
   }
-  const place = known ?? (await paths.placeOfTarget(path));
+  const target = await targetOf(paths, path, beneath);
   const check = async (): Promise<ExpectedFile | undefined> => {
     if (precondition === undefined) return undefined;
-    const current = await currentAt(paths, place);
+    const current = await target.current();
     if (await precondition(current)) return { inode: current?.inode, version: current?.version };
     throw new WeirError("VersionConflict", `Cannot write "${path}": the precondition failed`);
   };
@@ -56,14 +61,17 @@ export async function replaceFile(
     exclusive: true,
     unnamed: true,
   };
-  const handle = await paths.inodes.create(place.parent, place.name, options);
+  const handle = await target.at(({ parent, name, below = [] }) =>
+    // The masters check that `name` could be replaced, which does not apply to a directory.
+    paths.inodes.create(parent, below.length > 0 ? randomUUID() : name, options),
+  );
   try {
     // The data goes to an unnamed temporary file, which counts against no quota. Check the quota
     // here, or an endless upload could fill the cluster.
     let allowedBytes = uncheckedBytes;
     for await (const chunk of source) {
       const size = handle.size + chunk.length;
-      if (size > allowedBytes) allowedBytes = await maxSizeAt(paths, place);
+      if (size > allowedBytes) allowedBytes = await maxSizeAt(paths, target);
       if (size > allowedBytes) {
         const reason = `a quota leaves room for only ${allowedBytes} bytes`;
         throw new WeirError("QuotaExceeded", `Cannot write "${path}": ${reason}`);
@@ -74,7 +82,7 @@ export async function replaceFile(
     const file = handle.status;
     for (let attempt = 1; ; attempt++) {
       try {
-        const published = await paths.inodes.publish(file.inode, place, expected, xattrs?.(file));
+        const published = await target.at((place) => paths.inodes.publish(file.inode, place, expected, xattrs?.(file)));
         return { ...published, status: await writeThrough(paths, published.status) };
       } catch (error) {
         if (!hasCode(error, "VersionConflict") || attempt === maxAttempts) throw error;
@@ -88,18 +96,37 @@ export async function replaceFile(
   }
 }
 
-async function currentAt(paths: Paths, place: PathPlace): Promise<FileStatus | undefined> {
-  const request = { ...place, consistency: "linearizable" } as const;
-  return (await paths.read(masterApi.lookup, request).catch(undefinedOn("NotFound")))?.status;
+/** The name that is being replaced. */
+interface Target {
+  at<T>(work: (place: DeepPlace) => Promise<T>): Promise<T>;
+  current(): Promise<FileStatus | undefined>;
 }
 
-/** Returns the largest size in bytes that the quotas allow for the file at `place`. */
-async function maxSizeAt(paths: Paths, place: PathPlace): Promise<number> {
+async function targetOf(paths: Paths, path: string, beneath: string | undefined): Promise<Target> {
+  const statusOf = async (found: Promise<{ status: FileStatus }>) =>
+    (await found.catch(undefinedOn("NotFound")))?.status;
+  if (beneath !== undefined) {
+    return {
+      at: (work) => atDeepPlace(paths, { path, beneath }, work),
+      current: () => statusOf(paths.resolve(path, { noSymlinks: true })),
+    };
+  }
+  const place = await paths.placeOfTarget(path);
+  const request = { ...place, consistency: "linearizable" } as const;
+  return {
+    at: (work) => work(place),
+    current: () => statusOf(paths.read(masterApi.lookup, request)),
+  };
+}
+
+/** Returns the largest size in bytes that the quotas allow for the file. */
+async function maxSizeAt(paths: Paths, target: Target): Promise<number> {
   // Only the quota is needed. Passing MUST_CACHE stops the masters from also querying the UFS.
-  const request = { inode: place.parent, writeType: "MUST_CACHE" } as const;
-  const { freeQuotaBytes } = await paths.read(masterApi.statFs, request);
+  const { freeQuotaBytes } = await target.at(({ parent }) =>
+    paths.read(masterApi.statFs, { inode: parent, writeType: "MUST_CACHE" }),
+  );
   if (freeQuotaBytes === undefined) return Infinity;
-  return freeQuotaBytes + ((await currentAt(paths, place))?.size ?? 0);
+  return freeQuotaBytes + ((await target.current())?.size ?? 0);
 }
 
 /** Waits until the file is persisted if its write type is CACHE_THROUGH or THROUGH. */

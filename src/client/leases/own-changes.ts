@@ -140,6 +140,9 @@ function changesOf(command: ClientCommand, result: CommandResult): Change[] {
     if (command.kind !== "punch" && command.kind !== "commit") return [];
     return [{ kind: "status", inode: command.inode, status: undefined }];
   }
+  // These can change directories that the command does not name.
+  if ("prune" in command && command.prune === true) return [{ kind: "unknown" }];
+  if (command.kind === "publish" && command.below?.[0] !== undefined) return [{ kind: "unknown" }];
   const { status } = result;
   const changed: Change[] = status ? [{ kind: "status", inode: status.inode, status }] : [];
   const named = (directory: InodeId, name: string): Change =>

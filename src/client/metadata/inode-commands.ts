@@ -11,7 +11,7 @@ import type { AttributeChanges, RenameOptions, NodeOptions, XattrMode } from "..
 import type { InodeMetadata } from "./inode-metadata.ts";
 import type { ResponseFreshness, MetadataCache } from "./cache.ts";
 import type { SharedFile } from "../files/open-file.ts";
-import type { PathPlace } from "../path-names.ts";
+import type { DeepPlace, PathPlace } from "../path-names.ts";
 import type { Session } from "../session.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
 import { untilRemoved } from "./until-removed.ts";
@@ -43,6 +43,16 @@ export interface Published {
   readonly status: FileStatus;
   /** False if a file was replaced. */
   readonly isNew: boolean;
+}
+
+export interface PruneOptions {
+  /**
+   * For a file: fail with `VersionConflict` if it has been changed or replaced. This is implied if
+   * the client has it open, so that the masters do not retain another file for the client.
+   */
+  readonly ifUnchanged?: boolean | undefined;
+  /** For a directory that has entries: make it implicit instead of failing with `NotEmpty`. */
+  readonly whenEmpty?: boolean | undefined;
 }
 
 export class InodeCommands {
@@ -79,14 +89,14 @@ export class InodeCommands {
   }> {
     const { kind: fileKind, mode, uid, gid, umask, target, rdev, lease, exclusive } = options;
     const own = fileKind === "file" ? this.#ownWriteType : undefined;
-    const { writeType = own, unnamed } = options;
+    const { writeType = own, unnamed, implicit } = options;
     const draft = (lease && unnamed !== true) || undefined;
     const byDefault = options.writeType === undefined && own !== undefined ? true : undefined;
     const wantsLease = this.#metadata.leases?.wantsNewDirectories === true;
     const created = this.#session.execute(
       {
         ...{ kind: "create", parent, name, fileKind, mode, uid, gid, target },
-        ...{ lease, exclusive, writeType, rdev, umask, byDefault, draft, unnamed },
+        ...{ lease, exclusive, writeType, rdev, umask, byDefault, draft, unnamed, implicit },
         ...(fileKind === "directory" && wantsLease && { leaseDirectory: true }),
       },
       `Cannot create "${name}" in directory ${parent}`,
@@ -100,13 +110,18 @@ export class InodeCommands {
     return { status: this.#cacheNewName(parent, name, status, at), writeId, token };
   }
 
-  async publish(inode: InodeId, place: PathPlace, expected?: ExpectedFile, xattrs?: readonly Xattr[]): Promise<Published> {
-    const { parent, name } = place;
+  async publish(inode: InodeId, place: DeepPlace, expected?: ExpectedFile, xattrs?: readonly Xattr[]): Promise<Published> {
+    const { parent, name, below } = place;
     const { status, id, ...at } = await this.#session.execute(
-      { kind: "publish", inode, parent, name, expected, xattrs },
-      `Cannot write "${name}"`,
+      { kind: "publish", inode, parent, name, below, expected, xattrs },
+      `Cannot write "${below?.at(-1) ?? name}"`,
     );
     if (id !== undefined) this.#cache.invalidateStatus(id as InodeId, at.index);
+    if (below?.[0] !== undefined) {
+      this.#invalidateName(parent, name, at.index);
+      this.#cache.putResult(status!, at);
+      return { status: status!, isNew: id === undefined };
+    }
     return { status: this.#cacheNewName(parent, name, status, at), isNew: id === undefined };
   }
 
@@ -140,6 +155,21 @@ export class InodeCommands {
       { kind: "rmdir", parent, name },
       `Cannot remove directory "${name}" from directory ${parent}`,
     );
+    this.#invalidateName(parent, name, index);
+  }
+
+  async prune(place: PathPlace, found: FileStatus, options: PruneOptions): Promise<void> {
+    const { parent, name } = place;
+    const { inode, version, kind } = found;
+    const file = this.#files.get(inode);
+    const expected = options.ifUnchanged === true || file !== undefined ? { inode, version } : undefined;
+    const { index } = await this.#session.execute(
+      kind === "directory"
+        ? { kind: "rmdir", parent, name, prune: true, whenEmpty: options.whenEmpty }
+        : { kind: "unlink", parent, name, prune: true, held: file !== undefined, expected },
+      `Cannot remove "${name}"`,
+    );
+    if (file !== undefined) file.unlinked = true;
     this.#invalidateName(parent, name, index);
   }
 

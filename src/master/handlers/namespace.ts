@@ -216,7 +216,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     const needed = permission.read | permission.execute;
     requireAccess(metastore, caller, found, needed, `Cannot list inode ${directory}`);
     // Only the first page of a listing can trigger a UFS sync.
-    if (found.loaded && after === undefined && consistency !== "stale" && !isNeverSynced(parts)) {
+    const isFirstPage = after === undefined || request.isFirstPage === true;
+    if (found.loaded && isFirstPage && consistency !== "stale" && !isNeverSynced(parts)) {
       await freshen(parts, directory, undefined, signal);
     }
     const limit = Math.min(Math.max(request.limit, 1), maxPageSize);

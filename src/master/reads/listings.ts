@@ -78,6 +78,7 @@ import {
 import {
   clusterOf,
   blockFileOf,
+  edgeOf,
   inodeOf,
   inodeStatus,
   isBlockFileLost,
@@ -189,8 +190,10 @@ export async function listDirectory(
   const keys = names.map(({ child }) => inodeKey(child));
   await reader.readAhead(keys);
   for (const { name, child } of names.slice(0, page.limit)) {
-    // The inode may have been deleted since the page was read.
-    const status = inodeStatus(reader, child);
+    // The inode may have been deleted or replaced since the page was read.
+    const status =
+      inodeStatus(reader, child) ??
+      inodeStatus(reader, edgeOf(reader, directory, name)?.child ?? child);
     if (status !== undefined) entries.push({ name, status });
   }
   if ((inodeOf(reader, directory)?.childCount ?? 0) > hugeList) reader.evictReadAhead(keys);

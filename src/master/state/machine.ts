@@ -68,7 +68,8 @@ import { fillOutputs, stageOutputs } from "./lineage/stage-commands.ts";
 import { loadPage } from "./mounts/load-commands.ts";
 import { type StateClock, stateClock } from "./core/model.ts";
 import { bootstrap, mount, refuseCommand, unmount, updateMount } from "./mounts/commands.ts";
-import { create, link, rename, rmdir, setAttributes, unlink } from "./namespace/commands.ts";
+import { create, link, rename, setAttributes } from "./namespace/commands.ts";
+import { rmdirAndPrune, unlinkAndPrune } from "./namespace/implicit-directories.ts";
 import { loadAttributes } from "./mounts/pending-attributes.ts";
 import { clockOf, clusterOf } from "./core/queries.ts";
 import { reapGarbage, reapTrash } from "./namespace/reap-commands.ts";
@@ -303,6 +304,11 @@ function executeEach(scope: RequestScope, request: Request): CommandResult[] {
       scope.notes.undo(mark);
       scope.usage.undo(charged);
       scope.depths.undo(moved);
+      if (command.kind === "publish" && command.below?.[0] !== undefined) {
+        // The ids of the directories that the command created will be reused.
+        scope.usage.invalidateAncestors();
+        scope.depths.invalidateAncestors();
+      }
       afterwards?.(context);
     } else {
       savepoint.commit();
@@ -469,8 +475,8 @@ const handlers: Handlers = {
   reserveInodes,
   releaseInodes,
   link,
-  unlink,
-  rmdir,
+  unlink: unlinkAndPrune,
+  rmdir: rmdirAndPrune,
   deleteTree,
   lowerHeight,
   rename,

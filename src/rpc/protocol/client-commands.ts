@@ -44,6 +44,9 @@ import { reservedId, reservedInodeCommands } from "./reserved-inodes.ts";
  */
 const expectedFile = appended(struct({ inode, version: unsigned() }));
 
+/** Also removes the implicit directories that become empty; see `create`. */
+const prune = appended(boolean);
+
 /** Maximum number of reads in one `touchAtimes`. */
 export const maxAtimes = 500;
 
@@ -90,6 +93,8 @@ export const clientCommands = {
     seenAt: appended(timestamp),
     /** Also asks for an exclusive lease on a new directory; see `acquireDirectories`. */
     leaseDirectory: appended(boolean),
+    /** Lets `prune` remove the new directory together with its last entry. */
+    implicit: appended(boolean),
   },
   /**
    * Links a temporary file (created with `unnamed`) into `parent`. If a file has that name, the new
@@ -107,14 +112,20 @@ export const clientCommands = {
     expected: optional(struct({ inode: optional(inode), version: optional(unsigned()) })),
     /** Extended attributes of the `user` namespace that appear together with the file. */
     xattrs: appended(list(struct({ name, value: bytes }))),
+    /**
+     * The rest of the file's path after `name`. Missing directories are created as implicit ones. If
+     * this is set, even to an empty list, the file may come from any directory of the same mount.
+     */
+    below: appended(list(name)),
   },
   link: { inode, parent: inode, name },
   /**
    * Removes a directory entry. The client sets `held` if it still has the file open; the data is
    * then kept until the client sends `release`.
    */
-  unlink: { parent: inode, name, held: boolean, expected: expectedFile },
-  rmdir: { parent: inode, name },
+  unlink: { parent: inode, name, held: boolean, expected: expectedFile, prune },
+  /** With `whenEmpty`, a directory that has entries becomes implicit and the command succeeds. */
+  rmdir: { parent: inode, name, prune, whenEmpty: appended(boolean) },
   /**
    * Moves a subtree to the trash, where it is deleted in the background. If the caller's
    * permissions must first be checked inside the subtree, the command fails with `NotEmpty` or,

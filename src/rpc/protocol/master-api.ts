@@ -288,6 +288,8 @@ export const masterApi = {
       lease: appended(leaseMode),
       /** An extended attribute to return with each entry, if it is readable and at most 1 KiB. */
       xattr: appended(name),
+      /** A listing starts at `after`, so the directory is synced with the UFS if that is due. */
+      isFirstPage: appended(boolean),
     }),
     struct({
       appliedIndex,

@@ -367,6 +367,8 @@ export const inode = struct({
   part: appended(struct({ root: inodeId, index: optional(unsigned()) })),
   /** For a replaced directory output in the trash: the hidden UFS path to which it was moved. */
   trashPath: appended(name),
+  /** The directory may be removed with its last entry (namespace/implicit-directories.ts). */
+  isImplicit: appended(boolean),
 });
 export type Inode = Infer<typeof inode>;
 

@@ -193,6 +193,7 @@ export function addInode(context: Context, command: CommandOf<"create">): Inode 
       link: isUnnamed ? undefined : link,
       lease,
       createdAtMs,
+      ...(command.implicit === true && kind === "directory" && { isImplicit: true }),
       ...(command.reserved && { id: useReservedId(context, command.reserved) }),
       ...(seenAt && { atime: seenAt, mtime: seenAt, ctime: seenAt }),
     },
@@ -464,6 +465,7 @@ export function setAttributes(
     gid: gid ?? inode.gid,
     atime: atime ?? inode.atime,
     mtime: mtime ?? inode.mtime,
+    isImplicit: (mode ?? uid ?? gid) === undefined ? inode.isImplicit : undefined,
     ctime: context.wallTime,
   });
   const mustResend = mayDifferInUfs(context, inode, { mode, uid, gid });

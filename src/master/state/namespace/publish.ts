@@ -18,6 +18,7 @@ import { oldObjectOf } from "../writeback/old-objects.ts";
 import { persistByWriteType, ufsMayHold } from "../writeback/queue.ts";
 import { requireStorableName } from "../writeback/ufs-limits.ts";
 import { fileToReplace, requireWritableDirectory } from "./commands.ts";
+import { makeParents } from "./implicit-directories.ts";
 import { addLink, dropFileLink, forgetFileLink, requireFree } from "./links.ts";
 
 /**
@@ -25,9 +26,10 @@ import { addLink, dropFileLink, forgetFileLink, requireFree } from "./links.ts";
  * new status, and in `id` the replaced inode, if any.
  */
 export function publish(context: Context, command: CommandOf<"publish">): CommandResult {
-  const parent = requireWritableDirectory(context, command.parent);
+  requireWritableDirectory(context, command.parent);
   const file = requireInode(context, command.inode);
-  if (file.unpublished?.session !== context.session || file.unpublished.parent !== parent.id) {
+  const isMisplaced = command.below === undefined && file.unpublished?.parent !== command.parent;
+  if (file.unpublished?.session !== context.session || isMisplaced) {
     refuse(
       "LeaseLost",
       "it is not an unnamed temporary file that this session created in this directory",
@@ -36,9 +38,11 @@ export function publish(context: Context, command: CommandOf<"publish">): Comman
   if (file.lease !== undefined || file.draft !== undefined) {
     refuse("InvalidArgument", "it is being written; flush it first");
   }
+  const link = makeParents(context, command, file);
+  const parent = requireInode(context, link.parent);
+  if (parent.mountId !== file.mountId) refuse("CrossMount", "the directory is on another mount");
   requireInTree(context, parent.id);
   requireWriteIn(context, parent);
-  const link: Link = { parent: parent.id, name: command.name };
   const old = fileToReplace(context, parent, link.name);
   if (old === undefined) requireFree(context, parent, link.name);
   requireStorableName(context.state, file, link);

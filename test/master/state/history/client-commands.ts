@@ -101,6 +101,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       lease: isPlain && present.session !== 0 && !present.once(3),
       draft: present.once(2),
       leaseDirectory: present.once(4),
+      implicit: present.once(2),
       exclusive: !isPlain || present.once(2),
       writeType: present.one(writeTypes),
       ...(fileKind === "charDevice" ? { rdev: 5 } : {}),
@@ -134,7 +135,8 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     const parent =
       inodeOf(present.machine.state, inode)?.unpublished?.parent ?? present.directory();
     const expected = present.once(5) ? { inode: undefined, version: undefined } : undefined;
-    return { kind: "publish", inode, parent, name: present.name(), expected };
+    const below = present.perhaps(present.some(names, 2));
+    return { kind: "publish", inode, parent, name: present.name(), below, expected };
   },
   link: (present) => ({
     kind: "link",
@@ -144,11 +146,11 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
   }),
   unlink: (present) => {
     const { parent, name } = present.edge((inode) => !isDirectory(inode));
-    return { kind: "unlink", parent, name, held: present.once(3) };
+    return { kind: "unlink", parent, name, held: present.once(3), prune: present.once(2) };
   },
   rmdir: (present) => {
     const { parent, name } = present.edge((inode) => isDirectory(inode) && inode.childCount === 0);
-    return { kind: "rmdir", parent, name };
+    return { kind: "rmdir", parent, name, prune: present.once(2), whenEmpty: present.once(3) };
   },
   deleteTree: (present) => {
     const { parent, name } = present.edge();

@@ -1,0 +1,93 @@
+/**
+ * Directories that behave like the key prefixes of an object store. An implicit directory is created
+ * by the command that publishes a file in it, and removed by the command that deletes its last entry
+ * with `prune`. Concurrent uploads and deletions therefore need no coordination.
+ *
+ * Invariant: pruning discards no settings. A directory stops being implicit when its owner, mode or
+ * an extended attribute is set, and is kept while it has a policy or belongs to a job.
+ */
+import { type InodeId, rootInodeId } from "../../../lib/ids.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import { requireRemovable } from "../access/permissions.ts";
+import { type Context, patchInode, Refusal, refuse, requireAtMost } from "../core/context.ts";
+import type { Inode, Link } from "../core/model.ts";
+import { edgeOf, inodeOf } from "../core/queries.ts";
+import { create, requireWritableDirectory, rmdir, unlink } from "./commands.ts";
+import { requireEdge } from "./links.ts";
+
+/** The deepest S3 key has this many components. */
+const maxLevels = 512;
+/** A command may pass this many levels only if its log entry has made few changes so far. */
+const cheapLevels = 16;
+const maxEntryChanges = 10_000;
+
+/** Creates the missing directories of a `publish`, and returns the link for its file. */
+export function makeParents(context: Context, command: CommandOf<"publish">, file: Inode): Link {
+  const { below = [] } = command;
+  const { uid, gid } = context.caller ?? file;
+  requireAtMost(below.length, maxLevels, "names");
+  let link: Link = { parent: command.parent, name: command.name };
+  for (const [level, name] of below.entries()) {
+    requireBudget(context, level);
+    if (edgeOf(context.state, link.parent, link.name) === undefined) {
+      create(context, {
+        ...{ kind: "create", ...link, fileKind: "directory", mode: 0o777, umask: 0o022, uid, gid },
+        ...{ target: undefined, lease: false, exclusive: true, writeType: undefined },
+        implicit: true,
+      });
+    }
+    const { child } = edgeOf(context.state, link.parent, link.name)!;
+    // The leader loads UFS metadata only for the first name.
+    if (requireWritableDirectory(context, child).createdAtMs === undefined) {
+      refuse("Stale", `"${link.name}" was found in the UFS`);
+    }
+    link = { parent: child, name };
+  }
+  return link;
+}
+
+export function unlinkAndPrune(context: Context, command: CommandOf<"unlink">): CommandResult {
+  const result = unlink(context, command);
+  if (command.prune === true) prune(context, command.parent);
+  return result;
+}
+
+export function rmdirAndPrune(context: Context, command: CommandOf<"rmdir">): CommandResult {
+  if (command.whenEmpty === true) {
+    const parent = requireWritableDirectory(context, command.parent);
+    const child = inodeOf(context.state, requireEdge(context, parent, command.name).child)!;
+    requireRemovable(context, parent, child);
+    if (child.childCount > 0) {
+      patchInode(context, child.id, { isImplicit: true });
+      return { ok: true };
+    }
+  }
+  const result = rmdir(context, command);
+  if (command.prune === true) prune(context, command.parent);
+  return result;
+}
+
+/** Removes empty implicit directories upwards, as far as the caller may. */
+function prune(context: Context, from: InodeId): void {
+  for (let id = from, level = 0; ; level++) {
+    const { isImplicit, childCount, policies, lineageId, link } = inodeOf(context.state, id)!;
+    if (isImplicit !== true || childCount > 0 || (policies ?? lineageId) !== undefined) return;
+    // A directory that was moved to the top level has become a bucket.
+    if (link === undefined || link.parent === rootInodeId) return;
+    requireBudget(context, level);
+    try {
+      rmdir(context, { kind: "rmdir", ...link });
+    } catch (thrown) {
+      // `rmdir` makes all its checks before its first change.
+      if (thrown instanceof Refusal) return;
+      throw thrown;
+    }
+    id = link.parent;
+  }
+}
+
+function requireBudget({ notes }: Context, level: number): void {
+  if (level !== cheapLevels || notes.changes.size <= maxEntryChanges) return;
+  refuse("Busy", "too many deep paths were changed at once; try again");
+}

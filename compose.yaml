@@ -13,6 +13,7 @@
 #
 # The dashboard is at https://localhost:19999; WEIR_HTTP_PORT selects another port. Browsers warn
 # about its certificate unless they trust the CA: docker-compose exec cli cat /etc/weir/certs/ca.crt
+# The S3 API is at https://localhost:19990; WEIR_S3_API_PORT selects another port.
 #
 # To use another base image: WEIR_BASE=NAME:TAG docker-compose build
 
@@ -84,6 +85,7 @@ services:
     command: ["until weir dashboard; do sleep 2; done; exec sleep infinity"]
     environment:
       WEIR_GATEWAY_PUBLIC_URL: https://localhost:${WEIR_HTTP_PORT:-19999}
+      WEIR_GATEWAY_S3_PUBLIC_URL: https://localhost:${WEIR_S3_API_PORT:-19990}
     depends_on: *after-certs
     volumes:
       - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
@@ -153,7 +155,9 @@ services:
     <<: *weir
     command: ["gateway", "--host", "0.0.0.0"]
     hostname: gateway
-    ports: ["127.0.0.1:${WEIR_HTTP_PORT:-19999}:19999"]
+    ports:
+      - "127.0.0.1:${WEIR_HTTP_PORT:-19999}:19999"
+      - "127.0.0.1:${WEIR_S3_API_PORT:-19990}:19990"
     environment:
       CURL_CA_BUNDLE: /etc/weir/certs/ca.crt
     healthcheck:

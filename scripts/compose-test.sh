@@ -12,6 +12,7 @@ command -v "${compose%% *}" >/dev/null 2>&1 && docker info >/dev/null 2>&1 || {
 }
 compose="$compose --project-name weir-compose-test --file compose.yaml"
 export WEIR_HTTP_PORT="${WEIR_HTTP_PORT:-19989}"
+export WEIR_S3_API_PORT="${WEIR_S3_API_PORT:-19988}"
 say() { printf '%s\n' "· $*"; }
 weir() { $compose exec -T cli weir "$@"; }
 fail() {
@@ -70,6 +71,7 @@ http -H "Authorization: Bearer ${link##*=}" https://gateway:19999/api/v1/whoami 
   fail "the link does not sign the admin in"
 http https://gateway:19999/ | grep -qi '<html' || fail "the dashboard is not served"
 [ "$($compose port gateway 19999)" = "127.0.0.1:$WEIR_HTTP_PORT" ] || fail "the gateway is not on loopback"
+[ "$($compose port gateway 19990)" = "127.0.0.1:$WEIR_S3_API_PORT" ] || fail "the S3 API is not on loopback"
 say "all services healthy; the printed link signs in"
 
 $compose kill -s SIGKILL "$leader" >/dev/null 2>&1

@@ -191,7 +191,7 @@ groups:
 
       - alert: WeirGatewayErrors
         expr: |
-          sum by (cluster, instance) (rate(weir_http_responses_total{code=~"5.."}[5m]))
+          sum by (cluster, instance) (rate(weir_http_responses_total{code=~"5..", code!="501"}[5m]))
           / sum by (cluster, instance) (rate(weir_http_responses_total[5m])) > 0.05
         for: 10m
         labels: { severity: warning }

@@ -46,7 +46,7 @@ export const suites: readonly Suite[] = [
   },
   { name: "scenarios", summary: "ordinary use with default settings, from the shell" },
   { name: "mount", summary: "FUSE, weir start and the tour" },
-  { name: "api", summary: "the REST API on real clusters, and under schemathesis" },
+  { name: "api", summary: "the REST and S3 APIs on real clusters, and under schemathesis" },
   { name: "s3", summary: "buckets on a real S3 server" },
   { name: "cluster", summary: "real masters, workers and NATS" },
   {
@@ -110,7 +110,7 @@ function suiteOf(file: string): string {
   if (text.includes("[needs: s3]")) return "s3";
   if (text.includes("[needs: fuse]")) return "mount";
   const usesServers = /\[needs: |support\/(local-cluster|servers\/nats-server)\.ts/.test(text);
-  const usesGateway = usesServers || /(support\/gateway|admin-api)\.ts/.test(text);
+  const usesGateway = usesServers || /(support\/gateway|admin-api|s3-cluster)\.ts/.test(text);
   if (file.includes("/gateway/") && usesGateway) return "api";
   return usesServers || file.startsWith("test/integration/") ? "cluster" : "unit";
 }

@@ -5,10 +5,10 @@ import type { Config } from "../lib/config/config.ts";
 import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 
 export interface Addresses {
-  /** The base URL for each protocol. `http` is absent if no gateway is known. */
-  readonly endpoints: { readonly http: string | undefined };
+  /** The base URL for each protocol. They are absent if no gateway is known. */
+  readonly endpoints: { readonly http: string | undefined; readonly s3: string | undefined };
   /** All running gateways. */
-  readonly gateways: readonly { id: string; host: string; url: string }[];
+  readonly gateways: readonly { id: string; host: string; url: string; s3Url?: string | undefined }[];
   /** The base URL of each running process's /metrics, /livez and /readyz, by process id. */
   readonly metrics: Readonly<Record<string, string | undefined>>;
 }
@@ -21,13 +21,16 @@ export async function addressesOf(masters: MasterConnection, config: Config): Pr
   const running = (await listProcesses(masters, config, 1000)).filter(({ isUp }) => isUp);
   const gateways = running
     .filter(({ kind }) => kind === "gateway")
-    .map(({ id, host, address }) => ({ id, host, url: address }));
+    .map(({ id, host, address, s3Url }) => ({ id, host, url: address, s3Url }));
   // Skip gateways that listen on another host's loopback address, which is unreachable from here.
   const reachable =
     gateways.find(({ host }) => host === hostname()) ??
     gateways.find(({ url }) => !/\/\/(127\.|localhost:|\[::1\])/.test(url));
   return {
-    endpoints: { http: config.gateway.publicUrl?.replace(/\/+$/, "") ?? reachable?.url },
+    endpoints: {
+      http: config.gateway.publicUrl?.replace(/\/+$/, "") ?? reachable?.url,
+      s3: config.gateway.s3PublicUrl?.replace(/\/+$/, "") ?? reachable?.s3Url,
+    },
     gateways,
     metrics: Object.fromEntries(running.map(({ id, metricsUrl }) => [id, metricsUrl])),
   };

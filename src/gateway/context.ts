@@ -2,6 +2,7 @@
 import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { Monitor } from "../metrics/monitor.ts";
+import type { HttpExchange } from "../metrics/requests.ts";
 import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import type { ClientPool } from "./client-pool.ts";
 import type { QuorumWatch } from "./quorum-watch.ts";
@@ -16,6 +17,8 @@ export interface Gateway {
    */
   readonly masters: MasterConnection;
   readonly monitor: Monitor;
+  /** Records a response in the metrics. Undefined if they are turned off. */
+  readonly observe: ((exchange: HttpExchange) => void) | undefined;
   readonly quorum: QuorumWatch;
   readonly tokens: TokenVerifier;
   readonly clients: ClientPool;

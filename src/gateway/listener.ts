@@ -42,13 +42,13 @@ export class Listener {
   /**
    * Starts listening. @throws WeirError `ConfigInvalid` if the address is in use or is not local
    */
-  async listen(wantedPort: number): Promise<{ url: string; port: number }> {
+  async listen(wantedPort: number, portFlag: string): Promise<{ url: string; port: number }> {
     const { host } = this.#settings;
     try {
       await once(this.server.listen(wantedPort, host), "listening");
     } catch (cause) {
       const { message } = toWeirError(cause, `Cannot listen on ${host}:${wantedPort}`);
-      const hint = "Hint: choose another address with --host and --port";
+      const hint = `Hint: choose another address with --host and ${portFlag}`;
       throw new WeirError("ConfigInvalid", `${message}. ${hint}`, { cause });
     }
     const { port } = this.server.address() as AddressInfo;

@@ -6,6 +6,8 @@ import { startGateway } from "./server.ts";
 
 const operation = "Cannot run the gateway";
 const dieAsGateway = (thrown: unknown) => die(thrown, operation);
+/** Leaves other text as it is, for the configuration's error message. */
+const asNumber = (text?: string) => (/^\d+$/.test(text ?? "") ? Number(text) : text);
 
 async function main(): Promise<void> {
   const { values } = parseArgs({
@@ -14,17 +16,19 @@ async function main(): Promise<void> {
       insecure: { type: "boolean" },
       host: { type: "string" },
       port: { type: "string" },
+      "s3-port": { type: "string" },
     },
   });
   const config = await configOfProcess(values.config, {
     "security.insecure": values.insecure,
     "gateway.host": values.host,
-    "gateway.port": /^\d+$/.test(values.port ?? "") ? Number(values.port) : values.port,
+    "gateway.port": asNumber(values.port),
+    "gateway.s3Port": asNumber(values["s3-port"]),
   });
   const logger = createLogger("gateway", config.logLevel);
-  const { url, port, drain, stop } = await startGateway(config, logger);
+  const { drain, stop, ...addresses } = await startGateway(config, logger);
   stopOnSignals({ prepare: drain, stop, logger, operation });
-  reportReady({ url, port });
+  reportReady(addresses);
 }
 
 process.on("uncaughtException", dieAsGateway);

@@ -1,12 +1,13 @@
 /**
- * Assembles a gateway, which serves the REST API and the dashboard. It stores nothing, so several
- * can run behind a load balancer, and it starts even while the cluster is down.
+ * Assembles a gateway, which serves the REST API, the S3 API and the dashboard. It stores nothing,
+ * so several can run behind a load balancer, and it starts even while the cluster is down.
  */
 import { WeirClient } from "../client/client.ts";
 import { systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
 import { Monitor } from "../metrics/monitor.ts";
+import { httpObserver } from "../metrics/requests.ts";
 import { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import { loadCredentials } from "../security/credentials.ts";
 import { ClientPool } from "./client-pool.ts";
@@ -14,6 +15,7 @@ import { buildApp } from "./http/app.ts";
 import { registerProcess } from "../diagnostics/registration.ts";
 import { Listener } from "./listener.ts";
 import { QuorumWatch } from "./quorum-watch.ts";
+import { S3Server } from "./s3/server/server.ts";
 import { TokenVerifier } from "./token-verifier.ts";
 
 /**
@@ -26,6 +28,8 @@ export interface RunningGateway {
   /** The base URL, such as `http://127.0.0.1:19999`. */
   readonly url: string;
   readonly port: number;
+  /** The endpoint of the S3 API. */
+  readonly s3Url: string;
   /** Refuses new connections, and waits up to `gateway.shutdownTimeoutMs` for running requests. */
   readonly drain: () => Promise<void>;
   /** Closes all clients. Call it after `drain`. */
@@ -40,6 +44,7 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
   const credentials = loadCredentials(config, "gateway");
   const monitor = new Monitor({ role: "gateway", config, logger, credentials });
   const listener = new Listener(config.gateway, credentials, logger);
+  const s3Listener = new Listener(config.gateway, credentials, logger);
   const masters = new MasterConnection({
     masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
     clock: systemClock,
@@ -59,15 +64,17 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
     clock: systemClock,
     logger,
   });
-  const app = await buildApp(
-    { config, logger, masters, monitor, quorum, tokens, clients },
-    listener.server,
-  );
-  const { url, port } = await listener.listen(config.gateway.port);
-  logger.info({ url }, "gateway is listening");
+  const observe = monitor.metrics && httpObserver(monitor.metrics);
+  const gateway = { config, logger, masters, monitor, observe, quorum, tokens, clients };
+  const app = await buildApp(gateway, listener.server);
+  new S3Server(gateway).attach(s3Listener.server);
+  const { url, port } = await listener.listen(config.gateway.port, "--port");
+  const { url: s3Url } = await s3Listener.listen(config.gateway.s3Port, "--s3-port");
+  logger.info({ url, s3Url }, "gateway is listening");
   const unregister = registerProcess({
     kind: "gateway",
     address: url,
+    s3Url,
     config,
     credentials,
     monitor,
@@ -79,7 +86,10 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
     await clients.close();
     masters.close();
   };
-  return { url, port, drain: () => listener.close(), stop };
+  const drain = async () => {
+    await Promise.all([listener.close(), s3Listener.close()]);
+  };
+  return { url, port, s3Url, drain, stop };
 }
 
 async function connectWith(token: string, base: Config, logger: Logger): Promise<WeirClient> {

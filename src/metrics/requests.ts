@@ -21,7 +21,7 @@ export function rpcObserver(metrics: Metrics): (call: Call) => void {
   };
 }
 
-interface HttpExchange {
+export interface HttpExchange {
   readonly method: string;
   /** The pattern of the matching route, never the URL. Undefined if no route matched. */
   readonly route: string | undefined;

@@ -37,7 +37,8 @@ export async function startGateway(
 ): Promise<TestGateway> {
   const { name = "gateway", environment } = options;
   const adminToken = options.adminToken ?? (await newAdminToken(cluster));
-  const process = cluster.process(name, "gateway", [], { WEIR_GATEWAY_PORT: "0", ...environment });
+  const ports = { WEIR_GATEWAY_PORT: "0", WEIR_GATEWAY_S3_PORT: "0" };
+  const process = cluster.process(name, "gateway", [], { ...ports, ...environment });
   process.start();
   const ready = await process.ready().catch(async (error: unknown) => {
     await process.kill();

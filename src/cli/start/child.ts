@@ -34,6 +34,7 @@ export interface Readiness {
   readonly port: number | undefined;
   /** The base URL of a gateway. */
   readonly url?: string;
+  readonly s3Url?: string;
 }
 
 const firstBackoffMs = 200;

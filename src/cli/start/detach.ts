@@ -15,8 +15,9 @@ export interface Started {
   readonly status: number;
   /** The supervisor's process id, if it is still running. */
   readonly pid?: number;
-  /** The gateway's URL, and an access token for the user who started the cluster. */
+  /** The gateway's URLs, and an access token for the user who started the cluster. */
   readonly url?: string | undefined;
+  readonly s3Url?: string | undefined;
   readonly token?: string | undefined;
 }
 

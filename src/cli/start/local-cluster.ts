@@ -31,7 +31,7 @@ import { type Lock, takeLock } from "../../lib/os/pid-lock.ts";
 import {
   autoPorts,
   type ClusterPorts,
-  gatewayPort,
+  gatewayPorts,
   metricsEnvironments,
   requireFree,
   defaultClusterPorts,
@@ -79,6 +79,7 @@ export class LocalCluster {
   readonly mount: SupervisedChild | undefined;
   /** The base URL of the REST API and the dashboard, if there is a gateway. */
   readonly url: string | undefined;
+  readonly s3Url: string | undefined;
   /** Time from starting the first process until the leader, workers and mount were ready. */
   readonly upAfterMs: number;
   /** True if the cluster was just created, false if an existing one was restarted. */
@@ -95,6 +96,7 @@ export class LocalCluster {
     this.workers = parts.workers;
     this.mount = parts.mount;
     this.url = parts.gateway && (parts.config.gateway.publicUrl ?? parts.gateway.readiness()?.url);
+    this.s3Url = parts.config.gateway.s3PublicUrl ?? parts.gateway?.readiness()?.s3Url;
     this.isNew = parts.isNew;
     this.#parts = parts;
     this.upAfterMs = upAfterMs;
@@ -189,8 +191,7 @@ interface Parts {
 async function choosePorts(layout: Layout, options: LocalClusterOptions): Promise<ClusterPorts> {
   const ports = options.ports === "auto" ? await autoPorts(3) : defaultClusterPorts;
   if (options.gateway !== true) return ports;
-  const configured = readSettings(layout).gateway?.port;
-  return { ...ports, gateway: await gatewayPort(options.ports, configured) };
+  return { ...ports, gateway: await gatewayPorts(options.ports, readSettings(layout).gateway) };
 }
 
 async function prepare(from: {

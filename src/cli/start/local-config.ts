@@ -103,12 +103,13 @@ export function localConfigText(
   return `# Overwritten by each "weir start". Put your settings in weir.yaml beside .weir.\n${stringify(values)}`;
 }
 
-function gatewaySettings(port: number | undefined, own: Settings["gateway"]): Settings["gateway"] {
-  if (port === undefined) return own;
+function gatewaySettings(ports: ClusterPorts["gateway"], own: Settings["gateway"]): Settings["gateway"] {
+  if (ports === undefined) return own;
   // Set `publicUrl` for a plain HTTP gateway on loopback. CLI commands can then find the gateway
   // without asking the masters, which may be down.
   const isPlain = (own?.host ?? "127.0.0.1") === "127.0.0.1" && own?.certFile === undefined;
-  return { publicUrl: isPlain ? `http://127.0.0.1:${port}` : undefined, ...own, port };
+  const urlOf = (port: number) => (isPlain ? `http://127.0.0.1:${port}` : undefined);
+  return { publicUrl: urlOf(ports.port), s3PublicUrl: urlOf(ports.s3Port), ...own, ...ports };
 }
 
 /** Parses the generated configuration for use by the `weir start` process itself. */

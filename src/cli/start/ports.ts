@@ -8,7 +8,7 @@ import { WeirError } from "../../lib/errors.ts";
 export interface ClusterPorts {
   readonly nats: number;
   /** Absent if the cluster has no gateway. */
-  readonly gateway?: number | undefined;
+  readonly gateway?: { readonly port: number; readonly s3Port: number } | undefined;
   readonly masters: readonly { readonly rpc: number; readonly raft: number }[];
 }
 
@@ -96,11 +96,16 @@ export async function autoPorts(masters: number): Promise<ClusterPorts> {
 }
 
 /**
- * Chooses the gateway's port. A configured 0 (any free port) is resolved here, once, so that
+ * Chooses the gateway's ports. A configured 0 (any free port) is resolved here, once, so that
  * dashboard URLs stay valid when the gateway restarts.
  */
-export async function gatewayPort(choice: "default" | "auto", configured = 19999): Promise<number> {
-  return choice === "auto" || configured === 0 ? (await freePorts(1))[0]! : configured;
+export async function gatewayPorts(
+  choice: "default" | "auto",
+  { port = 19999, s3Port = 19990 }: { port?: number | undefined; s3Port?: number | undefined } = {},
+): Promise<ClusterPorts["gateway"]> {
+  const choose = async (configured: number) =>
+    choice === "auto" || configured === 0 ? (await freePorts(1))[0]! : configured;
+  return { port: await choose(port), s3Port: await choose(s3Port) };
 }
 
 /**
@@ -115,7 +120,9 @@ export async function requireFree(ports: ClusterPorts): Promise<void> {
       [`master-${index + 1} (raft)`, master.raft],
     ]),
   ];
-  if (ports.gateway !== undefined) named.push(["the gateway", ports.gateway]);
+  if (ports.gateway !== undefined) {
+    named.push(["the gateway", ports.gateway.port], ["the S3 API", ports.gateway.s3Port]);
+  }
   const free = await Promise.all(named.map(([, port]) => isFree(port)));
   const place = free.indexOf(false);
   if (place === -1) return;

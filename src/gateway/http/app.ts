@@ -69,7 +69,7 @@ export async function buildApp(gateway: Gateway, server: Server): Promise<Fastif
     reply.headers(securityHeaders);
     done();
   });
-  serveMonitoring(app, gateway.monitor);
+  serveMonitoring(app, gateway);
   await serveOpenApi(app);
   serveDashboard(app);
   for (const addRoutes of areas) {

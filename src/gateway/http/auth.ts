@@ -3,6 +3,7 @@ import type { FastifyRequest } from "fastify";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { insecurePrincipal } from "../../security/principal.ts";
 import type { Gateway } from "../context.ts";
+import { disconnectIfStalled, unlessQuorumLost } from "../exchange.ts";
 import type { Api } from "./api.ts";
 import { refuseForeignPages } from "./browser-policy.ts";
 
@@ -27,23 +28,12 @@ export function requireCaller(api: Api, gateway: Gateway): void {
     route.handler = async function (request, reply) {
       if (tokenInForm) await admit(gateway, request, (request.body as { token?: string }).token);
       refuseIgnoredCondition(request);
-      // On an idle timeout, disconnect only if the HTTP client has stopped sending or receiving.
-      // Keep the connection if it is merely waiting for a slow handler.
-      reply.raw.on("timeout", () => {
-        if (!request.raw.complete || reply.raw.writableLength > 0) reply.raw.destroy();
-      });
+      disconnectIfStalled(reply.raw);
       const result = clients.use(request.token, async (client) => {
         request.client = client;
         return await handler.call(this, request, reply);
       });
-      // If the masters lose their quorum, fail reads at once. Keep waiting for writes, because they
-      // may still be committed.
-      const isRead = request.method === "GET" || request.method === "HEAD";
-      if (health || !isRead) return result;
-      return quorum.unlessLost(result).catch((error: unknown) => {
-        if (reply.raw.headersSent) return result;
-        throw error;
-      });
+      return health ? result : unlessQuorumLost(quorum, reply.raw, result);
     };
   });
 }

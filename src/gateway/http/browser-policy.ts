@@ -40,7 +40,7 @@ export const dashboardPolicy = [
  * @throws WeirError `NotPermitted`
  */
 export function refuseForeignPages(
-  { headers, host, hostname }: FastifyRequest,
+  { headers, host, hostname }: Pick<FastifyRequest, "headers" | "host" | "hostname">,
   settings: Config["gateway"],
 ): void {
   const name = hostname.toLowerCase().replace(/^\[|\]$/g, "");

@@ -1,9 +1,9 @@
 /** Serves the gateway's /metrics, /livez and /readyz, and measures all its HTTP requests. */
 import type { FastifyInstance } from "fastify";
-import { type Monitor, monitorPaths } from "../../metrics/monitor.ts";
-import { httpObserver } from "../../metrics/requests.ts";
+import { monitorPaths } from "../../metrics/monitor.ts";
+import type { Gateway } from "../context.ts";
 
-export function serveMonitoring(app: FastifyInstance, monitor: Monitor): void {
+export function serveMonitoring(app: FastifyInstance, { monitor, observe }: Gateway): void {
   for (const url of monitorPaths) {
     app.route({
       method: ["GET", "HEAD"],
@@ -11,8 +11,7 @@ export function serveMonitoring(app: FastifyInstance, monitor: Monitor): void {
       handler: (request, reply) => void monitor.handle(request.raw, reply.hijack().raw),
     });
   }
-  if (monitor.metrics === undefined) return;
-  const observe = httpObserver(monitor.metrics);
+  if (observe === undefined) return;
   app.addHook("onResponse", ({ method, routeOptions: { url: route } }, reply, done) => {
     // Do not count health probes and metric scrapes. They would dilute the error rate of real
     // requests.

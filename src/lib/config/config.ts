@@ -262,7 +262,7 @@ export const configSchema = z
         engine: engineSchema.optional(),
       })
       .prefault({}),
-    /** Settings for gateways, which serve the REST API and the dashboard. */
+    /** Settings for gateways, which serve the REST API, the S3 API and the dashboard. */
     gateway: z
       .strictObject({
         /** Address to listen on. The gateway uses plain HTTP on loopback, and TLS elsewhere. */
@@ -274,6 +274,12 @@ export const configSchema = z
          * Default: the address of a running gateway.
          */
         publicUrl: z.url({ protocol: /^https?$/ }).optional(),
+        /** TCP port of the S3 API. */
+        s3Port: port.default(19990),
+        /** Like `publicUrl`, for the S3 API. Its host name also counts as one of `s3Domains`. */
+        s3PublicUrl: z.url({ protocol: /^https?$/ }).optional(),
+        /** Domains for virtual-host-style S3 requests, which go to `BUCKET.DOMAIN`. */
+        s3Domains: z.array(host).default(["localhost"]),
         /**
          * PEM certificate chain for HTTPS, for example from a CA that browsers trust. Setting it
          * turns on TLS on loopback too. Default: the gateway's cluster certificate.

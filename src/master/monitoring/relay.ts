@@ -114,7 +114,7 @@ export class Relay {
   }
 
   #register(registration: Registration, { principal, connection }: CallContext): Registered {
-    const { kind, host, address, metricsUrl } = registration;
+    const { kind, host, address, metricsUrl, s3Url } = registration;
     const operation = `Cannot register a ${kind}`;
     if (!hasRole(principal, kind, "admin")) {
       throw new WeirError("NotPermitted", `${operation} with the role ${principal.role}`);
@@ -122,11 +122,11 @@ export class Relay {
     const isValid =
       /^\P{C}{0,255}$/u.test(host) &&
       (kind === "gateway" ? isHttpUrl(address) : address.length <= maxAddressLength) &&
-      (metricsUrl === undefined || isHttpUrl(metricsUrl));
+      [metricsUrl, s3Url].every((url) => url === undefined || isHttpUrl(url));
     if (!isValid) throw new WeirError("InvalidArgument", `${operation}: an address is malformed`);
     const hash = createHash("sha256").update(`${host}\n${address}`).digest("hex").slice(0, 8);
     const process: Registered = {
-      entry: { id: `${kind}-${hash}`, kind, host, address, metricsUrl },
+      entry: { id: `${kind}-${hash}`, kind, host, address, metricsUrl, s3Url },
       unsent: new Set(),
       waiting: new Map(),
       polledAtMs: this.#clock.monotonicMs(),

@@ -29,6 +29,8 @@ export const processEntry = struct({
   /** The base URL of `/metrics`, `/livez` and `/readyz`. Unknown for a master that is down. */
   metricsUrl: optional(text),
   isUp: boolean,
+  /** The endpoint of a gateway's S3 API. */
+  s3Url: appended(text),
 });
 export type ProcessEntry = Infer<typeof processEntry>;
 
@@ -98,6 +100,8 @@ export const registration = struct({
   host: text,
   address: text,
   metricsUrl: optional(text),
+  /** The endpoint of a gateway's S3 API. */
+  s3Url: appended(text),
 });
 export type Registration = Infer<typeof registration>;
 

@@ -45,7 +45,9 @@ describe("weir start --detach", function () {
     link = /http:\S+/.exec(stdout)![0];
     assert.equal(await roleOf(link), "admin");
     const { endpoints } = JSON.parse(weir("status --json").stdout) as { endpoints: object };
-    assert.deepEqual(endpoints, { http: new URL(link).origin });
+    const s3 = /S3 API: (\S+)/.exec(stdout)![1]!;
+    assert.deepEqual(endpoints, { http: new URL(link).origin, s3 });
+    assert.match(await (await fetch(s3)).text(), /<Code>AccessDenied</);
     assert.equal(sh(`grep -r ${link.split("=")[1]} .weir/logs`).status, 1);
   });
 

@@ -141,14 +141,14 @@ export function registerCert(program: Command, context: CliContext): void {
 /** Writes the CA certificate and the cluster's addresses, readable by everyone. */
 function writeClientFiles(config: Config, out: string): string[] {
   const { clusterName, masters, nats, security } = config;
-  const { publicUrl } = config.gateway;
+  const { publicUrl, s3PublicUrl } = config.gateway;
   const ca = readCa(security);
   const path = join(out, "weir.yaml");
   if (existsSync(path) && !readFileSync(path, "utf8").startsWith(clientHeader)) {
     throw new WeirError("AlreadyExists", `Cannot overwrite "${path}". Hint: choose another --out`);
   }
   if (mkdirSync(out, { recursive: true }) !== undefined) chmodSync(out, 0o755);
-  const gateway = publicUrl === undefined ? undefined : { publicUrl };
+  const gateway = (publicUrl ?? s3PublicUrl) === undefined ? undefined : { publicUrl, s3PublicUrl };
   const values = { clusterName, masters, nats, gateway, security: { certsDir: out } };
   replaceFile(certsLayout(out).ca, ca, 0o644);
   replaceFile(path, clientHeader + stringify(values), 0o644);

@@ -8,6 +8,8 @@ interface ServerOptions {
   readonly insecure?: true;
 }
 
+type GatewayOptions = ServerOptions & { host?: string; port?: string; s3Port?: string };
+
 export function registerServers(program: Command, context: CliContext): void {
   const part = (name: "master" | "worker" | "gateway", description: string) =>
     program
@@ -30,15 +32,17 @@ export function registerServers(program: Command, context: CliContext): void {
   part("worker", "Run one worker in the foreground, until SIGTERM")
     .addHelpText("after", "\nExamples:\n  $ weir worker --config weir.yaml")
     .action((options: ServerOptions) => context.runPart("worker", argsOf(options)));
-  part("gateway", "Serve the REST API and the dashboard in the foreground, until SIGTERM")
+  part("gateway", "Serve the REST API, S3 API and dashboard in the foreground, until SIGTERM")
     .option("--host <address>", "Address to listen on (default: gateway.host)")
     .option("--port <port>", "Port to listen on (default: gateway.port)")
+    .option("--s3-port <port>", "Port of the S3 API (default: gateway.s3Port)")
     .addHelpText("after", "\nExamples:\n  $ weir gateway --config weir.yaml --host 0.0.0.0")
-    .action(({ host, port, ...options }: ServerOptions & { host?: string; port?: string }) =>
+    .action(({ host, port, s3Port, ...options }: GatewayOptions) =>
       context.runPart("gateway", [
         ...argsOf(options),
         ...(host === undefined ? [] : [`--host=${host}`]),
         ...(port === undefined ? [] : [`--port=${port}`]),
+        ...(s3Port === undefined ? [] : [`--s3-port=${s3Port}`]),
       ]),
     );
 }

@@ -56,7 +56,7 @@ export function registerStart(program: Command, context: CliContext): void {
     .option("--ephemeral", "Use a temporary state and delete it on exit; saved state is untouched")
     .option("--s3", "Also start an S3 server and mount a bucket during the tour")
     .option("--no-fuse", "Do not mount; the tour uses the CLI and the SDK instead")
-    .option("--no-gateway", "Do not serve the REST API and the dashboard")
+    .option("--no-gateway", "Do not serve the REST API, the S3 API and the dashboard")
     .option("--data <dir>", "Directory of sample files for --tour to read")
     .option(
       "--ports <default|auto>",
@@ -147,7 +147,8 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
       }
     }
     if (options.once !== true && !signal.aborted) {
-      const started = { status: exitStatusOf[outcome], url: cluster.url, token };
+      const { url, s3Url } = cluster;
+      const started = { status: exitStatusOf[outcome], url, s3Url, token };
       if (options.detachedChild) reportStarted(context, started);
       else {
         printLink(context, output, started);
@@ -188,11 +189,12 @@ async function ownerToken(
   }
 }
 
-function printLink(context: CliContext, output: Output, { url, token }: Started): void {
+function printLink(context: CliContext, output: Output, { url, s3Url, token }: Started): void {
   if (url === undefined) return;
   const isSafe = token === undefined || !isWorldReadableFile(context.stdout);
   const link = isSafe ? signInLink(url, token) : `${url} (for a sign-in link, run: weir dashboard)`;
   printEvent(output, `Dashboard: ${link}`);
+  printEvent(output, `S3 API: ${s3Url} (for an access key, run: weir user s3-key)`);
 }
 
 /**

@@ -89,6 +89,7 @@ export function statusText(status: Status): string {
     ["inodes", status.inodes === undefined ? "unknown" : countText(status.inodes)],
     ["replicas", replicasText(status.underReplicatedPaths ?? 0)],
     ["dashboard", status.endpoints?.http],
+    ["S3 API", status.endpoints?.s3],
     ["mount", `${status.mount.path} (${status.mount.mounted ? "mounted" : "not mounted"})`],
   ]);
   const masters = table(

@@ -1,9 +1,9 @@
 /** Routes that stream a request's body into a file. */
-import type { IncomingMessage } from "node:http";
 import { posix } from "node:path";
 import type { FastifyRequest } from "fastify";
 import { splitPath } from "../../../client/path-names.ts";
 import { WeirError } from "../../../lib/errors.ts";
+import { bodyOf } from "../../exchange.ts";
 import type { Api } from "../api.ts";
 import { etagOf, isExcluded, isExpected, withEtag } from "../conditions.ts";
 import { fileInfoOf, parseMode } from "../file-info.ts";
@@ -97,19 +97,6 @@ async function prepare(
     await client.mkdir(posix.dirname(path), { parents: true });
   }
   return path;
-}
-
-/** Yields the body, and throws if the connection ends before the body does. */
-async function* bodyOf(request: IncomingMessage): AsyncGenerator<Uint8Array> {
-  try {
-    yield* request.iterator({ destroyOnReturn: false });
-  } catch (cause) {
-    throw new WeirError("Cancelled", "Cannot read the body: the connection ended", { cause });
-  } finally {
-    // Drain the body after a failed write. Many HTTP clients read the response only after they have
-    // sent the whole request.
-    request.resume();
-  }
 }
 
 /** Waits until `source` produces its first item, then returns a generator of all its items. */

@@ -1,0 +1,44 @@
+/** The handling of one HTTP request that the REST API and the S3 API share. */
+import type { IncomingMessage, ServerResponse } from "node:http";
+import { WeirError } from "../lib/errors.ts";
+import type { QuorumWatch } from "./quorum-watch.ts";
+
+/** Yields the body, and throws if the connection ends before the body does. */
+export async function* bodyOf(request: IncomingMessage): AsyncGenerator<Buffer> {
+  try {
+    yield* request.iterator({ destroyOnReturn: false });
+  } catch (cause) {
+    throw new WeirError("Cancelled", "Cannot read the body: the connection ended", { cause });
+  } finally {
+    // Drain the body after a failed write. Many HTTP clients read the response only after they have
+    // sent the whole request.
+    request.resume();
+  }
+}
+
+/**
+ * On an idle timeout, disconnects only if the HTTP client has stopped sending or receiving. Keeps
+ * the connection if it is merely waiting for a slow handler.
+ */
+export function disconnectIfStalled(response: ServerResponse): void {
+  response.on("timeout", () => {
+    if (!response.req.complete || response.writableLength > 0) response.destroy();
+  });
+}
+
+/**
+ * Settles like `work`, but fails an unanswered read as soon as the masters lose their quorum. Keeps
+ * waiting for a write, because it may still be committed.
+ */
+export function unlessQuorumLost<T>(
+  quorum: QuorumWatch,
+  response: ServerResponse,
+  work: Promise<T>,
+): Promise<T> {
+  const { method } = response.req;
+  if (method !== "GET" && method !== "HEAD") return work;
+  return quorum.unlessLost(work).catch((error: unknown) => {
+    if (response.headersSent) return work;
+    throw error;
+  });
+}

@@ -1,0 +1,156 @@
+/**
+ * Decodes and verifies the body of a request.
+ *
+ * Invariant: the iteration ends normally only if every length, signature and digest is correct.
+ */
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import {
+  type ChecksumAlgorithm,
+  checksumAlgorithms,
+  checksumHeader,
+  createHasher,
+  parseChecksumAlgorithm,
+} from "../checksums.ts";
+import { S3Error } from "../errors.ts";
+import type { RequestBody, S3Request } from "../request.ts";
+import { ChunkDecoder } from "./aws-chunked.ts";
+import type { ChunkVerifier } from "./signature.ts";
+
+type Headers = S3Request["headers"];
+type Digests = ReturnType<RequestBody["digests"]>;
+
+const modes = new Map<string, Payload["chunks"]>([
+  ["UNSIGNED-PAYLOAD", undefined],
+  ["STREAMING-UNSIGNED-PAYLOAD-TRAILER", "unsigned"],
+  ["STREAMING-AWS4-HMAC-SHA256-PAYLOAD", "signed"],
+  ["STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER", "signed"],
+]);
+
+/** The encoding of a body, and its announced size and digests (in hex) after decoding. */
+interface Payload {
+  readonly chunks: "signed" | "unsigned" | undefined;
+  readonly size: number | undefined;
+  readonly sha256: string | undefined;
+  readonly md5: string | undefined;
+}
+
+/** @throws S3Error `InvalidArgument`, `InvalidDigest` */
+export function payloadOf(headers: Headers): Payload {
+  const mode = headers["x-amz-content-sha256"] ?? "UNSIGNED-PAYLOAD";
+  const sha256 = /^[\da-f]{64}$/i.test(mode) ? mode.toLowerCase() : undefined;
+  if (sha256 === undefined && !modes.has(mode)) {
+    throw new S3Error("InvalidArgument", `Cannot use "${mode}" as x-amz-content-sha256`);
+  }
+  const chunks = modes.get(mode);
+  // Check a decoded length in every mode, so that chunk framing is never stored as content.
+  const size =
+    headers["x-amz-decoded-content-length"] ?? (chunks ? undefined : headers["content-length"]);
+  if (size !== undefined && !/^\d{1,15}$/.test(size)) {
+    throw new S3Error("InvalidArgument", `Cannot use "${size}" as the length of the body`);
+  }
+  const md5 = headers["content-md5"]?.toString();
+  if (md5 !== undefined && !/^[A-Za-z\d+/]{22}==$/.test(md5)) {
+    throw new S3Error("InvalidDigest", "Cannot use Content-MD5: expected 16 bytes in base64");
+  }
+  return {
+    chunks,
+    size: size === undefined ? undefined : Number(size),
+    sha256,
+    md5: md5 && Buffer.from(md5, "base64").toString("hex"),
+  };
+}
+
+interface BodyOptions {
+  readonly headers: Headers;
+  /** Undefined with `security.insecure`. */
+  readonly verifyChunk: ChunkVerifier | undefined;
+  /** The checksum to compute, and to compare with its header or trailer if there is one. */
+  readonly algorithm: ChecksumAlgorithm | undefined;
+}
+
+/** @param open Starts the transfer. It is called on the first read. */
+export function verifiedBody(
+  open: () => AsyncIterable<Buffer> | Iterable<Buffer>,
+  { headers, verifyChunk, algorithm }: BodyOptions,
+): RequestBody {
+  const payload = payloadOf(headers);
+  let digests: Digests | undefined;
+
+  async function* read(): AsyncGenerator<Buffer> {
+    const { chunks } = payload;
+    const decoder = chunks && new ChunkDecoder(chunks === "signed" ? verifyChunk : undefined);
+    const md5 = createHash("md5");
+    const sha256 = payload.sha256 === undefined ? undefined : createHash("sha256");
+    const hasher = algorithm && createHasher(algorithm);
+    let size = 0;
+    for await (const input of open()) {
+      for (const piece of decoder?.push(input) ?? [input]) {
+        size += piece.length;
+        if (size > (payload.size ?? size)) throw wrongSize(payload);
+        for (const each of [md5, sha256, hasher]) each?.update(piece);
+        yield piece;
+      }
+    }
+    const trailers = decoder?.end() ?? new Map<string, string>();
+    if (size !== (payload.size ?? size)) throw wrongSize(payload);
+    if (sha256?.digest("hex") !== payload.sha256) {
+      throw new S3Error("XAmzContentSHA256Mismatch", mismatch("x-amz-content-sha256"));
+    }
+    const checksum = algorithm && { algorithm, value: hasher!.digest().toString("base64") };
+    const actual = { size, md5: md5.digest("hex"), ...(checksum && { checksum }) };
+    if (actual.md5 !== (payload.md5 ?? actual.md5)) {
+      throw new S3Error("BadDigest", mismatch("Content-MD5"));
+    }
+    verifyChecksum(actual, headers, trailers);
+    digests = actual;
+  }
+
+  let isUsed = false;
+  return {
+    [Symbol.asyncIterator]() {
+      assert(!isUsed, "a body can be read only once");
+      isUsed = true;
+      return read();
+    },
+    digests: () => digests ?? assert.fail("the body has not ended"),
+  };
+}
+
+/**
+ * Returns the algorithm of the body's checksum, or `required` if the client names none.
+ * @throws S3Error `InvalidRequest` if there are several; `NotImplemented` for an unknown one
+ */
+export function checksumAlgorithmOf(
+  headers: Headers,
+  required: ChecksumAlgorithm | undefined,
+): ChecksumAlgorithm | undefined {
+  const named = new Set(checksumAlgorithms.filter((each) => checksumHeader(each) in headers));
+  const { "x-amz-trailer": trailer, "x-amz-sdk-checksum-algorithm": preferred } = headers;
+  if (trailer) named.add(parseChecksumAlgorithm(trailer.replace(/^x-amz-checksum-/i, "")));
+  if (required !== undefined) named.add(required);
+  if (named.size > 1) {
+    const names = [...named].join(" and ");
+    throw new S3Error("InvalidRequest", `Cannot use the checksums ${names} in one upload`);
+  }
+  return [...named][0] ?? (preferred ? parseChecksumAlgorithm(preferred) : undefined);
+}
+
+function verifyChecksum({ checksum }: Digests, headers: Headers, trailers: Map<string, string>) {
+  if ([...trailers.keys()].join() !== (headers["x-amz-trailer"] ?? "").toLowerCase()) {
+    throw new S3Error("MalformedTrailerError", mismatch("x-amz-trailer"));
+  }
+  if (checksum === undefined) return;
+  const name = checksumHeader(checksum.algorithm);
+  for (const sent of [headers[name], trailers.get(name)]) {
+    if ((sent ?? checksum.value) !== checksum.value) throw new S3Error("BadDigest", mismatch(name));
+  }
+}
+
+function mismatch(header: string): string {
+  return `Cannot accept the body: it does not match ${header}`;
+}
+
+function wrongSize({ size }: Payload): S3Error {
+  return new S3Error("IncompleteBody", `Cannot accept the body: expected ${size} bytes`);
+}

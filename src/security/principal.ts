@@ -60,6 +60,7 @@ export function isAccessKey(principal: Principal): boolean {
  */
 export function isSameUser(a: Principal, b: Principal): boolean {
   if (a.kind !== "token" || b.kind !== "token") return false;
+  if (isAccessKey(a) !== isAccessKey(b)) return false;
   return a.name === b.name && a.uid === b.uid && a.role === b.role;
 }
 

@@ -4,10 +4,13 @@
  */
 import { existsSync, fstatSync, readFileSync } from "node:fs";
 import { join } from "node:path";
+import type { Users } from "../../client/admin/users.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { Layout } from "../../lib/config/local-layout.ts";
 import { undefinedOn } from "../../lib/errors.ts";
 import { replaceFile } from "../../lib/os/private-files.ts";
+import type { UserInfo } from "../../rpc/protocol/users.ts";
+import { isAccessKeyId } from "../../security/principal.ts";
 import type { CliContext } from "../context.ts";
 
 /** The admin user that dashboard sign-in links authenticate as. */
@@ -16,6 +19,15 @@ export const linkTtlMs = 7 * 86_400_000;
 
 export function signInLink(url: string, token: string | undefined): string {
   return `${url.replace(/\/+$/, "")}/${token === undefined ? "" : `#token=${token}`}`;
+}
+
+/** Returns the admin user for sign-in links and unnamed S3 keys, adding it if needed. */
+export async function ensureOwner(users: Users): Promise<Pick<UserInfo, "name" | "tokens">> {
+  const owner = (await users.list()).find(({ name }) => name === userName);
+  if (owner !== undefined) return owner;
+  const ids = { uid: process.getuid?.() ?? 0, gid: process.getgid?.() ?? 0, groups: [] };
+  await users.add({ name: userName, role: "admin", ...ids }).catch(undefinedOn("AlreadyExists"));
+  return { name: userName, tokens: [] };
 }
 
 /**
@@ -31,14 +43,8 @@ export async function createOwnerToken(
   const client = await context.connect(config);
   const { users } = client;
   try {
-    const owner = (await users.list()).find(({ name }) => name === userName);
-    if (owner === undefined) {
-      const ids = { uid: process.getuid?.() ?? 0, gid: process.getgid?.() ?? 0, groups: [] };
-      await users
-        .add({ name: userName, role: "admin", ...ids })
-        .catch(undefinedOn("AlreadyExists"));
-    }
-    for (const { id } of owner?.tokens.toReversed().slice(keep) ?? []) {
+    const links = (await ensureOwner(users)).tokens.filter(({ id }) => !isAccessKeyId(id));
+    for (const { id } of links.toReversed().slice(keep)) {
       await users.revokeToken(id).catch(undefinedOn("NotFound"));
     }
     const { token } = await users.createToken(userName, { ttlMs });

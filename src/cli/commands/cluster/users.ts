@@ -6,7 +6,7 @@ import { type Command, Option } from "commander";
 import { defaultTokenTtlMs } from "../../../client/admin/users.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { Caller } from "../../../rpc/protocol/namespace.ts";
-import { type UserRole, userRoles } from "../../../security/principal.ts";
+import { isAccessKeyId, type UserRole, userRoles } from "../../../security/principal.ts";
 import {
   addGroup,
   type CliContext,
@@ -17,6 +17,7 @@ import {
 import { printResult, table } from "../../output.ts";
 import { parseDuration, spanText } from "../../units.ts";
 import { localUsers, parseCaller } from "../../users.ts";
+import { registerS3Key } from "./s3-key.ts";
 
 export function registerUsers(program: Command, context: CliContext): void {
   registerUser(program, context);
@@ -38,9 +39,8 @@ export function registerUsers(program: Command, context: CliContext): void {
 }
 
 function registerUser(program: Command, context: CliContext): void {
-  const command = commandsBelow(
-    addGroup(program, "user", "Add, list and remove users", ["add ann", "ls"]),
-  );
+  const group = addGroup(program, "user", "Manage users and their S3 keys", ["add ann", "ls"]);
+  const command = commandsBelow(group);
 
   command("add <name>", "Add a user, who can then be given tokens", [
     "add ann",
@@ -72,7 +72,7 @@ function registerUser(program: Command, context: CliContext): void {
     }),
   );
 
-  command("rm <name>", "Remove a user and revoke the user's tokens; files remain", [
+  command("rm <name>", "Remove a user and revoke the user's tokens and keys; files remain", [
     "rm ann",
   ]).action((name: string, options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
@@ -80,6 +80,8 @@ function registerUser(program: Command, context: CliContext): void {
       printResult(output, { name }, () => `Removed user ${name}`);
     }),
   );
+
+  registerS3Key(group, context);
 }
 
 function registerToken(program: Command, context: CliContext): void {
@@ -99,22 +101,22 @@ function registerToken(program: Command, context: CliContext): void {
       }),
     );
 
-  command("ls", "List the ids of valid tokens", ["ls"]).action((options: CommonOptions) =>
+  command("ls", "List the ids of valid tokens and S3 keys", ["ls"]).action((options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
       const users = await client.users.list();
       const all = users.flatMap(({ name, tokens }) =>
-        tokens.map((token) => ({ user: name, ...token })),
+        tokens.map((token) => ({ user: name, kind: isAccessKeyId(token.id) ? "s3-key" : "token", ...token })),
       );
       printResult(output, all, () =>
         table(
-          ["ID", "USER", "EXPIRES"],
-          all.map(({ id, user, expiresAtMs }) => [id, user, timeText(expiresAtMs)]),
+          ["ID", "USER", "EXPIRES", "KIND"],
+          all.map(({ id, user, expiresAtMs, kind }) => [id, user, timeText(expiresAtMs), kind]),
         ),
       );
     }),
   );
 
-  command("revoke <id>", "Revoke a token and end its connections", [
+  command("revoke <id>", "Revoke a token or S3 key, and end its connections", [
     "revoke ann-5f0c1e9a7b42",
   ]).action((id: string, options: CommonOptions) =>
     withClient(context, options, async (client, output) => {

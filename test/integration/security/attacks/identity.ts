@@ -86,6 +86,25 @@ export const attacks: Attack[] = [
     },
   },
   {
+    goal: "create an S3 key for an admin",
+    async run(scene) {
+      const { admin, name } = scene;
+      await admin.users.add({ name, role: "admin", ...root });
+      return accepts(scene, (master) =>
+        master.call(masterApi.createS3Key, { name, ttlMs: 1000 }, within),
+      );
+    },
+  },
+  {
+    goal: "pose as a gateway to get the secret of an S3 key",
+    async run(scene) {
+      const { admin, name } = scene;
+      await admin.users.add({ name, role: "admin", ...root });
+      const { accessKeyId: id } = await admin.users.createS3Key(name);
+      return accepts(scene, (master) => master.call(masterApi.findS3Key, { id }, within));
+    },
+  },
+  {
     goal: "download a backup of the metadata",
     run: (scene) =>
       accepts(scene, (master) => master.stream(masterApi.backup, {}, new AbortController()).next()),

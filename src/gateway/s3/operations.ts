@@ -1,4 +1,7 @@
 /** Every operation of the S3 API. Any other request is answered with `NotImplemented`. */
+import { bucketOperations } from "./buckets.ts";
+import { deleteOperations } from "./delete.ts";
+import { listOperations } from "./listing/list-objects.ts";
 import { attributesOperation } from "./objects/attributes.ts";
 import { getOperations } from "./objects/get.ts";
 import { putOperations } from "./objects/put.ts";
@@ -7,6 +10,9 @@ import type { S3Operation } from "./request.ts";
 
 export const operations: readonly S3Operation[] = [
   // Buckets, listings and deletion
+  ...bucketOperations,
+  ...listOperations,
+  ...deleteOperations,
 
   // Objects
   ...getOperations,

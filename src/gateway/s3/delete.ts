@@ -1,0 +1,143 @@
+/** DeleteObject and DeleteObjects. Deleting a key that does not exist succeeds. */
+import { posix } from "node:path";
+import pMap from "p-map";
+import { z } from "zod";
+import { hasCode, undefinedOn } from "../../lib/errors.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import { isExpected } from "../http/conditions.ts";
+import { S3Error, toS3Error } from "./errors.ts";
+import { modifiedAt } from "./listing/parameters.ts";
+import { preconditionFailed, validatorsOf } from "./objects/conditions.ts";
+import { digestXattr, etagOf, headersXattr, tagsXattr } from "./objects/record.ts";
+import { objectPath, requireBucket } from "./paths.ts";
+import type { S3Operation, S3Reply, S3Request } from "./request.ts";
+import { readXml, type XmlDocument } from "./xml.ts";
+
+const maxAttempts = 20;
+/** The deletions of a batch that run together, and so can share a log entry. */
+const concurrency = 64;
+/** Objects cannot be locked, so there is never a retention to bypass. */
+const bypassHeader = "x-amz-bypass-governance-retention";
+
+const optionalText = z.string().optional();
+const deletion = z.object({
+  Key: z.string(),
+  VersionId: optionalText,
+  ETag: optionalText,
+  LastModifiedTime: optionalText,
+  Size: optionalText,
+});
+type Deletion = z.infer<typeof deletion>;
+const batch = z.object({
+  Delete: z.object({ Object: z.array(deletion).max(1000), Quiet: optionalText }),
+});
+
+export const deleteOperations: readonly S3Operation[] = [
+  {
+    name: "DeleteObject",
+    method: "DELETE",
+    target: "object",
+    headers: [bypassHeader, "if-match", "x-amz-if-match-last-modified-time", "x-amz-if-match-size"],
+    handle: deleteObject,
+  },
+  {
+    name: "DeleteObjects",
+    method: "POST",
+    target: "bucket",
+    selectors: ["delete"],
+    headers: [bypassHeader],
+    handle: deleteObjects,
+  },
+];
+
+async function deleteObject(request: S3Request): Promise<S3Reply> {
+  const { key, headers } = request;
+  const wasFound = await deleteKey(request, {
+    Key: key,
+    ETag: headers["if-match"],
+    LastModifiedTime: headers["x-amz-if-match-last-modified-time"],
+    Size: headers["x-amz-if-match-size"],
+  });
+  if (!wasFound) await requireBucket(request);
+  return { status: 204 };
+}
+
+async function deleteObjects(request: S3Request): Promise<S3Reply> {
+  await requireBucket(request);
+  const { Object: objects, Quiet } = (await readXml(request, batch, ["Object"])).Delete;
+  const errors = new Map<Deletion, XmlDocument>();
+  const tryDelete = (object: Deletion) =>
+    deleteKey(request, object).catch((thrown: unknown) => {
+      const { code, message } = toS3Error(thrown);
+      // Clients retry a failed request, but not the failed keys of a successful one.
+      if (code === "SlowDown" || code === "InternalError") throw thrown;
+      errors.set(object, { ...identifierOf(object), Code: code, Message: message });
+    });
+  // Files first, then directories from the bottom up, so that a batch can remove a whole tree.
+  const depths = objects.map(({ Key }) => (Key.endsWith("/") ? Key.split("/").length : Infinity));
+  for (const depth of [...new Set(depths)].sort((a, b) => b - a)) {
+    const level = objects.filter((_, index) => depths[index] === depth);
+    await pMap(level, tryDelete, { concurrency });
+  }
+  const isQuiet = /^\s*(true|1)\s*$/i.test(Quiet ?? "");
+  const deleted = isQuiet ? [] : objects.filter((object) => !errors.has(object));
+  const failed = objects.flatMap((object) => errors.get(object) ?? []);
+  return { xml: { DeleteResult: { Deleted: deleted.map(identifierOf), Error: failed } } };
+}
+
+function identifierOf({ Key, VersionId }: Deletion): XmlDocument {
+  return { Key, VersionId };
+}
+
+/** Returns whether the object existed. Its conditions hold at the moment of the deletion. */
+async function deleteKey(request: S3Request, object: Deletion): Promise<boolean> {
+  if ((object.VersionId || "null") !== "null") {
+    throw new S3Error("NotImplemented", "Cannot delete a version: buckets are not versioned");
+  }
+  for (let attempt = 1; attempt <= maxAttempts; attempt++) {
+    try {
+      return await deleteCurrent(request, object);
+    } catch (error) {
+      // The key is gone, or something that is not an object is in its place.
+      if (hasCode(error, "NotFound", "NotDirectory", "IsDirectory", "NotEmpty")) return false;
+      if (!hasCode(error, "VersionConflict")) throw error;
+    }
+  }
+  throw new S3Error("SlowDown", `Cannot delete "${object.Key}": it keeps changing`);
+}
+
+async function deleteCurrent({ client, bucket }: S3Request, object: Deletion): Promise<boolean> {
+  const { Key: key, ETag, LastModifiedTime, Size } = object;
+  const path = objectPath({ bucket, key });
+  const isDirectory = key.endsWith("/");
+  const names = isDirectory ? [headersXattr, tagsXattr, digestXattr] : [digestXattr];
+  const found = await client.resolve(path, { noSymlinks: true, xattrs: names });
+  const { status, xattrs = [] } = found;
+  const digest = xattrs.find(({ name }) => name === digestXattr)?.value;
+  if (status.kind !== (isDirectory ? "directory" : "file")) return false;
+  const isMarker = isDirectory && digest !== undefined;
+  if (isDirectory && !isMarker && status.size > 0) return false;
+  if (!matches(object, status, etagOf(status, digest))) throw preconditionFailed();
+  if (status.mountPoint) {
+    throw new S3Error("InvalidRequest", `Cannot delete "${key}": it is a mount point`);
+  }
+  await client.inodes.prune({ parent: found.parent!, name: posix.basename(path) }, status, {
+    ifUnchanged: (ETag ?? LastModifiedTime ?? Size) !== undefined,
+    whenEmpty: isMarker,
+  });
+  // A marker's directory remains while it has entries.
+  if (isMarker && (await client.exists(path))) {
+    for (const { name } of xattrs) {
+      await client.inodes.removeXattr(status.inode, name).catch(undefinedOn("NoData"));
+    }
+  }
+  return true;
+}
+
+function matches({ ETag, LastModifiedTime: time, Size }: Deletion, status: FileStatus, etag: string) {
+  return (
+    isExpected({ "if-match": ETag }, validatorsOf({ status, etag })) &&
+    (time === undefined || Date.parse(time) === modifiedAt(status).getTime()) &&
+    (Size === undefined || Size.trim() === String(status.kind === "file" ? status.size : 0))
+  );
+}

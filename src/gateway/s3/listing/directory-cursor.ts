@@ -1,0 +1,114 @@
+/**
+ * Reads a directory in S3's key order. The masters sort by name, but a subdirectory's keys sort as
+ * `name/`: after the files `name-1` and `name.txt`, since "-" and "." precede "/". The cursor holds a
+ * subdirectory back until it has passed those names. All strings are latin1.
+ */
+import { isUtf8 } from "node:buffer";
+import { type FileStatus, maxNameBytes } from "../../../rpc/protocol/namespace.ts";
+
+export interface Entry {
+  readonly name: string;
+  readonly status: FileStatus;
+  /** The value of `digestXattr`. */
+  readonly xattr?: Uint8Array | undefined;
+}
+
+export interface Directories {
+  /** Returns up to `limit` entries in name order, or undefined if the directory is gone. */
+  page(
+    directory: FileStatus,
+    after: string | undefined,
+    limit: number,
+  ): Promise<{ readonly entries: readonly Entry[]; readonly more: boolean } | undefined>;
+  /** Finds an entry by its path within the bucket. The empty path is the bucket. */
+  find(path: string): Promise<Omit<Entry, "name"> | undefined>;
+}
+
+/** Does not occur in UTF-8, so `text + lastByte` follows every key that starts with `text`. */
+export const lastByte = "\xff";
+/** The page size after skipping a common prefix, when another such skip is likely. */
+const limitAfterSkip = 16;
+
+/** Returns whether a file name can be written as a key, which is Unicode text. */
+export function isText(name: string): boolean {
+  return !/[\x80-\xff]/.test(name) || isUtf8(Buffer.from(name, "latin1"));
+}
+
+export class DirectoryCursor {
+  /** The key of the directory with its final slash, or empty for the bucket. */
+  readonly base: string;
+  isDone = false;
+  /** Whether the directory exists and had no entries at the last read. */
+  isEmpty = false;
+  readonly #directories: Directories;
+  readonly #status: FileStatus;
+  readonly #namePrefix: string;
+  /** Subdirectories that are held back. Each name is a prefix of the next, and sorts after it. */
+  #held: Entry[] | undefined;
+  #after: string | undefined;
+  #limit = Infinity;
+
+  constructor(directories: Directories, status: FileStatus, { base = "", namePrefix = "" }) {
+    this.base = base;
+    this.#directories = directories;
+    this.#status = status;
+    this.#namePrefix = namePrefix;
+  }
+
+  /**
+   * Returns the next files and subdirectories, about `count` of them. Entries whose keys all precede
+   * the key `from` may be left out. `from` must not decrease between calls.
+   */
+  async next(from: string, count: number): Promise<Entry[]> {
+    const bound = from.startsWith(this.base) ? firstName(from.slice(this.base.length)) : "";
+    const held = (this.#held ??= await this.#subdirectoriesAcross(bound));
+    this.#seek(bound);
+    const limit = Math.min(this.#limit, Math.max(count, limitAfterSkip));
+    const page = await this.#directories.page(this.#status, this.#after, limit);
+    this.isDone = page?.more !== true;
+    this.isEmpty = this.isDone && this.#after === undefined && page?.entries.length === 0;
+    const ordered: Entry[] = [];
+    for (const entry of page?.entries ?? []) {
+      const { name, status } = entry;
+      this.#after = name;
+      if (name < bound) continue;
+      if (!name.startsWith(this.#namePrefix)) {
+        this.isDone = true;
+        break;
+      }
+      while (held.length > 0 && `${held.at(-1)!.name}/` < name) ordered.push(held.pop()!);
+      if (!isText(name)) continue;
+      if (status.kind === "directory") held.push(entry);
+      else if (status.kind === "file") ordered.push(entry);
+    }
+    return this.isDone ? ordered.concat(held.reverse()) : ordered;
+  }
+
+  #seek(bound: string): void {
+    this.#limit *= 2;
+    if (bound === "") return;
+    const last = bound.charCodeAt(bound.length - 1);
+    const before = bound.slice(0, -1) + (last > 0 ? String.fromCharCode(last - 1) + lastByte : "");
+    if (this.#after !== undefined && this.#after >= before) return;
+    if (this.#after !== undefined) this.#limit = limitAfterSkip;
+    this.#after = before;
+  }
+
+  /** Finds the subdirectories whose names precede `bound`, but whose keys may not. */
+  async #subdirectoriesAcross(bound: string): Promise<Entry[]> {
+    if (this.#status.loaded && this.#status.nlink === 2) return [];
+    const names: string[] = [];
+    for (let end = Math.max(1, this.#namePrefix.length); end < bound.length; end++) {
+      if (bound[end]! <= "/") names.push(bound.slice(0, end));
+    }
+    const found = await Promise.all(names.map((name) => this.#directories.find(this.base + name)));
+    return found.flatMap((entry, index) =>
+      entry?.status.kind === "directory" ? [{ ...entry, name: names[index]! }] : [],
+    );
+  }
+}
+
+/** Returns the part of a relative key that decides its order among file names. */
+function firstName(key: string): string {
+  return key.slice(0, Math.min(key.indexOf("/") + 1 || Infinity, maxNameBytes + 1));
+}

@@ -41,6 +41,7 @@ import { serveProblems } from "./handlers/problems.ts";
 import { serveWriteback } from "./handlers/writeback.ts";
 import { serveJobFiles } from "./handlers/job-files.ts";
 import { serveJobCode } from "./handlers/job-code.ts";
+import { serveMultipart } from "./handlers/multipart.ts";
 import { serveLineage } from "./handlers/lineage.ts";
 import { serveNamespace } from "./handlers/namespace.ts";
 import { servePrefetch } from "./handlers/prefetch.ts";
@@ -344,6 +345,7 @@ async function start(
   serveWorkers(server, parts);
   serveJobFiles(server, parts);
   serveJobCode(server, parts);
+  serveMultipart(server, parts);
   serveLineage(server, parts);
   serveCluster(server, parts);
   serveNatsLogins(server, parts);

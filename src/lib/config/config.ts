@@ -120,6 +120,8 @@ export const configSchema = z
          * `sessionTimeoutMs` while tiers are nearly full.
          */
         retiredGraceMs: milliseconds.default(600_000),
+        /** A multipart upload of the S3 API is aborted if it receives no part for this long. */
+        multipartExpiryMs: milliseconds.default(604_800_000),
         /** Maximum time that a read waits for a lost file to be recomputed. */
         recoveryWaitMs: milliseconds.default(120_000),
         /**

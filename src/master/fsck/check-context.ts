@@ -119,6 +119,7 @@ export const facts = {
   outputTotal: (root: InodeId, total: string) => `outputTotal\0${root}\0${total}`,
   /** Cross-checks a code file's content, its reference count and the jobs that use it. */
   code: (id: string, part: "content" | "references") => `code\0${id}\0${part}`,
+  multipart: (subject: string) => `multipart\0${subject}`,
   hold: (inode: InodeId) => `hold\0${inode}`,
   garbage: (inode: InodeId, writeId: WriteId) => `garbage\0${inode}\0${writeId}`,
   /**

@@ -2,6 +2,7 @@
 import type { InodeId } from "../../lib/ids.ts";
 import { formatKey } from "./check-context.ts";
 import { describeCodeDifference } from "./code-rows.ts";
+import { describeMultipartDifference } from "./multipart-rows.ts";
 import type { Found } from "./finding.ts";
 import type { Difference } from "./relation.ts";
 
@@ -11,6 +12,10 @@ export function* describeDifferences(differences: readonly Difference[]): Genera
     const [kind, inode, ...rest] = fact.split("\0");
     if (kind === "code") {
       yield describeCodeDifference(inode!, rest[0]!, excess);
+      continue;
+    }
+    if (kind === "multipart") {
+      yield describeMultipartDifference(inode!, excess);
       continue;
     }
     const found = describe(kind!, rest, excess);

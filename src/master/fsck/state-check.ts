@@ -18,6 +18,7 @@ import { type Holders, InodeRows, inodeTables } from "./inode-rows.ts";
 import { InputRows, inputTables } from "./input-rows.ts";
 import { checkCodeRow, codeTables } from "./code-rows.ts";
 import { describeDifferences } from "./differences.ts";
+import { checkMultipartRow, multipartTables } from "./multipart-rows.ts";
 import { OutputRows, outputTables } from "./output-rows.ts";
 import { Relation } from "./relation.ts";
 import { SessionRows, sessionTables } from "./session-rows.ts";
@@ -103,6 +104,7 @@ const keyPrefixes = [
   "treeop/",
   "ufsmove/",
   "ufsop/",
+  ...multipartTables,
   "user/",
   "uuid/",
   "worker/",
@@ -250,6 +252,7 @@ export class StateCheck {
     yield passOver(inputTables, (table, key, value) => inputs.row(table, key, value));
     inputs.end();
     yield passOver(codeTables, (...row) => checkCodeRow(this.#context, ...row));
+    yield passOver(multipartTables, (...row) => checkMultipartRow(this.#context, ...row));
     yield passOver(sessionTables, (table, key, value) => this.#sessions.row(table, key, value));
     this.#sessions.end();
     yield passOver(["kept/", "short/"], (table, key) => {

@@ -24,6 +24,7 @@ import { InputExpander } from "../lineage/inputs/expander.ts";
 import { isCapable, type JobHost } from "../lineage/job-scheduler.ts";
 import { Layouts } from "../reads/layouts.ts";
 import type { Leadership, LeaderTerm } from "./leadership.ts";
+import { startMultipartExpiry } from "../gc/multipart-expiry.ts";
 import type { Locations } from "../workers/locations.ts";
 import { persistOpenFiles } from "../writeback/open-file-writeback.ts";
 import type { AppliedEvent } from "./machine-host.ts";
@@ -323,6 +324,10 @@ export class LeaderServices {
       isRetained,
       persistingMs: (inode) => this.writeback.persistingMs(inode),
     });
+    startMultipartExpiry(
+      shared,
+      () => shared.leadership.clusterTimeMs() - config.master.multipartExpiryMs,
+    );
     new Reaper({
       ...shared,
       graceMs: () =>

@@ -66,6 +66,7 @@ import { inheritOutputRights } from "./lineage/output-rights.ts";
 import { stepOutputs } from "./lineage/output-work.ts";
 import { fillOutputs, stageOutputs } from "./lineage/stage-commands.ts";
 import { loadPage } from "./mounts/load-commands.ts";
+import { abortUpload, putPart, reapUpload, startUpload } from "./multipart/commands.ts";
 import { type StateClock, stateClock } from "./core/model.ts";
 import { bootstrap, mount, refuseCommand, unmount, updateMount } from "./mounts/commands.ts";
 import { create, link, rename, setAttributes } from "./namespace/commands.ts";
@@ -459,6 +460,7 @@ const leaderHandlers = {
   moveExtents,
   endBlockFileGc,
   reapTrash,
+  reapUpload,
   stepTreeOp,
   expire,
   addToken,
@@ -497,6 +499,9 @@ const handlers: Handlers = {
   revert,
   endDraft,
   publish,
+  startUpload,
+  putPart,
+  abortUpload,
   releaseLease,
   retain,
   release,

@@ -21,6 +21,7 @@ import {
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
 import { leaseMode, leaseRelease } from "./directory-leases.ts";
 import { lockRange, requestedLock } from "../posix/locks.ts";
+import { multipartCommands, uploadCompletion } from "./multipart.ts";
 import {
   dataJob,
   extent,
@@ -426,6 +427,8 @@ export const clientCommands = {
   resumeSession: { keptDrafts: list(inode) },
   /** Reverts a closed file to its UFS version. Unpersisted content is saved under another name. */
   revert: { inode },
+
+  ...multipartCommands,
 
   // Users
   addUser: { user },

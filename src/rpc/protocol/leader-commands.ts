@@ -397,6 +397,11 @@ export const leaderCommands = {
   /** Removes a bounded batch of entries from a directory in the trash. */
   reapTrash: { directory: inode, names: list(name) },
   /**
+   * Aborts a multipart upload if it is open, and otherwise releases the parts with these numbers.
+   * Fails with `Stale` if the upload was used after `idleSinceMs`.
+   */
+  reapUpload: { upload: unsigned(), idleSinceMs: unsigned(), numbers: list(unsigned()) },
+  /**
    * Removes up to `maxExpired` unused files and empty directories whose TTL has expired. Result:
    * `id` is the number removed.
    */

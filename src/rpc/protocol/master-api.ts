@@ -36,6 +36,7 @@ import { inputChanges } from "./lineage-inputs.ts";
 import { jobStatus, lossImpact, outputChanges, recoveryInfo } from "./lineage-status.ts";
 import { jobFileMethods } from "./job-files.ts";
 import { fileLock } from "../posix/locks.ts";
+import { multipartMethods } from "./multipart.ts";
 import { problem } from "./problems.ts";
 import { method, streamMethod } from "../transport/method.ts";
 import {
@@ -528,6 +529,8 @@ export const masterApi = {
     struct({ caller: optionalCaller }),
     struct({ appliedIndex, policies: list(dataPolicyInfo) }),
   ),
+
+  ...multipartMethods,
 
   // Paths
   /** Returns the usage of each file or subtree, omitting inodes that do not exist. */

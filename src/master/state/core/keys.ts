@@ -606,3 +606,33 @@ export function parseGarbageKey(key: string): GarbageId | undefined {
 export function garbageRange(retiredBeforeMs: number): KeyRange {
   return { from: garbagePrefix, to: `${garbagePrefix}${id(retiredBeforeMs + 1)}` };
 }
+
+/** Key of a multipart upload. multipart/rows.ts has the values of these tables. */
+export function uploadKey(upload: number): string {
+  return `upload/${id(upload)}`;
+}
+export function uploadPartKey(upload: number, number: number): string {
+  return `uploadPart/${id(upload)}/${id(number)}`;
+}
+/** Keys of an upload's parts with a number above `after`. */
+export function uploadPartRange(upload: number, after: number): KeyRange {
+  return { from: `${uploadPartKey(upload, after)}\0`, to: uploadPartKey(upload + 1, 0) };
+}
+/** Lists an open upload for the user `uid`, or without one for the superuser. */
+export function uploadNameKey(
+  directory: InodeId,
+  uid: number | undefined,
+  upload: { readonly key: string; readonly id: number },
+): string {
+  return `${uploadNameRange(directory, uid).from}${upload.key}\0${id(upload.id)}`;
+}
+export function uploadNameRange(directory: InodeId, uid: number | undefined): KeyRange {
+  return prefixRange(`uploadName/${id(directory)}/${id(uid === undefined ? 0 : uid + 1)}/`);
+}
+/** Orders uploads for expiry. The value is the upload's id. */
+export function uploadIdleKey(idleSinceMs: number, upload: number): string {
+  return `uploadIdle/${id(idleSinceMs)}/${id(upload)}`;
+}
+export function uploadUsageKey(directory: InodeId): string {
+  return `uploadUsage/${id(directory)}`;
+}

@@ -192,7 +192,7 @@ export const inode = struct({
       part: appended(struct({ of: unsigned(), is: unsigned() })),
     }),
   ),
-  /** Number of sessions that have registered the inode as open, so that it survives an unlink. */
+  /** Number of sessions and multipart uploads that keep the inode alive without a link. */
   holds: unsigned(),
   /** Parent and name, if the inode has exactly one link. */
   link: optional(struct({ parent: inodeId, name })),

@@ -1,0 +1,90 @@
+/**
+ * Commands and queries for the multipart uploads of the S3 API. An upload collects numbered parts,
+ * which are unnamed files, until a client publishes their concatenation. Only the user who started
+ * an upload, and the superuser, can use it. For anyone else it does not exist.
+ *
+ * The masters store `attributes` and `result` for the gateways without interpreting them.
+ */
+import {
+  appended,
+  type Infer,
+  list,
+  name,
+  optional,
+  struct,
+  text,
+  unsigned,
+} from "../../lib/codec/schema.ts";
+import { method } from "../transport/method.ts";
+import { inodeId } from "./ids.ts";
+import { caller, timestamp } from "./namespace.ts";
+
+export const maxPartNumber = 10_000;
+export const maxPartBytes = 5 * 1024 ** 3;
+/** The queries return at most this many uploads or parts. */
+export const multipartPageSize = 500;
+
+export const multipartCommands = {
+  /**
+   * Starts an upload to the path `key` below `directory`. `targetParent` is the last existing
+   * directory on that path. Result: `id` identifies the upload.
+   */
+  startUpload: {
+    directory: inodeId,
+    key: name,
+    targetParent: inodeId,
+    initiator: text,
+    attributes: text,
+  },
+  /** Makes an unnamed file of this session a part, replacing any part with that number. */
+  putPart: { upload: unsigned(), number: unsigned(), inode: inodeId, attributes: text },
+  abortUpload: { upload: unsigned() },
+} as const;
+
+/** Ends an upload. `result` is kept for clients that repeat the completion. */
+export const uploadCompletion = struct({ upload: unsigned(), result: text });
+export type UploadCompletion = Infer<typeof uploadCompletion>;
+
+export const uploadPart = struct({
+  number: unsigned(),
+  inode: inodeId,
+  version: unsigned(),
+  size: unsigned(),
+  mtime: timestamp,
+  attributes: text,
+});
+export type UploadPart = Infer<typeof uploadPart>;
+
+const summaryFields = { id: unsigned(), key: name, initiator: text, startedAt: timestamp };
+export const uploadSummary = struct(summaryFields);
+export type UploadSummary = Infer<typeof uploadSummary>;
+
+const uploadInfo = struct({
+  ...summaryFields,
+  directory: inodeId,
+  attributes: text,
+  /** Present once the upload is complete. */
+  result: optional(text),
+  /** Room for further parts, if a quota limits it. */
+  freeBytes: optional(unsigned()),
+});
+export type UploadInfo = Infer<typeof uploadInfo>;
+
+export const multipartMethods = {
+  /** Returns an open or completed upload, and its parts with numbers above `after`. */
+  getUpload: method(
+    "getUpload",
+    struct({ upload: unsigned(), after: unsigned(), limit: unsigned(), caller: appended(caller) }),
+    struct({ upload: optional(uploadInfo), parts: list(uploadPart) }),
+  ),
+  /** Lists open uploads by key and then by id, starting at `from`. */
+  listUploads: method(
+    "listUploads",
+    struct({
+      directory: inodeId,
+      from: struct({ key: name, id: unsigned() }),
+      caller: appended(caller),
+    }),
+    struct({ uploads: list(uploadSummary) }),
+  ),
+};

@@ -18,6 +18,7 @@ import { DataPolicies } from "./admin/data-policies.ts";
 import { Users } from "./admin/users.ts";
 import { Writeback } from "./admin/writeback.ts";
 import { bytesOf, writeAndClose } from "./files/file-streams.ts";
+import { MultipartUploads } from "./files/multipart-uploads.ts";
 import type {
   AttributeChanges,
   DirectoryEntry,
@@ -80,6 +81,7 @@ export class WeirClient {
   readonly lineages: Lineages;
   readonly jobs: Jobs;
   readonly users: Users;
+  readonly multipart: MultipartUploads;
   readonly #connection: Connection;
   readonly #paths: Paths;
 
@@ -99,6 +101,7 @@ export class WeirClient {
     this.lineages = new Lineages(paths);
     this.jobs = new Jobs(paths, this.lineages);
     this.users = new Users(paths);
+    this.multipart = new MultipartUploads(paths);
   }
 
   /** Creates a client. It connects lazily, so an unreachable cluster fails the first call. */

@@ -1,5 +1,4 @@
 /** The `FileSystem` implementation that talks to a Weir cluster. Each instance acts as one user. */
-import type { Xattr } from "../rpc/posix/xattr.ts";
 import { undefinedOn } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/posix/locks.ts";
@@ -23,7 +22,7 @@ import type {
   XattrMode,
 } from "./file-system.ts";
 import { FileLocks } from "./files/file-locks.ts";
-import { type ExpectedFile, InodeCommands, type PruneOptions, type Published } from "./metadata/inode-commands.ts";
+import { type PublishOptions, InodeCommands, type PruneOptions, type Published } from "./metadata/inode-commands.ts";
 import { InodeMetadata } from "./metadata/inode-metadata.ts";
 import type { DirectoryLeases } from "./leases/directory-leases.ts";
 import type { Layouts } from "./read/layouts.ts";
@@ -173,8 +172,8 @@ export class InodeClient implements FileSystem {
    * @throws WeirError `VersionConflict` if the file currently at that name does not match
    *   `expected`
    */
-  publish(inode: InodeId, place: DeepPlace, expected?: ExpectedFile, xattrs?: readonly Xattr[]): Promise<Published> {
-    return this.#commands.publish(inode, place, expected, xattrs);
+  publish(inode: InodeId, place: DeepPlace, options: PublishOptions): Promise<Published> {
+    return this.#commands.publish(inode, place, options);
   }
 
   link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {

@@ -5,6 +5,7 @@ import type { Xattr } from "../../rpc/posix/xattr.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
 import type { FileHandle } from "../file-system.ts";
+import type { UploadCompletion } from "../../rpc/protocol/multipart.ts";
 import type { ExpectedFile, Published } from "../metadata/inode-commands.ts";
 import { type DeepPlace, splitPath } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
@@ -33,6 +34,8 @@ export interface ReplaceOptions {
   readonly beneath?: string | undefined;
   /** Returns the `user` attributes to publish with the file, once all its content is written. */
   readonly xattrs?: ((file: FileStatus) => readonly Xattr[]) | undefined;
+  /** A multipart upload that must still be open, and that ends when the file is published. */
+  readonly completes?: UploadCompletion | undefined;
 }
 
 /** Implements `WeirClient.replaceFile`. */
@@ -40,7 +43,7 @@ export async function replaceFile(
   paths: Paths,
   path: string,
   source: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
-  { precondition, mode = 0o644, writeType, writeReplicas, beneath, xattrs }: ReplaceOptions,
+  { precondition, beneath, xattrs, completes, ...options }: ReplaceOptions,
 ): Promise<Published> {
   if (splitPath(path).length === 0 || path.endsWith("/")) {
     throw new WeirError("IsDirectory", `Cannot write "${path}": the path ends in "/"`);
@@ -53,18 +56,7 @@ export async function replaceFile(
     throw new WeirError("VersionConflict", `Cannot write "${path}": the precondition failed`);
   };
   let expected = await check();
-  const options = {
-    ...paths.owner,
-    mode,
-    writeType,
-    writeReplicas,
-    exclusive: true,
-    unnamed: true,
-  };
-  const handle = await target.at(({ parent, name, below = [] }) =>
-    // The masters check that `name` could be replaced, which does not apply to a directory.
-    paths.inodes.create(parent, below.length > 0 ? randomUUID() : name, options),
-  );
+  const handle = await target.at((place) => createUnnamed(paths, place, options));
   try {
     // The data goes to an unnamed temporary file, which counts against no quota. Check the quota
     // here, or an endless upload could fill the cluster.
@@ -82,7 +74,7 @@ export async function replaceFile(
     const file = handle.status;
     for (let attempt = 1; ; attempt++) {
       try {
-        const published = await target.at((place) => paths.inodes.publish(file.inode, place, expected, xattrs?.(file)));
+        const published = await target.at((place) => paths.inodes.publish(file.inode, place, { expected, xattrs: xattrs?.(file), completes }));
         return { ...published, status: await writeThrough(paths, published.status) };
       } catch (error) {
         if (!hasCode(error, "VersionConflict") || attempt === maxAttempts) throw error;
@@ -94,6 +86,17 @@ export async function replaceFile(
     // failure closing only discards the temporary file.
     await handle.close().catch(() => undefined);
   }
+}
+
+/** Creates a temporary file for content that is meant for `place`. */
+export function createUnnamed(
+  { inodes, owner }: Paths,
+  { parent, name, below = [] }: DeepPlace,
+  { mode = 0o644, writeType, writeReplicas }: ReplaceOptions,
+): Promise<FileHandle> {
+  const options = { ...owner, mode, writeType, writeReplicas, exclusive: true, unnamed: true };
+  // The masters check that `name` could be replaced, which does not apply to a directory.
+  return inodes.create(parent, below.length > 0 ? randomUUID() : name, options);
 }
 
 /** The name that is being replaced. */
@@ -130,7 +133,7 @@ async function maxSizeAt(paths: Paths, target: Target): Promise<number> {
 }
 
 /** Waits until the file is persisted if its write type is CACHE_THROUGH or THROUGH. */
-async function writeThrough({ inodes }: Paths, status: FileStatus): Promise<FileStatus> {
+export async function writeThrough({ inodes }: Paths, status: FileStatus): Promise<FileStatus> {
   const { inode, version, writeType } = status;
   if (writeType !== "CACHE_THROUGH" && writeType !== "THROUGH") return status;
   try {

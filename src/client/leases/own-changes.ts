@@ -30,6 +30,7 @@ const harmless: ReadonlySet<ClientCommand["kind"]> = new Set([
   ...(["acquireDirectories", "releaseDirectories", "reserveInodes", "releaseInodes"] as const),
   ...(["touchAtimes", "retain", "release", "persist", "lowerHeight"] as const),
   ...(["lock", "unlock", "endLockWait"] as const),
+  ...(["startUpload", "putPart", "abortUpload"] as const),
 ]);
 
 export function isHarmless({ kind }: ClientCommand): boolean {

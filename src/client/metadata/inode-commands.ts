@@ -3,7 +3,6 @@
  *
  * Invariant (read-your-writes): a command updates the cache before the call returns.
  */
-import type { Xattr } from "../../rpc/posix/xattr.ts";
 import { hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId, TreeOpId, WriteId } from "../../lib/ids.ts";
 import { type FileStatus, maxNameBytes, type WriteType } from "../../rpc/protocol/namespace.ts";
@@ -11,6 +10,7 @@ import type { AttributeChanges, RenameOptions, NodeOptions, XattrMode } from "..
 import type { InodeMetadata } from "./inode-metadata.ts";
 import type { ResponseFreshness, MetadataCache } from "./cache.ts";
 import type { SharedFile } from "../files/open-file.ts";
+import type { CommandOf } from "../../rpc/protocol/commands.ts";
 import type { DeepPlace, PathPlace } from "../path-names.ts";
 import type { Session } from "../session.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
@@ -38,6 +38,8 @@ export interface ExpectedFile {
   readonly inode: InodeId | undefined;
   readonly version: number | undefined;
 }
+
+export type PublishOptions = Pick<CommandOf<"publish">, "expected" | "xattrs" | "completes">;
 
 export interface Published {
   readonly status: FileStatus;
@@ -110,10 +112,10 @@ export class InodeCommands {
     return { status: this.#cacheNewName(parent, name, status, at), writeId, token };
   }
 
-  async publish(inode: InodeId, place: DeepPlace, expected?: ExpectedFile, xattrs?: readonly Xattr[]): Promise<Published> {
+  async publish(inode: InodeId, place: DeepPlace, options: PublishOptions): Promise<Published> {
     const { parent, name, below } = place;
     const { status, id, ...at } = await this.#session.execute(
-      { kind: "publish", inode, parent, name, below, expected, xattrs },
+      { kind: "publish", inode, parent, name, below, ...options },
       `Cannot write "${below?.at(-1) ?? name}"`,
     );
     if (id !== undefined) this.#cache.invalidateStatus(id as InodeId, at.index);

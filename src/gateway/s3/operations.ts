@@ -2,6 +2,7 @@
 import { bucketOperations } from "./buckets.ts";
 import { deleteOperations } from "./delete.ts";
 import { listOperations } from "./listing/list-objects.ts";
+import { multipartOperations } from "./multipart/operations.ts";
 import { attributesOperation } from "./objects/attributes.ts";
 import { getOperations } from "./objects/get.ts";
 import { putOperations } from "./objects/put.ts";
@@ -21,4 +22,5 @@ export const operations: readonly S3Operation[] = [
   attributesOperation,
 
   // Multipart uploads
+  ...multipartOperations,
 ];

@@ -118,6 +118,8 @@ export const clientCommands = {
      * this is set, even to an empty list, the file may come from any directory of the same mount.
      */
     below: appended(list(name)),
+    /** The multipart upload that the file completes. Fails with `Conflict` unless it is open. */
+    completes: appended(uploadCompletion),
   },
   link: { inode, parent: inode, name },
   /**

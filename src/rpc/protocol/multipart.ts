@@ -24,6 +24,9 @@ export const maxPartBytes = 5 * 1024 ** 3;
 /** The queries return at most this many uploads or parts. */
 export const multipartPageSize = 500;
 
+/** Shown in listings. It plays no part in permission checks. */
+const initiator = struct({ uid: unsigned(), name: text });
+
 export const multipartCommands = {
   /**
    * Starts an upload to the path `key` below `directory`. `targetParent` is the last existing
@@ -33,7 +36,7 @@ export const multipartCommands = {
     directory: inodeId,
     key: name,
     targetParent: inodeId,
-    initiator: text,
+    initiator,
     attributes: text,
   },
   /** Makes an unnamed file of this session a part, replacing any part with that number. */
@@ -55,7 +58,7 @@ export const uploadPart = struct({
 });
 export type UploadPart = Infer<typeof uploadPart>;
 
-const summaryFields = { id: unsigned(), key: name, initiator: text, startedAt: timestamp };
+const summaryFields = { id: unsigned(), key: name, initiator, startedAt: timestamp };
 export const uploadSummary = struct(summaryFields);
 export type UploadSummary = Infer<typeof uploadSummary>;
 

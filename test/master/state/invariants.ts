@@ -54,6 +54,7 @@ import {
   modeOfAcl,
 } from "../../../src/rpc/posix/acl.ts";
 import { isHeld, firstConflictingLock } from "../../../src/rpc/posix/locks.ts";
+import { uploadPart } from "../../../src/rpc/protocol/multipart.ts";
 import { maxHeld } from "../../../src/master/state/sessions/locks.ts";
 import { maxXattrBytes, maxXattrs, xattrBytesOf } from "../../../src/rpc/posix/xattr.ts";
 import { accumulate, noUsage, type Sum, weightOf } from "../../../src/master/state/quotas/usage.ts";
@@ -450,6 +451,9 @@ function checkOwners(state: InspectableState, inodes: readonly model.Inode[]): v
   }
   checkLocks(state, new Set(byId.keys()));
   const holds = new Map<InodeId, number>();
+  for (const [key, value] of state.entries("uploadPart/")) {
+    holds.set(decode(uploadPart, value, key).inode, 1);
+  }
   for (const [key] of state.entries("retained/")) {
     const id = inodeAtEnd(key);
     holds.set(id, (holds.get(id) ?? 0) + 1);

@@ -60,7 +60,7 @@ export function startUpload(context: Context, command: CommandOf<"startUpload">)
   requireInTree(context, parent.id);
   requireWriteIn(context, parent);
   requireAtMost(key.length, maxKeyBytes, "bytes of key");
-  requireAtMost(initiator.length, maxShortLength, "characters of user name");
+  requireAtMost(initiator.name.length, maxShortLength, "characters of user name");
   requireAtMost(attributes.length, maxAttributesLength, "characters of attributes");
   const ancestors = [...ancestorsOf(state, parent.id)];
   if (!ancestors.includes(directory) || key.includes("\0")) {
@@ -126,7 +126,7 @@ export function abortUpload(context: Context, command: CommandOf<"abortUpload">)
   return { ok: true };
 }
 
-/** Ends an upload as a step of `publish`. Fails with `NotFound` if it has ended already. */
+/** Ends an upload as a step of `publish`. Fails with `Conflict` if it has ended already. */
 export function completeUpload(context: Context, completion: UploadCompletion): void {
   requireAtMost(completion.result.length, maxShortLength, "characters of result");
   end(context, requireOpen(context, completion.upload), completion.result);
@@ -157,7 +157,7 @@ export function reapUpload(context: Context, command: CommandOf<"reapUpload">): 
 
 function requireOpen({ state, caller }: Context, id: number): Upload {
   const record = uploadOf(state, id, caller);
-  return record?.isOpen === true ? record : refuse("NotFound", `upload ${id} is not open`);
+  return record?.isOpen === true ? record : refuse("Conflict", `upload ${id} is not open`);
 }
 
 function end(context: Context, record: Upload, result: string | undefined): void {

@@ -13,6 +13,7 @@ import { setInitialXattrs } from "../access/xattr-commands.ts";
 import { putXattr } from "../access/xattrs.ts";
 import { type Context, patchInode, refuse, requireInode, requireInTree } from "../core/context.ts";
 import type { Inode, Link } from "../core/model.ts";
+import { completeUpload } from "../multipart/commands.ts";
 import { aclOf, inodeOf, statusOf } from "../core/queries.ts";
 import { oldObjectOf } from "../writeback/old-objects.ts";
 import { persistByWriteType, ufsMayHold } from "../writeback/queue.ts";
@@ -38,6 +39,7 @@ export function publish(context: Context, command: CommandOf<"publish">): Comman
   if (file.lease !== undefined || file.draft !== undefined) {
     refuse("InvalidArgument", "it is being written; flush it first");
   }
+  if (command.completes !== undefined) completeUpload(context, command.completes);
   const link = makeParents(context, command, file);
   const parent = requireInode(context, link.parent);
   if (parent.mountId !== file.mountId) refuse("CrossMount", "the directory is on another mount");

@@ -136,8 +136,22 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       inodeOf(present.machine.state, inode)?.unpublished?.parent ?? present.directory();
     const expected = present.once(5) ? { inode: undefined, version: undefined } : undefined;
     const below = present.perhaps(present.some(names, 2));
-    return { kind: "publish", inode, parent, name: present.name(), below, expected };
+    const completes = present.once(4) ? { upload: present.upload(), result: "" } : undefined;
+    return { kind: "publish", completes, inode, parent, name: present.name(), below, expected };
   },
+  startUpload: (present) => ({
+    kind: "startUpload",
+    ...{ directory: present.directory(), targetParent: present.directory(), key: present.name() },
+    ...{ initiator: { uid: 7, name: "ann" }, attributes: "" },
+  }),
+  putPart: (present) => ({
+    kind: "putPart",
+    ...{ upload: present.upload(), number: present.below(9), attributes: "" },
+    inode: present.file(
+      ({ unpublished, lease }) => unpublished?.session === present.session && !lease,
+    ),
+  }),
+  abortUpload: (present) => ({ kind: "abortUpload", upload: present.upload() }),
   link: (present) => ({
     kind: "link",
     inode: present.file(),

@@ -63,8 +63,12 @@ export class History {
     this.machine.done(jobs.stage(job, ["a"]));
     const differing = jobs.record(["random"]);
     for (const size of [1, 2]) this.machine.run(jobs.stage(differing, [], size));
-    this.machine.worker("two");
-    for (let i = 0; i < 3; i++) this.machine.openSession();
+    const two = this.machine.worker("two");
+    for (let i = 0; i < 3; i++) {
+      // Likewise for a finished unnamed file, which can be published or become a part.
+      const session = this.machine.openSession();
+      this.machine.write("/new", 1, { session, holders: [two], exclusive: true, unnamed: true });
+    }
     for (const [i, entry] of this.machine.entries.entries()) {
       applyTo(this.#clean, i + 1, entry);
     }

@@ -14,6 +14,7 @@ import { targetPathOf } from "../../../../src/master/state/writeback/base-versio
 import * as model from "../../../../src/master/state/core/model.ts";
 import { blockFileOf, inodeOf, treeOpOf } from "../../../../src/master/state/core/queries.ts";
 import type { ClientCommand } from "../../../../src/rpc/protocol/client-commands.ts";
+import { uploadOf } from "../../../../src/master/state/multipart/rows.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { FilesDone, UfsEntry } from "../../../../src/rpc/protocol/leader-commands.ts";
 import { bootstrapCommand, entryOf, extentsOver } from "../machine-fixture.ts";
@@ -303,6 +304,12 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     const { inode, of } = evacuated(present);
     const deadBytes = present.once(3) ? (of?.blockFileGc?.deadBytes ?? 1) : 0;
     return { kind: "endBlockFileGc", inode, deadBytes };
+  },
+  reapUpload: (present) => {
+    const upload = present.upload();
+    const idleSinceMs = uploadOf(present.machine.state, upload)?.idleSinceMs ?? 0;
+    const numbers = present.some([1, 2, 3, 4, 5, 6, 7, 8, 8], 9);
+    return { kind: "reapUpload", upload, idleSinceMs, numbers };
   },
   reapTrash: (present) => {
     const inTrash = present.edges().filter(({ parent }) => parent === model.trashInodeId);

@@ -154,6 +154,10 @@ export class Present {
     return leases.map((lease) => recallOf(lease, this.once(4)));
   }
 
+  upload(): number {
+    return this.id(this.keys("upload/").map(firstIdOf));
+  }
+
   sessions(): readonly SessionId[] {
     return this.keys("session/").map((key) => firstIdOf(key) as SessionId);
   }

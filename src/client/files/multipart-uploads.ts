@@ -1,0 +1,121 @@
+/**
+ * Multipart uploads, which any client of the same user can continue. To complete one, pass its
+ * parts to `replaceFile` with the option `completes`. Changing an upload that is not open fails
+ * with `Conflict`. See rpc/protocol/multipart.ts.
+ */
+import { undefinedOn, WeirError } from "../../lib/errors.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import {
+  multipartPageSize,
+  type UploadInfo,
+  type UploadPart,
+  type UploadSummary,
+} from "../../rpc/protocol/multipart.ts";
+import type { Paths } from "../paths.ts";
+import { atDeepPlace } from "./deep-places.ts";
+import { bytesOf } from "./file-streams.ts";
+import { createUnnamed, writeThrough } from "./whole-files.ts";
+
+/** The future file, and the existing ancestor under which the upload is listed. */
+export interface UploadTarget {
+  readonly path: string;
+  readonly beneath: string;
+}
+
+export class MultipartUploads {
+  readonly #paths: Paths;
+
+  constructor(paths: Paths) {
+    this.#paths = paths;
+  }
+
+  /** Starts an upload and returns its id. `directory` is the inode of `target.beneath`. */
+  async start(
+    target: UploadTarget,
+    fields: Pick<UploadInfo, "directory" | "initiator" | "attributes">,
+  ): Promise<number> {
+    const key = target.path.slice(target.beneath.length + 1);
+    const { id } = await atDeepPlace(this.#paths, target, ({ parent }) =>
+      this.#paths.execute(
+        { kind: "startUpload", ...fields, key, targetParent: parent },
+        `Cannot start an upload to "${target.path}"`,
+      ),
+    );
+    return id!;
+  }
+
+  /** Returns an open or completed upload, with up to `limit` parts numbered above `after`. */
+  async get(
+    id: number,
+    { after = 0, limit = 0 } = {},
+  ): Promise<(UploadInfo & { readonly parts: UploadPart[] }) | undefined> {
+    const parts: UploadPart[] = [];
+    for (;;) {
+      const page = await this.#paths.read(masterApi.getUpload, {
+        upload: id,
+        after: parts.at(-1)?.number ?? after,
+        limit: limit - parts.length,
+      });
+      parts.push(...page.parts);
+      if (page.parts.length < multipartPageSize) return page.upload && { ...page.upload, parts };
+    }
+  }
+
+  /** Returns the next open uploads by key and id, starting at `from`. None means the end. */
+  async list(
+    directory: InodeId,
+    from: Pick<UploadSummary, "key" | "id">,
+  ): Promise<readonly UploadSummary[]> {
+    return (await this.#paths.read(masterApi.listUploads, { directory, from })).uploads;
+  }
+
+  /**
+   * Adds or replaces a part. Nothing changes if `source` throws.
+   * @param part.attributes Called after `source` has ended.
+   */
+  async putPart(
+    target: UploadTarget,
+    part: { readonly upload: number; readonly number: number; attributes(): string },
+    source: AsyncIterable<Uint8Array>,
+  ): Promise<void> {
+    const paths = this.#paths;
+    const handle = await atDeepPlace(paths, target, (at) =>
+      createUnnamed(paths, at, { mode: 0o600 }),
+    );
+    try {
+      for await (const chunk of source) await handle.write(handle.size, chunk);
+      await handle.flush();
+      await paths.execute(
+        { kind: "putPart", ...part, inode: handle.status.inode, attributes: part.attributes() },
+        `Cannot store part ${part.number} of "${target.path}"`,
+      );
+    } finally {
+      // The data is either flushed or unwanted, so an error from close does not matter.
+      await handle.close().catch(() => undefined);
+    }
+  }
+
+  /** Yields a part's content. @throws WeirError `NotFound` or `Lost` if it is gone */
+  async *readPart({ number, inode, version }: UploadPart): AsyncGenerator<Uint8Array> {
+    const options = { read: true, write: false, snapshot: true };
+    const handle = await this.#paths.inodes.open(inode, options);
+    if (handle.status.version !== version) {
+      await handle.close();
+      throw new WeirError("Lost", `Cannot read part ${number}: it was modified after its upload`);
+    }
+    yield* bytesOf(handle, {});
+  }
+
+  /** Waits until the file of a completed upload is as durable as its write type requires. */
+  async untilDurable({ path }: UploadTarget): Promise<void> {
+    const found = await this.#paths
+      .resolve(path, { noSymlinks: true })
+      .catch(undefinedOn("NotFound", "NotDirectory"));
+    if (found?.status.kind === "file") await writeThrough(this.#paths, found.status);
+  }
+
+  async abort(upload: number): Promise<void> {
+    await this.#paths.execute({ kind: "abortUpload", upload }, "Cannot abort the upload");
+  }
+}

@@ -1,0 +1,176 @@
+import assert from "node:assert/strict";
+import { createHash, randomBytes } from "node:crypto";
+import * as sdk from "@aws-sdk/client-s3";
+import { eventually } from "../../../support/eventually.ts";
+import { startGateway } from "../../../support/gateway.ts";
+import { assertS3Error, s3ClientOf, s3KeyOf } from "../../../support/s3-api.ts";
+import { useS3Cluster } from "./s3-cluster.ts";
+
+const mebibyte = 1024 * 1024;
+const large = randomBytes(5 * mebibyte);
+
+/** Starts an upload. Each of its operations can go through another client. */
+async function begin(s3: sdk.S3Client, path: string, more: Partial<sdk.CreateMultipartUploadRequest> = {}) {
+  const [, Bucket, Key] = /^\/([^/]+)\/(.*)$/.exec(path)!;
+  const { UploadId } = await s3.send(new sdk.CreateMultipartUploadCommand({ Bucket, Key, ...more }));
+  const id = { Bucket, Key, UploadId };
+  return {
+    id,
+    part: async (PartNumber: number, Body: Buffer | string, client = s3) => {
+      const { ETag } = await client.send(new sdk.UploadPartCommand({ ...id, PartNumber, Body }));
+      return { PartNumber, ETag };
+    },
+    complete: (Parts: sdk.CompletedPart[], options: Partial<sdk.CompleteMultipartUploadRequest> = {}, client = s3) =>
+      client.send(new sdk.CompleteMultipartUploadCommand({ ...id, MultipartUpload: { Parts }, ...options })),
+    abort: (client = s3) => client.send(new sdk.AbortMultipartUploadCommand(id)),
+  };
+}
+
+describe("S3 multipart uploads", function () {
+  this.timeout(120_000);
+  const world = useS3Cluster({ quotaBytes: { MEM: 32 * mebibyte, SSD: 64 * mebibyte } });
+  const contentOf = async (path: string) => {
+    const chunks = [];
+    for await (const chunk of world.admin.readFile(path)) chunks.push(chunk);
+    return Buffer.concat(chunks);
+  };
+  before(() => world.admin.mkdir("/shared", { mode: 0o777 }));
+
+  it("continue on another gateway, and are invisible until complete", async () => {
+    const { cluster, admin } = world;
+    const key = await s3KeyOf(cluster, { uid: 1001 });
+    await admin.mkdir("/moved", { mode: 0o777 });
+    const other = await startGateway(cluster, { name: "gateway-2" });
+    try {
+      const upload = await begin(s3ClientOf(other, key), "/moved/a/b", { Metadata: { x: "y" } });
+      const first = await upload.part(2, large);
+      await other.stop();
+      const s3 = s3ClientOf(world.gateway, key);
+      await upload.part(5, "unused", s3);
+      const last = await upload.part(9, "end", s3);
+      assert.deepEqual((await admin.listPage("/moved", { limit: 1 })).entries, []);
+      const { ETag } = await upload.complete([first, last], {}, s3);
+      assert.ok((await contentOf("/moved/a/b")).equals(Buffer.concat([large, Buffer.from("end")])));
+      const md5 = (data: Buffer | string) => createHash("md5").update(data).digest();
+      assert.equal(ETag, `"${md5(Buffer.concat([md5(large), md5("end")])).toString("hex")}-2"`);
+      const head = await s3.send(new sdk.HeadObjectCommand(upload.id));
+      assert.deepEqual([head.ETag, head.Metadata], [ETag, { x: "y" }]);
+    } finally {
+      await other.stop();
+    }
+  });
+
+  it("leave the old object and stay open after a refused request", async () => {
+    await world.admin.writeFile("/shared/old", Buffer.from("old"));
+    const upload = await begin(world.s3, "/shared/old", { ChecksumAlgorithm: "CRC32" });
+    const [one, two] = [await upload.part(1, "one"), await upload.part(2, "two")];
+    const corrupt = { ...upload.id, PartNumber: 1, Body: "bad", ChecksumCRC32: "AAAAAA==" };
+    await assertS3Error(world.s3.send(new sdk.UploadPartCommand(corrupt)), 400, "BadDigest");
+    for (const [name, parts, options] of [
+      ["EntityTooSmall", [one, two]],
+      ["InvalidPartOrder", [two, one]],
+      ["InvalidPart", [{ ...one, ETag: two.ETag }]],
+      ["InvalidPart", [{ ...one, ChecksumCRC32: "AAAAAA==" }]],
+      ["InvalidRequest", [one], { MpuObjectSize: 4 }],
+      ["BadDigest", [one], { ChecksumCRC32: "AAAAAA==" }],
+      ["PreconditionFailed", [one], { IfNoneMatch: "*" }],
+      ["NoSuchUpload", [one], { Key: "other" }],
+    ] as const) {
+      await assert.rejects(upload.complete([...parts], options), { name });
+    }
+    assert.equal(String(await contentOf("/shared/old")), "old");
+    await upload.complete([one]);
+    assert.equal(String(await contentOf("/shared/old")), "one");
+  });
+
+  it("write the object once, however often they are completed", async () => {
+    const upload = await begin(world.s3, "/shared/once");
+    const parts = [await upload.part(1, "upload")];
+    await Promise.all([1, 2, 3].map(() => upload.complete(parts, { IfNoneMatch: "*" })));
+    await world.admin.writeFile("/shared/once", Buffer.from("newer"));
+    await upload.complete(parts);
+    await assertS3Error(upload.abort(), 404, "NoSuchUpload");
+    assert.equal(String(await contentOf("/shared/once")), "newer");
+  });
+
+  it("copy a range of another object", async () => {
+    await world.admin.writeFile("/shared/source", Buffer.from("0123456789"));
+    const upload = await begin(world.s3, "/shared/copy");
+    const source = { CopySource: "shared/source", CopySourceRange: "bytes=2-4" };
+    const copy = new sdk.UploadPartCopyCommand({ ...upload.id, PartNumber: 1, ...source });
+    const { CopyPartResult } = await world.s3.send(copy);
+    await upload.complete([{ PartNumber: 1, ETag: CopyPartResult!.ETag }]);
+    assert.equal(String(await contentOf("/shared/copy")), "234");
+  });
+
+  it("belong to their user and the superuser", async () => {
+    const clientOf = async (uid: number) => s3ClientOf(world.gateway, await s3KeyOf(world.cluster, { uid }));
+    const [ann, bob] = [await clientOf(1001), await clientOf(1002)];
+    await world.admin.mkdir("/shared/closed");
+    await assertS3Error(begin(ann, "/shared/closed/a/b"), 403, "AccessDenied");
+    const upload = await begin(ann, "/shared/private");
+    const part = await upload.part(1, "secret");
+    const missing = { name: "NoSuchUpload" };
+    await assert.rejects(upload.part(1, "forged", bob), missing);
+    await assert.rejects(upload.complete([part], {}, bob), missing);
+    await assert.rejects(upload.abort(bob), missing);
+    for (const client of [ann, bob, world.s3]) {
+      const list = new sdk.ListMultipartUploadsCommand({ Bucket: "shared", Prefix: "private" });
+      assert.equal((await client.send(list)).Uploads?.length, client === bob ? undefined : 1);
+    }
+    await upload.abort(world.s3);
+    await assert.rejects(upload.complete([part]), missing);
+  });
+
+  it("are listed in pages, by key and then by age", async () => {
+    await world.admin.mkdir("/listed");
+    const ids = [];
+    for (const key of ["p/é", "p/a", "p/a/1", "p/a/2", "p/a", "p/a-", "o", "q"]) {
+      ids.push((await begin(world.s3, `/listed/${key}`)).id.UploadId);
+    }
+    const query = { Bucket: "listed", Prefix: "p/", Delimiter: "/", MaxUploads: 1 };
+    const listed = [];
+    for (let page: sdk.ListMultipartUploadsOutput = {}; page.IsTruncated !== false; ) {
+      const markers = { KeyMarker: page.NextKeyMarker, UploadIdMarker: page.NextUploadIdMarker };
+      page = await world.s3.send(new sdk.ListMultipartUploadsCommand({ ...query, ...markers }));
+      listed.push(page.Uploads?.[0]?.UploadId ?? page.CommonPrefixes?.[0]?.Prefix);
+    }
+    assert.deepEqual(listed, [ids[1], ids[4], ids[5], "p/a/", ids[0]]);
+  });
+
+  it("list more parts than one reply of a master holds", async () => {
+    const upload = await begin(world.s3, "/shared/many");
+    const numbers = Array.from({ length: 510 }, (_, index) => index + 1);
+    for (let from = 0; from < numbers.length; from += 30) {
+      await Promise.all(numbers.slice(from, from + 30).map((number) => upload.part(number, "")));
+    }
+    const pages = [];
+    for await (const page of sdk.paginateListParts({ client: world.s3, pageSize: 505 }, { ...upload.id })) {
+      pages.push(page.Parts!.map(({ PartNumber }) => PartNumber));
+    }
+    assert.deepEqual(pages, [numbers.slice(0, 505), numbers.slice(505)]);
+    await upload.abort();
+  });
+
+  it("can be larger than the workers' tiers", async () => {
+    const upload = await begin(world.s3, "/shared/huge");
+    const parts = [];
+    for (let number = 1; number <= 24; number++) parts.push(await upload.part(number, large));
+    await upload.complete(parts);
+    assert.ok((await contentOf("/shared/huge")).equals(Buffer.concat(parts.map(() => large))));
+  });
+});
+
+describe("an idle S3 multipart upload", function () {
+  this.timeout(120_000);
+  const world = useS3Cluster({ overrides: { master: { multipartExpiryMs: 1000 } } });
+
+  it("expires", async () => {
+    await world.admin.mkdir("/bucket");
+    const { id } = await begin(world.s3, "/bucket/key");
+    await eventually("the upload to expire", async () => {
+      await assertS3Error(world.s3.send(new sdk.ListPartsCommand(id)), 404, "NoSuchUpload");
+      return true;
+    });
+  });
+});

@@ -27,6 +27,9 @@ const capacity = 10_000;
  */
 const maxRestarts = 5;
 
+/** How soon a reader learns that its file is being recomputed. */
+const firstWaitMs = 3000;
+
 interface Known {
   readonly version: number;
   readonly windows: Map<number, FileLayout>;
@@ -120,10 +123,11 @@ export class Layouts {
     const window = Math.floor(offset / layoutWindowBytes);
     const { clock, recoveryWaitMs, operationTimeoutMs } = this.#options;
     const endMs = clock.monotonicMs() + Math.max(recoveryWaitMs, operationTimeoutMs);
-    for (;;) {
+    for (let isRecovering = false; ; isRecovering = true) {
       const leftMs = Math.max(0, endMs - clock.monotonicMs());
       // Wait only a third of the RPC deadline, which leaves time to retry after a leader change.
-      const attemptTimeoutMs = Math.ceil(Math.min(leftMs, operationTimeoutMs / 3));
+      const longestMs = isRecovering ? leftMs : firstWaitMs;
+      const attemptTimeoutMs = Math.ceil(Math.min(longestMs, operationTimeoutMs / 3));
       try {
         const range = { offset: window * layoutWindowBytes, length: layoutWindowBytes };
         const layout = await inPages(range, (page) =>
@@ -134,9 +138,11 @@ export class Layouts {
         return layout;
       } catch (error) {
         // Recomputing a lost file may take longer than one request. After a timeout, ask again
-        // until the overall deadline; the new request waits for the same recovery.
-        const isOver = clock.monotonicMs() >= endMs;
-        if (isOver || !hasCode(error, "DeadlineExceeded")) throw error;
+        // until the overall deadline; the new request waits for the same recovery. Each new
+        // leader starts the wait anew, so a few elections in a row can use up an RPC deadline.
+        const mayRetry =
+          hasCode(error, "DeadlineExceeded") || (isRecovering && hasCode(error, "Unavailable"));
+        if (!mayRetry || clock.monotonicMs() >= endMs) throw error;
       }
     }
   }

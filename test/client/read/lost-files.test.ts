@@ -10,14 +10,18 @@ import { layoutInStore } from "../reader-of.ts";
 
 const file = layoutInStore({ size: 10, blockSizeBytes: 100, fingerprint: "one" });
 
-/** Fakes a master whose first `times` layout requests time out because the file is not ready. */
-function waitingFor(times: number) {
+/**
+ * Fakes a master whose first `times` layout requests time out because the file is not ready. The
+ * request with the index `leaderless` finds no leader.
+ */
+function waitingFor(times: number, leaderless = -1) {
   const clock = new ManualClock();
   let asked = 0;
   const call = async (_method: unknown, { attemptTimeoutMs }: { attemptTimeoutMs: number }) => {
     const answer = { appliedIndex: 1, layout: file };
     if (asked++ >= times) return answer;
     clock.advance(attemptTimeoutMs);
+    if (asked - 1 === leaderless) throw new WeirError("Unavailable", "no leader");
     return { ...answer, waitsFor: "no live worker takes jobs" };
   };
   const layouts = new Layouts({
@@ -35,6 +39,11 @@ describe("A reader of a lost file", () => {
     const startMs = clock.monotonicMs();
     assert.equal((await layouts.fetch(1 as InodeId, 0)).segments.length, file.segments.length);
     assert.equal(clock.monotonicMs() - startMs, 9000);
+  });
+
+  it("keeps waiting through elections, but only once it knows of a recomputation", async () => {
+    await waitingFor(5, 2).layouts.fetch(1 as InodeId, 0);
+    await assert.rejects(waitingFor(5, 0).layouts.fetch(1 as InodeId, 0), { code: "Unavailable" });
   });
 
   it("reports at its deadline what the recomputation was waiting for", async () => {

@@ -98,8 +98,8 @@ export interface OpenOptions {
    * asked again only to locate the data, which `lazy` leaves to the first read.
    */
   readonly resolved?: ResolvedFile & { readonly lazy?: boolean | undefined };
-  /** See `CreateOptions.unnamed`. */
-  readonly unnamed?: boolean | undefined;
+  /** Never waits for the UFS on flush or close. The caller does that when necessary. */
+  readonly skipsWriteThrough?: boolean | undefined;
 }
 
 export interface ResolvedFile {

@@ -495,7 +495,7 @@ export class OpenFile implements FileHandle {
 
   /** For write-through types, waits until all of this client's commits are in the UFS. */
   async #untilPersisted(): Promise<void> {
-    if (!this.#isWriteThrough || this.#options.unnamed === true) return;
+    if (!this.#isWriteThrough || this.#options.skipsWriteThrough === true) return;
     const { unpersistedVersion } = this.#file;
     if (unpersistedVersion <= this.#awaitedVersion) return;
     // Report a write-back failure only once.

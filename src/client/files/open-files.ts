@@ -98,7 +98,7 @@ export class OpenFiles {
       writeReplicas,
       followsCuts,
       draft,
-      unnamed,
+      skipsWriteThrough: unnamed,
     };
     return new OpenFile(this.#host, file, status, openOptions);
   }

@@ -133,7 +133,10 @@ async function maxSizeAt(paths: Paths, target: Target): Promise<number> {
 }
 
 /** Waits until the file is persisted if its write type is CACHE_THROUGH or THROUGH. */
-export async function writeThrough({ inodes }: Paths, status: FileStatus): Promise<FileStatus> {
+export async function writeThrough(
+  { inodes }: Pick<Paths, "inodes">,
+  status: FileStatus,
+): Promise<FileStatus> {
   const { inode, version, writeType } = status;
   if (writeType !== "CACHE_THROUGH" && writeType !== "THROUGH") return status;
   try {

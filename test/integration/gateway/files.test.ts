@@ -226,6 +226,35 @@ describe("the files API", () => {
     assert.ok((await textOf("/log")).split(/^/m).sort().join("") === lines.join(""));
   });
 
+  const appendAt = (inode: number, offset: string, body: string, token?: string) =>
+    send(`/append-at?inode=${inode}&offset=${offset}`, { method: "POST", body, token });
+
+  it("appends at an offset once, however often the request is repeated", async () => {
+    await put("/pieces&writeType=CACHE_THROUGH", "ab");
+    const { inode } = await stat("/pieces");
+    assert.ok((await appendAt(inode, "2&durability=flush", "cd")).ok);
+    await assertProblem(appendAt(inode, "2", "cd"), 412, "VersionConflict");
+    await assertProblem(appendAt(inode, "2&resume=true", "cXef"), 412, "VersionConflict");
+    await assertProblem(appendAt(inode, "5&resume=true", "f"), 412, "VersionConflict");
+    assert.ok((await appendAt(inode, "2&resume=true&durability=flush", "cdef")).ok);
+    assert.ok((await appendAt(inode, "2&resume=true", "cdef")).ok);
+    assert.equal(await readFile(inUfs("pieces"), "utf8"), "abcdef");
+
+    const rivals = await Promise.all(["1", "2", "3"].map((body) => appendAt(inode, "6", body)));
+    const winners = rivals.flatMap(({ ok }, index) => (ok ? [index + 1] : []));
+    assert.equal(winners.length, 1);
+    assert.equal(await textOf("/pieces"), `abcdef${winners[0]}`);
+    await put("/pieces", "another");
+    await assertProblem(appendAt(inode, "7", "x"), 404, "NotFound");
+  });
+
+  it("does not let an inode number bypass a private directory", async () => {
+    await parts.admin.mkdir("/closed", { mode: 0o700 });
+    const { inode } = await parts.admin.writeFile("/closed/a", [], { mode: 0o666 });
+    const { token } = (await configOfUser(parts.cluster, { uid: 4321 })).security;
+    await assertProblem(appendAt(inode, "0", "x", token), 403, "PermissionDenied");
+  });
+
   it("pages through hostile names, and addresses each by its listed path", async () => {
     const names = ["%22%0D%0A<b>", "a+b%2B%2541", "caf%C3%A9", "caf%E9"];
     for (const name of names) await put(`/names/${name}&parents=true`, name);

@@ -1,14 +1,17 @@
 /** Routes that stream a request's body into a file. */
 import { posix } from "node:path";
 import type { FastifyRequest } from "fastify";
+import { appendAt } from "../../../client/files/append-at.ts";
 import { splitPath } from "../../../client/path-names.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { bodyOf } from "../../exchange.ts";
+import type { InodeId } from "../../../lib/ids.ts";
 import type { Api } from "../api.ts";
 import { etagOf, isExcluded, isExpected, withEtag } from "../conditions.ts";
 import { fileInfoOf, parseMode } from "../file-info.ts";
 import { fromApiPath } from "../paths.ts";
-import { fileBytes, fileInfo, writeHeaders, writeQuery } from "../schemas/files.ts";
+import { noContent } from "../schemas/common.ts";
+import { appendAtQuery, fileBytes, fileInfo, writeHeaders, writeQuery } from "../schemas/files.ts";
 
 /** The largest append that is committed atomically. */
 const atomicAppendBytes = 1024 * 1024;
@@ -26,7 +29,11 @@ export function uploadRoutes(api: Api): void {
     delete raw.headers["content-type"];
     done();
   });
+  addReplace(api);
+  addAppends(api);
+}
 
+function addReplace(api: Api): void {
   api.put("/files/content", {
     schema: {
       ...common,
@@ -54,7 +61,9 @@ export function uploadRoutes(api: Api): void {
       return fileInfoOf(query.path, status);
     },
   });
+}
 
+function addAppends(api: Api): void {
   api.post("/files/append", {
     schema: {
       ...common,
@@ -77,6 +86,21 @@ export function uploadRoutes(api: Api): void {
         throw new WeirError("VersionConflict", message, { outcome: "unknown" });
       }
       return fileInfoOf(query.path, status);
+    },
+  });
+
+  api.post("/files/append-at", {
+    schema: {
+      ...common,
+      operationId: "appendAtOffset",
+      summary: "Append to a file of a known size, in a way that is safe to repeat",
+      querystring: appendAtQuery,
+      response: { 204: noContent },
+    },
+    handler: async ({ client, query, raw }, reply) => {
+      const options = { ...query, inode: query.inode as InodeId };
+      await appendAt(client.inodes, coalesced(bodyOf(raw)), options);
+      return reply.code(204).send(null);
     },
   });
 }

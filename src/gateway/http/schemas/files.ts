@@ -73,6 +73,17 @@ export const writeQuery = pathQuery.extend({
   writeReplicas: z.coerce.number().int().min(1).max(8).optional(),
 });
 
+/** Query parameters of `POST /files/append-at`. */
+export const appendAtQuery = z.strictObject({
+  inode: z.coerce.number().int().min(1).describe("Identifies the file even after a rename"),
+  offset: z.coerce.number().int().min(0).describe("The size that the file must have"),
+  resume: queryFlag.describe("Skip the bytes that an earlier attempt of this request has stored"),
+  durability: z
+    .enum(["flush", "close", "fsync"])
+    .default("close")
+    .describe("`flush` is like `close`, but never waits for the UFS"),
+});
+
 /** The conditional request headers that `PUT /files/content` accepts. */
 export const writeHeaders = z.looseObject({
   "if-match": z.string().optional(),

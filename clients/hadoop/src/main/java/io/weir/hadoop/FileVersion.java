@@ -1,0 +1,57 @@
+package io.weir.hadoop;
+
+import java.io.IOException;
+import java.util.List;
+import org.apache.hadoop.fs.BlockLocation;
+
+/** One version of a file, whose ranges are requested from the nearest gateway. Thread-safe. */
+final class FileVersion {
+  /** Locating a smaller file costs more than an extra network hop does. */
+  private static final long MIN_LOCATED_BYTES = 1 << 20;
+
+  final WeirStatus status;
+  private final RestClient client;
+  private final Locality locality;
+  private List<BlockLocation> blocks;
+
+  FileVersion(RestClient client, Locality locality, WeirStatus status) {
+    this.client = client;
+    this.locality = locality;
+    this.status = status;
+  }
+
+  /** Requests [from, to), or a prefix of it if the file or the block ends earlier. */
+  Download download(long from, long to) throws IOException {
+    BlockLocation block = blockAt(from);
+    long end = Math.min(Math.min(to, status.getLen()), block.getOffset() + block.getLength());
+    var request =
+        Request.forPath("GET", "/files/content", status.getPath())
+            .header("Range", "bytes=" + from + "-" + (end - 1))
+            .header("If-Match", status.getEtag())
+            .via(locality.gatewaysNear(block.getHosts()));
+    try {
+      return new Download(client.open(request), from, end);
+    } catch (WeirException e) {
+      if (e.code.equals("VersionConflict")) {
+        String message = status.getPath() + " has changed since it was opened; open it again";
+        throw new WeirException(e.code, message, false, e);
+      }
+      throw e;
+    }
+  }
+
+  Backoff newBackoff() {
+    return new Backoff(client.settings.retryTimeoutMs);
+  }
+
+  private synchronized BlockLocation blockAt(long offset) throws IOException {
+    if (blocks == null) {
+      boolean isWorthwhile = status.getLen() >= MIN_LOCATED_BYTES && locality.hasRemoteGateways();
+      blocks = isWorthwhile ? locality.locate(status.getPath(), 0, status.getLen()) : List.of();
+    }
+    return blocks.stream()
+        .filter(block -> offset < block.getOffset() + block.getLength())
+        .findFirst()
+        .orElseGet(() -> new BlockLocation(null, null, 0, status.getLen()));
+  }
+}

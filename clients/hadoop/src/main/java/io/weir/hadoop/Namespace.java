@@ -1,0 +1,185 @@
+package io.weir.hadoop;
+
+import com.fasterxml.jackson.databind.JsonNode;
+import java.io.FileNotFoundException;
+import java.io.IOException;
+import java.util.ArrayList;
+import java.util.Iterator;
+import java.util.List;
+import java.util.Map;
+import org.apache.hadoop.fs.FileAlreadyExistsException;
+import org.apache.hadoop.fs.ParentNotDirectoryException;
+import org.apache.hadoop.fs.Path;
+import org.apache.hadoop.fs.PathIsNotEmptyDirectoryException;
+import org.apache.hadoop.fs.RemoteIterator;
+import org.apache.hadoop.fs.permission.FsPermission;
+import org.apache.hadoop.util.functional.RemoteIterators;
+
+/** The metadata routes of the REST API. All paths must be qualified. Thread-safe. */
+final class Namespace {
+  private static final int PAGE_ENTRIES = 1000;
+
+  private final RestClient client;
+  private final String userName;
+  private Identity identity;
+
+  Namespace(RestClient client, String userName) {
+    this.client = client;
+    this.userName = userName;
+  }
+
+  synchronized Identity identity() throws IOException {
+    if (identity == null) {
+      var request = new Request("GET", "/whoami", "Cannot identify the user");
+      identity = new Identity(userName, client.call(request));
+    }
+    return identity;
+  }
+
+  /** Returns the attributes of a path. Follows symbolic links. */
+  WeirStatus stat(Path path) throws IOException {
+    var request = Request.forPath("GET", "/files/stat", path).query("follow", true);
+    return statusOf(path, client.call(request));
+  }
+
+  /** Like {@link #stat}, but returns null if the path leads nowhere. */
+  WeirStatus find(Path path) throws IOException {
+    try {
+      return stat(path);
+    } catch (FileNotFoundException e) {
+      return null;
+    }
+  }
+
+  /** Like {@link #stat}, but accepts only a regular file. */
+  WeirStatus statFile(Path path) throws IOException {
+    WeirStatus status = stat(path);
+    if (status.getEtag() == null) {
+      throw new FileNotFoundException(path + " is not a regular file");
+    }
+    return status;
+  }
+
+  /** Iterates over a directory page by page, or over the path itself if it is a file. */
+  RemoteIterator<WeirStatus> list(Path path) throws IOException {
+    try {
+      return new Listing(path);
+    } catch (FileNotFoundException e) {
+      if (!WeirException.hasCode(e, "NotDirectory")) {
+        throw e;
+      }
+      return RemoteIterators.remoteIteratorFromSingleton(stat(path));
+    }
+  }
+
+  /** Creates an empty file. Of several callers without {@code overwrite}, only one succeeds. */
+  WeirStatus create(Path path, FsPermission mode, boolean overwrite) throws IOException {
+    var request =
+        Request.forPath("PUT", "/files/content", path)
+            .query("mode", octal(mode))
+            .query("writeType", client.settings.writeType)
+            .bytes(new byte[0], 0);
+    if (!overwrite) {
+      request.header("If-None-Match", "*");
+    }
+    try {
+      return statusOf(path, client.call(request));
+    } catch (WeirException e) {
+      if (e.code.equals("VersionConflict")) {
+        throw new FileAlreadyExistsException(path + " already exists");
+      }
+      throw e;
+    }
+  }
+
+  void mkdirs(Path path, FsPermission mode) throws IOException {
+    var body = Map.of("path", path.toUri().getPath(), "parents", true, "mode", octal(mode));
+    client.call(new Request("POST", "/files/mkdir", path).json(body).idempotent());
+  }
+
+  /** Renames atomically, like rename(2). */
+  void rename(WeirStatus source, Path target, boolean overwrite) throws IOException {
+    String from = source.getPath().toUri().getPath();
+    var body = Map.of("from", from, "to", target.toUri().getPath(), "noReplace", !overwrite);
+    try {
+      client.call(new Request("POST", "/files/rename", source.getPath()).json(body));
+    } catch (WeirException e) {
+      // If the response was lost, the inode at the target shows whether the rename happened.
+      WeirStatus moved = e.isOutcomeUnknown ? find(target) : null;
+      if (moved == null || moved.inode != source.inode) {
+        throw e;
+      }
+    }
+  }
+
+  /** Returns false if the path does not exist. */
+  boolean delete(Path path, boolean recursive) throws IOException {
+    try {
+      client.call(Request.forPath("DELETE", "/files", path).query("recursive", recursive));
+    } catch (FileNotFoundException | ParentNotDirectoryException e) {
+      return false;
+    } catch (WeirException e) {
+      if (e.code.equals("NotEmpty")) {
+        throw new PathIsNotEmptyDirectoryException(path.toString());
+      }
+      if (!e.isOutcomeUnknown || find(path) != null) {
+        throw e;
+      }
+    }
+    return true;
+  }
+
+  void setAttributes(Path path, Map<String, ?> changes) throws IOException {
+    client.call(Request.forPath("PATCH", "/files/attributes", path).json(changes).idempotent());
+  }
+
+  static String octal(FsPermission mode) {
+    return String.format("%04o", mode.toShort());
+  }
+
+  private WeirStatus statusOf(Path path, JsonNode info) throws IOException {
+    return new WeirStatus(path, info, identity(), client.settings.blockSizeBytes);
+  }
+
+  private final class Listing implements RemoteIterator<WeirStatus> {
+    private final Path directory;
+    private Iterator<WeirStatus> entries;
+    private String after;
+
+    Listing(Path directory) throws IOException {
+      this.directory = directory;
+      fetch();
+    }
+
+    @Override
+    public boolean hasNext() throws IOException {
+      while (!entries.hasNext() && after != null) {
+        fetch();
+      }
+      return entries.hasNext();
+    }
+
+    @Override
+    public WeirStatus next() throws IOException {
+      hasNext();
+      return entries.next();
+    }
+
+    private void fetch() throws IOException {
+      var request = Request.forPath("GET", "/files/list", directory);
+      JsonNode page = client.call(request.query("limit", PAGE_ENTRIES).query("after", after));
+      List<WeirStatus> found = new ArrayList<>();
+      for (JsonNode info : page.get("entries")) {
+        // Use the absolute path, because Hadoop takes a colon in a bare name for a scheme.
+        Path path = new Path(WeirFileSystem.SCHEME, null, info.get("path").asText());
+        boolean isLink = info.get("kind").asText().equals("symlink");
+        WeirStatus status = isLink ? find(path) : statusOf(path, info);
+        if (status != null) {
+          found.add(status);
+        }
+      }
+      entries = found.iterator();
+      after = page.path("next").textValue();
+    }
+  }
+}

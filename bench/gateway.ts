@@ -1,6 +1,6 @@
 /**
  * `gateway`: the rate of a cached GET against the SDK's, the gateway's peak memory while it moves a
- * large file, and metadata throughput with metrics against the same cluster without them.
+ * large file, the S3 API against MinIO, and metadata throughput with and without metrics.
  */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -12,16 +12,21 @@ import { join } from "node:path";
 import { Readable } from "node:stream";
 import { request } from "undici";
 import { WeirClient } from "../src/client/client.ts";
+import { sleep } from "../src/lib/clock.ts";
 import { silentLogger } from "../src/lib/logger.ts";
+import { masterApi } from "../src/rpc/protocol/master-api.ts";
 import { startGateway, type TestGateway } from "../test/support/gateway.ts";
 import { type LocalCluster, withCluster } from "../test/support/local-cluster.ts";
+import { s3KeyOf } from "../test/support/s3-api.ts";
 import { compare, type Figure, figure, percentile, timed } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";
 import { measureOurs } from "./metadata.ts";
 import { memoryOf } from "./process-figures.ts";
+import { s3Memory, s3Rates } from "./s3-api/figures.ts";
 
 const mib = 1024 * 1024;
 const maxCachedMib = 512;
+const s3DataMib = 1024;
 const rounds = 3;
 const path = "/large";
 const route = `/api/v1/files/content?path=${path}`;
@@ -33,7 +38,9 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
   for (const shortCircuit of [true, false]) {
     if (wants("get")) figures.push(await cachedGet(Math.min(fileMib, maxCachedMib), shortCircuit));
     if (wants("memory")) figures.push(...(await largeTransfer(fileMib, shortCircuit)));
+    if (wants("s3-memory")) figures.push(await manyStreams(shortCircuit));
   }
+  if (wants("s3")) figures.push(...(await besideMinio()));
   if (wants("metrics")) figures.push(...(await metricsCost(options)));
   return figures;
 }
@@ -79,6 +86,31 @@ function largeTransfer(sizeMib: number, shortCircuit: boolean): Promise<Figure[]
       row("large-get", sizeMib / (await timed(() => download(gateway, sizeMib))), "MiB/s"),
       row("resident-peak", (await memory()).peak, "MiB"),
     ];
+  });
+}
+
+function manyStreams(shortCircuit: boolean): Promise<Figure> {
+  return withGateway(s3DataMib, shortCircuit, async ({ s3Url, process }, cluster) => {
+    const server = { endpoint: s3Url, credentials: await s3KeyOf(cluster) };
+    return s3Memory(server, process.pid!, modeOf(shortCircuit));
+  });
+}
+
+function besideMinio(): Promise<Figure[]> {
+  return withGateway(s3DataMib, true, async ({ s3Url }, cluster) => {
+    const { config } = cluster;
+    const server = { endpoint: s3Url, credentials: await s3KeyOf(cluster) };
+    const client = await WeirClient.connect({ config, logger: silentLogger, name: "bench" });
+    const untilIdle = async () => {
+      const pending = () =>
+        client.masters.call(
+          masterApi.pendingWritebackOps,
+          { inode: undefined },
+          { deadlineMs: 10_000, idempotent: true },
+        );
+      while ((await pending()).count > 0) await sleep(100);
+    };
+    return s3Rates(server, untilIdle).finally(() => client.close());
   });
 }
 

@@ -71,7 +71,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                 metadata (skips etcd): alone, create, batched, stat, stale, any, stale-any, list,
                   rename, delete
                 lineage: chain, fan, grid, write
-                gateway: get, memory, metrics
+                gateway: get, memory, metrics, s3, s3-memory
                 dask: zstd, raw
                 everyday: mount, cold, scale (with --files, default: 300000)
                 fuse: native, kernel, passthrough

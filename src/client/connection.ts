@@ -16,6 +16,7 @@ import { TrafficReporter } from "../rpc/traffic-reporter.ts";
 import { MetadataCache } from "./metadata/cache.ts";
 import { attemptTimeoutMs } from "./shared-parts.ts";
 import { Session, type SessionTicket } from "./session.ts";
+import type { BufferLimits } from "./shared-parts.ts";
 import { loadCredentials } from "../security/credentials.ts";
 import { withTokenRenewal } from "./token-renewal.ts";
 
@@ -34,11 +35,8 @@ export interface ClientOptions {
   readonly role?: "admin" | "mount" | undefined;
   /** Identity for permission checks. Default: see `defaultCaller`. */
   readonly caller?: Caller | undefined;
-  /**
-   * Maximum uncommitted bytes buffered per file. A smaller buffer means more frequent commits.
-   * Default: 64 MiB.
-   */
-  readonly writeBufferBytes?: number | undefined;
+  /** Memory limits to share with other clients of this process. Default: limits of its own. */
+  readonly buffers?: BufferLimits | undefined;
   /**
    * Whether to lease directories, so that lookups and listings can be served from the client's
    * cache. Useful for long-running clients. Default: false.
@@ -117,7 +115,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     logger,
     config,
     caller,
-    writeBufferBytes: options.writeBufferBytes,
+    buffers: options.buffers,
     onRecoveryWait: (wait) => {
       logger.info(wait, "read is waiting for lineage recovery");
       options.onRecoveryWait?.(wait);

@@ -22,7 +22,12 @@ import type {
   XattrMode,
 } from "./file-system.ts";
 import { FileLocks } from "./files/file-locks.ts";
-import { type PublishOptions, InodeCommands, type PruneOptions, type Published } from "./metadata/inode-commands.ts";
+import {
+  type PublishOptions,
+  InodeCommands,
+  type PruneOptions,
+  type Published,
+} from "./metadata/inode-commands.ts";
 import { InodeMetadata } from "./metadata/inode-metadata.ts";
 import type { DirectoryLeases } from "./leases/directory-leases.ts";
 import type { Layouts } from "./read/layouts.ts";

@@ -22,7 +22,7 @@ import { Prefetcher } from "./prefetch/prefetcher.ts";
 import { ReadBudget } from "./read/read-ahead.ts";
 import type { Session } from "./session.ts";
 import { Workers } from "./workers.ts";
-import { WriteBudget } from "./write/budget.ts";
+import { WriteBudget, type WriteMemory } from "./write/budget.ts";
 import { type Lru, lru } from "../lib/collections/lru.ts";
 import { Reservations } from "./commit/reservations.ts";
 import { SmallWrites } from "./commit/small-writes.ts";
@@ -30,6 +30,11 @@ import { SmallWrites } from "./commit/small-writes.ts";
 /** Reads try a worker last if its latest heartbeat is older than this. */
 const silentMs = 3000;
 const maxSyncedFiles = 10_000;
+
+export interface BufferLimits {
+  readonly reads: ReadBudget;
+  readonly writes: WriteMemory;
+}
 
 export interface InodeClientOptions {
   readonly masters: MasterConnection;
@@ -43,7 +48,7 @@ export interface InodeClientOptions {
   readonly config: Config;
   /** Identity for requests; undefined for the superuser. */
   readonly caller?: Caller | undefined;
-  readonly writeBufferBytes?: number | undefined;
+  readonly buffers?: BufferLimits | undefined;
   readonly onRecoveryWait?: ((wait: RecoveryWait) => void) | undefined;
 }
 
@@ -125,8 +130,8 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     background: new Set(),
     spent: new Set(),
     ownVersions: new OwnVersions(),
-    budget: new ReadBudget(config.client.readAheadBytes),
-    writeBudget: new WriteBudget(workers, options.writeBufferBytes),
+    budget: options.buffers?.reads ?? new ReadBudget(config.client.readAheadBytes),
+    writeBudget: new WriteBudget(workers, options.buffers?.writes),
     synced: lru<InodeId, number>(maxSyncedFiles),
     readBytes: { local: 0, remote: 0 },
     writtenBytes: 0,

@@ -5,8 +5,11 @@
 import type { ServerResponse } from "node:http";
 import type { FileHandle, ReadRange } from "../client/file-system.ts";
 
-const chunkBytes = 1024 * 1024;
-const maxSpareBuffers = 32;
+const largeChunkBytes = 1024 * 1024;
+/** Responses beyond the first `maxLargeResponses` use smaller buffers, which bounds memory. */
+const smallChunkBytes = 128 * 1024;
+const maxLargeResponses = 16;
+let largeResponses = 0;
 /** Buffers of finished responses. New ones cost page faults and trigger garbage collections. */
 const spareBuffers: Buffer[] = [];
 
@@ -22,6 +25,28 @@ export async function sendRange(
   response: ServerResponse,
   file: FileHandle,
   { offset, length }: ReadRange,
+  writeHead: () => boolean,
+): Promise<void> {
+  if (length <= smallChunkBytes) {
+    const body = Buffer.allocUnsafe(length);
+    const size = length === 0 ? 0 : await file.readInto(body, offset);
+    if (writeHead()) response.end(body.subarray(0, size));
+    return;
+  }
+  const isLarge = largeResponses < maxLargeResponses;
+  const chunkBytes = isLarge ? largeChunkBytes : smallChunkBytes;
+  if (isLarge) largeResponses++;
+  try {
+    await sendChunks(response, file, { offset, length, chunkBytes }, writeHead);
+  } finally {
+    if (isLarge) largeResponses--;
+  }
+}
+
+async function sendChunks(
+  response: ServerResponse,
+  file: FileHandle,
+  { offset, length, chunkBytes }: ReadRange & { readonly chunkBytes: number },
   writeHead: () => boolean,
 ): Promise<void> {
   const buffers: Buffer[] = [];
@@ -42,7 +67,8 @@ export async function sendRange(
   // An interrupted write may still refer to its buffer.
   if (response.req.socket.destroyed) return;
   for (const buffer of buffers) {
-    const isWanted = buffer.length === chunkBytes && spareBuffers.length < maxSpareBuffers;
+    const isWanted =
+      buffer.length === largeChunkBytes && spareBuffers.length < 2 * maxLargeResponses;
     if (isWanted) spareBuffers.push(buffer);
   }
 }

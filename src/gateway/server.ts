@@ -3,6 +3,9 @@
  * so several can run behind a load balancer, and it starts even while the cluster is down.
  */
 import { WeirClient } from "../client/client.ts";
+import type { ClientOptions } from "../client/connection.ts";
+import { ReadBudget } from "../client/read/read-ahead.ts";
+import { WriteMemory } from "../client/write/budget.ts";
 import { systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
@@ -18,11 +21,8 @@ import { QuorumWatch } from "./quorum-watch.ts";
 import { S3Server } from "./s3/server/server.ts";
 import { TokenVerifier } from "./token-verifier.ts";
 
-/**
- * Write buffer size per client. It is below the default, because one gateway runs the uploads of
- * many users.
- */
-const writeBufferBytes = 24 * 1024 * 1024;
+/** Write buffers are smaller than a mount's, because a gateway runs the uploads of many users. */
+const writeLimits = { writerBytes: 24 * 1024 * 1024, totalBytes: 96 * 1024 * 1024 };
 
 export interface RunningGateway {
   /** The base URL, such as `http://127.0.0.1:19999`. */
@@ -57,8 +57,12 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
   monitor.whyNotReady = () =>
     quorum.state === "lost" || !quorum.hasSeenLeader ? "no leader answers" : undefined;
   const tokens = new TokenVerifier(masters, quorum, config);
+  const buffers = {
+    reads: new ReadBudget(config.client.readAheadBytes),
+    writes: new WriteMemory(writeLimits),
+  };
   const clients = new ClientPool({
-    connect: (token) => connectWith(token, config, logger),
+    connect: (token) => connectWith(token, { config, logger, buffers, name: "gateway" }),
     maxClients: config.gateway.maxClients,
     maxRequestsPerToken: config.gateway.maxRequestsPerToken,
     clock: systemClock,
@@ -92,8 +96,8 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
   return { url, port, s3Url, drain, stop };
 }
 
-async function connectWith(token: string, base: Config, logger: Logger): Promise<WeirClient> {
-  const config = { ...base, security: { ...base.security, token } };
-  const client = await WeirClient.connect({ config, logger, name: "gateway", writeBufferBytes });
+async function connectWith(token: string, options: ClientOptions): Promise<WeirClient> {
+  const config = { ...options.config, security: { ...options.config.security, token } };
+  const client = await WeirClient.connect({ ...options, config });
   return config.security.insecure ? client.as(undefined) : client;
 }

@@ -164,7 +164,8 @@ export class InodeCommands {
     const { parent, name } = place;
     const { inode, version, kind } = found;
     const file = this.#files.get(inode);
-    const expected = options.ifUnchanged === true || file !== undefined ? { inode, version } : undefined;
+    const expected =
+      options.ifUnchanged === true || file !== undefined ? { inode, version } : undefined;
     const { index } = await this.#session.execute(
       kind === "directory"
         ? { kind: "rmdir", parent, name, prune: true, whenEmpty: options.whenEmpty }

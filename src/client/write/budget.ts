@@ -7,15 +7,31 @@ import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
 import { spaceOf } from "./placement.ts";
 import type { Workers } from "../workers.ts";
 
-/** All writers together may buffer this many times the per-writer maximum, divided evenly. */
-const fullShares = 8;
 /** Maximum uncommitted bytes per writer. It is large because each commit costs a Raft log entry. */
 const defaultMaxBytes = 64 * 1024 * 1024;
 const minBytes = 1024 * 1024;
 const maxStreamedBlockFileBytes = 1024 ** 3;
 
+/** Divides buffer memory evenly between the writers of one or more clients. */
+export class WriteMemory {
+  readonly writers = new Set<object>();
+  readonly #writerBytes: number;
+  readonly #totalBytes: number;
+
+  /** Smaller buffers mean more frequent commits. A writer always gets at least 1 MiB. */
+  constructor({ writerBytes = defaultMaxBytes, totalBytes = 8 * defaultMaxBytes } = {}) {
+    this.#writerBytes = writerBytes;
+    this.#totalBytes = totalBytes;
+  }
+
+  get shareBytes(): number {
+    const even = this.#totalBytes / Math.max(1, this.writers.size);
+    return Math.min(this.#writerBytes, Math.max(minBytes, even));
+  }
+}
+
 export class WriteBudget {
-  readonly #maxBytes: number;
+  readonly #memory: WriteMemory;
   readonly #holders = new Set<object>();
   readonly #workers: Pick<Workers, "live"> | undefined;
   /**
@@ -27,16 +43,15 @@ export class WriteBudget {
   #uncommittedBytes: number;
 
   /** Without `workers`, tiers are assumed to be unlimited. */
-  constructor(workers?: Pick<Workers, "live">, maxBytes = defaultMaxBytes) {
-    this.#maxBytes = maxBytes;
+  constructor(workers?: Pick<Workers, "live">, memory = new WriteMemory()) {
+    this.#memory = memory;
     this.#workers = workers;
     this.#uncommittedBytes = workers === undefined ? Number.POSITIVE_INFINITY : minBytes;
   }
 
   /** Uncommitted bytes that each writer may buffer before it waits for a commit. */
   get shareBytes(): number {
-    const even = (fullShares * this.#maxBytes) / Math.max(1, this.#holders.size);
-    return Math.min(this.#maxBytes, this.commitBytes, Math.max(minBytes, even));
+    return Math.min(this.#memory.shareBytes, this.commitBytes);
   }
 
   /** The most that one writer should commit at once: its share of the available tier space. */
@@ -69,10 +84,12 @@ export class WriteBudget {
   /** Registers a writer that has uncommitted data. */
   hold(writer: object): void {
     this.#holders.add(writer);
+    this.#memory.writers.add(writer);
   }
 
   release(writer: object): void {
     this.#holders.delete(writer);
+    this.#memory.writers.delete(writer);
   }
 }
 

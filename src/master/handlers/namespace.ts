@@ -249,7 +249,10 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       if (entries.length === 0 && upTo !== undefined) continue;
       const page = {
         appliedIndex: readAtIndex,
-        entries: request.xattr === undefined ? entries : await withXattr(metastore, entries, request.xattr, caller),
+        entries:
+          request.xattr === undefined
+            ? entries
+            : await withXattr(metastore, entries, request.xattr, caller),
         more: more || upTo !== undefined,
         ...listedLease(parts, request, leaseId),
       };

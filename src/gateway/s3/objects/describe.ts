@@ -4,7 +4,7 @@
  */
 import type { WeirClient } from "../../../client/client.ts";
 import type { FileHandle, ResolvedFile } from "../../../client/file-system.ts";
-import { undefinedOn } from "../../../lib/errors.ts";
+import { undefinedOn, WeirError } from "../../../lib/errors.ts";
 import { S3Error } from "../errors.ts";
 import { objectPath, requireBucket } from "../paths.ts";
 import type { S3Request } from "../request.ts";
@@ -16,6 +16,8 @@ import {
   partsXattr,
   tagsXattr,
 } from "./record.ts";
+
+const forReading = { read: true, write: false, snapshot: true };
 
 export type ObjectAddress = Pick<S3Request, "client" | "bucket" | "key">;
 
@@ -54,7 +56,17 @@ export async function findObject(
 
 /** Like `findObject`, for a key. @throws S3Error `NoSuchBucket`, `NoSuchKey` */
 export async function requireObject(at: ObjectAddress, options?: FindOptions): Promise<S3Object> {
-  const object = await findObject(at.client, objectPath(at), options);
+  const find = () => findObject(at.client, objectPath(at), options);
+  let object = await find();
+  // A job's output is an empty placeholder until it is computed, which opening it waits for.
+  if (
+    object?.status.kind === "file" &&
+    object.size === 0 &&
+    object.status.lineageId !== undefined
+  ) {
+    await (await at.client.inodes.open(object.status.inode, forReading)).close();
+    object = await find();
+  }
   if (object?.status.kind === (at.key.endsWith("/") ? "directory" : "file")) return object;
   await requireBucket(at);
   throw noSuchKey(at);
@@ -65,7 +77,13 @@ export function noSuchKey({ key }: ObjectAddress): S3Error {
 }
 
 /** Opens the described version of a file. Reads fail with `Stale` if that version is gone. */
-export function openObject(client: WeirClient, { status, layout }: S3Object): Promise<FileHandle> {
+export async function openObject(
+  client: WeirClient,
+  { status, layout }: S3Object,
+): Promise<FileHandle> {
   const resolved = { status, layout, lazy: true };
-  return client.inodes.open(status.inode, { read: true, write: false, snapshot: true, resolved });
+  const file = await client.inodes.open(status.inode, { ...forReading, resolved });
+  if (file.status.version === status.version) return file;
+  await file.close();
+  throw new WeirError("Stale", "Cannot read the object: it has changed");
 }

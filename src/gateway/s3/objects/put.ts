@@ -105,7 +105,10 @@ function requireSame(source: FileStatus, current: FileStatus | undefined): true 
 }
 
 /** Passes `source` on. Call `digest` after the last chunk. */
-export function hashed(source: AsyncIterable<Uint8Array>, algorithm: ChecksumAlgorithm | undefined) {
+export function hashed(
+  source: AsyncIterable<Uint8Array>,
+  algorithm: ChecksumAlgorithm | undefined,
+) {
   let digest: ObjectDigest;
   async function* chunks() {
     const md5 = createHash("md5");

@@ -50,7 +50,10 @@ export function copySourceOf({ client, headers }: S3Request): ObjectAddress {
   }
   const [, bucket, key] = /^\/?([^/]+)\/(.+)$/s.exec(tryDecode(path)) ?? [];
   if (bucket !== undefined && key !== undefined) return { client, bucket, key };
-  throw new S3Error("InvalidArgument", `Cannot copy "${source}": expected a URL-encoded bucket/key`);
+  throw new S3Error(
+    "InvalidArgument",
+    `Cannot copy "${source}": expected a URL-encoded bucket/key`,
+  );
 }
 
 function tryDecode(encoded: string): string {

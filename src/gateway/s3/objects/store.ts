@@ -2,11 +2,23 @@
 import type { ReplaceOptions } from "../../../client/files/whole-files.ts";
 import { undefinedOn } from "../../../lib/errors.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
+import { S3Error } from "../errors.ts";
+import { putMarker } from "../markers.ts";
 import { bucketPath, objectPath } from "../paths.ts";
 import type { S3Request } from "../request.ts";
 import { checkWrite, isConditionalWrite } from "./conditions.ts";
+import { findObject } from "./describe.ts";
 import type { ObjectMetadata } from "./metadata.ts";
-import { digestXattr, encodeRecord, etagOf, type ObjectDigest } from "./record.ts";
+import {
+  digestXattr,
+  emptyEtag,
+  encodeRecord,
+  etagOf,
+  headersXattr,
+  type ObjectDigest,
+  tagsXattr,
+} from "./record.ts";
+import { setTextMap } from "./tags.ts";
 
 export interface StoreOptions extends Omit<ReplaceOptions, "xattrs"> {
   readonly metadata: ObjectMetadata;
@@ -24,6 +36,7 @@ export async function storeObject(
   source: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
   { metadata, digest, precondition, ...options }: StoreOptions,
 ): Promise<FileStatus> {
+  if (request.key.endsWith("/")) return storeMarker(request, source, metadata);
   const path = objectPath(request);
   const check = async (status: FileStatus | undefined) => {
     const current =
@@ -40,7 +53,31 @@ export async function storeObject(
   return status;
 }
 
-/** If the file has been replaced meanwhile, returns the newer ETag. Publishing then checks again. */
+async function storeMarker(
+  request: S3Request,
+  source: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
+  metadata: ObjectMetadata,
+): Promise<FileStatus> {
+  const { client, bucket, key, headers } = request;
+  const path = objectPath(request);
+  for await (const chunk of source) {
+    if (chunk.length === 0) continue;
+    const message = `Cannot store data in "${key}": a key that ends in "/" is a directory`;
+    throw new S3Error("InvalidArgument", message);
+  }
+  if (isConditionalWrite(headers)) checkWrite(request, await findObject(client, path));
+  const exclusive = headers["if-none-match"] === "*";
+  const status = await putMarker(client, bucketPath(bucket), path, Buffer.from(emptyEtag), {
+    exclusive,
+  });
+  await Promise.all([
+    setTextMap(client, status.inode, headersXattr, metadata.headers),
+    setTextMap(client, status.inode, tagsXattr, metadata.tags),
+  ]);
+  return status;
+}
+
+/** Returns a newer ETag if the file was replaced meanwhile. Publishing then checks again. */
 async function currentEtag(request: S3Request, file: FileStatus): Promise<string> {
   const found = await request.client
     .resolve(objectPath(request), { noSymlinks: true, xattrs: [digestXattr] })

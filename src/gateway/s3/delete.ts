@@ -100,7 +100,9 @@ async function deleteKey(request: S3Request, object: Deletion): Promise<boolean>
     } catch (error) {
       // The key is gone, or something that is not an object is in its place.
       if (hasCode(error, "NotFound", "NotDirectory", "IsDirectory", "NotEmpty")) return false;
-      if (!hasCode(error, "VersionConflict")) throw error;
+      // Access to a directory that has just been removed is denied, so look again.
+      const mayBeRemoved = attempt === 1 && hasCode(error, "PermissionDenied");
+      if (!mayBeRemoved && !hasCode(error, "VersionConflict")) throw error;
     }
   }
   throw new S3Error("SlowDown", `Cannot delete "${object.Key}": it keeps changing`);

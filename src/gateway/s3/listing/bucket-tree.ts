@@ -18,8 +18,7 @@ export function bucketTree({ gateway, client, bucket }: S3Request, isContinued: 
       started.add(directory);
       const request = { directory, after, limit, isFirstPage, namesOnly: true, xattr: digestXattr };
       return client.masters
-        .call(masterApi.list, { ...request, consistency: "linearizable" }, options)
-        .catch(undefinedOn("NotFound"));
+        .call(masterApi.list, { ...request, consistency: "linearizable" }, options);
     },
     async find(path) {
       if (path !== "" && !path.split("/").every(isKeyComponent)) return undefined;

@@ -4,6 +4,7 @@
  * subdirectory back until it has passed those names. All strings are latin1.
  */
 import { isUtf8 } from "node:buffer";
+import { hasCode } from "../../../lib/errors.ts";
 import { type FileStatus, maxNameBytes } from "../../../rpc/protocol/namespace.ts";
 
 export interface Entry {
@@ -14,12 +15,12 @@ export interface Entry {
 }
 
 export interface Directories {
-  /** Returns up to `limit` entries in name order, or undefined if the directory is gone. */
+  /** Returns up to `limit` entries in name order. @throws WeirError as `masterApi.list` */
   page(
     directory: FileStatus,
     after: string | undefined,
     limit: number,
-  ): Promise<{ readonly entries: readonly Entry[]; readonly more: boolean } | undefined>;
+  ): Promise<{ readonly entries: readonly Entry[]; readonly more: boolean }>;
   /** Finds an entry by its path within the bucket. The empty path is the bucket. */
   find(path: string): Promise<Omit<Entry, "name"> | undefined>;
 }
@@ -64,7 +65,7 @@ export class DirectoryCursor {
     const held = (this.#held ??= await this.#subdirectoriesAcross(bound));
     this.#seek(bound);
     const limit = Math.min(this.#limit, Math.max(count, limitAfterSkip));
-    const page = await this.#directories.page(this.#status, this.#after, limit);
+    const page = await this.#read(limit);
     this.isDone = page?.more !== true;
     this.isEmpty = this.isDone && this.#after === undefined && page?.entries.length === 0;
     const ordered: Entry[] = [];
@@ -82,6 +83,19 @@ export class DirectoryCursor {
       else if (status.kind === "file") ordered.push(entry);
     }
     return this.isDone ? ordered.concat(held.reverse()) : ordered;
+  }
+
+  /** Returns undefined if the directory has been removed. */
+  async #read(limit: number) {
+    try {
+      return await this.#directories.page(this.#status, this.#after, limit);
+    } catch (error) {
+      // The masters deny access to a removed directory until it is garbage-collected.
+      if (!hasCode(error, "NotFound", "PermissionDenied")) throw error;
+      const current = await this.#directories.find(this.base.slice(0, -1));
+      if (current?.status.inode === this.#status.inode) throw error;
+      return undefined;
+    }
   }
 
   #seek(bound: string): void {

@@ -291,7 +291,5 @@ export function forgetDirectory(context: Context, child: Inode, link: Link): voi
     return;
   }
   removeLink(context, child, link, 0);
-  // Other users who raced with the removal must get `NotFound`, and not `PermissionDenied`.
-  patchInternal(context, child.id, { lastParent: link.parent });
   retireInode(context, child.id);
 }

@@ -1,0 +1,86 @@
+import assert from "node:assert/strict";
+import type { SessionId } from "../../../../src/lib/ids.ts";
+import type { CommandOf } from "../../../../src/rpc/protocol/commands.ts";
+import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
+import { commitCommand, createCommand, Machine, nameOf, parentOf, requestOf } from "../machine-fixture.ts";
+
+describe("implicit directories", () => {
+  let machine: Machine;
+  let session: SessionId;
+
+  beforeEach(() => {
+    machine = Machine.make();
+    session = machine.openSession();
+    machine.mkdir("/b", { mode: 0o755, uid: 1000 });
+  });
+
+  /** Writes an unnamed file, and returns the command that publishes it as `/bucket/key`. */
+  function upload(key: string, bucket = "/b"): CommandOf<"publish"> {
+    const parent = machine.at(bucket).id;
+    const options = { lease: true, unnamed: true };
+    const { status, writeId } = machine.done(createCommand(parent, "upload", options), session);
+    const { inode } = status!;
+    machine.done(commitCommand({ inode, writeId: writeId!, size: 0, release: true }), session);
+    const [name, ...below] = key.split("/");
+    return { kind: "publish", inode, parent, name: name!, below, expected: undefined };
+  }
+
+  function deletion(path: string): CommandOf<"unlink"> {
+    const parent = machine.at(parentOf(path)).id;
+    return { kind: "unlink", parent, name: nameOf(path), held: false, prune: true };
+  }
+
+  function limit(path: string, inodes: number): void {
+    const policy = { ...noPolicy, quota: { bytes: undefined, inodes } };
+    machine.done({ kind: "setPathPolicy", inode: machine.at(path).id, policy });
+  }
+
+  it("appear with their first file and disappear with their last", () => {
+    limit("/b", 10);
+    machine.allDone([upload("x/y/1"), upload("x/y/z/2")], session);
+    machine.done(deletion("/b/x/y/z/2"));
+    assert.equal(machine.at("/b/x/y").childCount, 1);
+    machine.done(deletion("/b/x/y/1"));
+    assert.equal(machine.at("/b").childCount, 0);
+  });
+
+  it("are rolled back with a refused file, and their ids inherit no quota", () => {
+    limit("/b", 2);
+    machine.mkdir("/c");
+    const commands = [upload("x/y/1"), upload("x/y/z/1", "/c")];
+    const { results } = machine.apply(requestOf(commands, { session, sequence: 4 }));
+    assert.deepEqual(results[0]!.map((result) => result.ok || result.code), ["QuotaExceeded", true]);
+    assert.equal(machine.at("/b").childCount, 0);
+  });
+
+  it("never lead through a symbolic link or out of the directory", () => {
+    machine.create("/b/link", { fileKind: "symlink", target: "/" });
+    machine.refused("NotDirectory", upload("link/1"), session);
+    for (const key of ["../1", "x/../1", "x//1", "x/.."]) {
+      machine.refused("InvalidArgument", upload(key), session);
+    }
+  });
+
+  it("stay once they have settings of their own, or if the caller may not remove them", () => {
+    const names = ["mode", "xattr", "quota", "plain"];
+    for (const name of names) machine.done(upload(`${name}/1`), session);
+    const unchanged = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
+    const [mode, xattr] = names.map((name) => machine.at(`/b/${name}`).id);
+    machine.done({ kind: "setAttributes", inode: mode!, mode: 0o700, ...unchanged });
+    machine.done({ kind: "setXattr", inode: xattr!, name: "user.a", value: Buffer.of(), how: "set" });
+    limit("/b/quota", 5);
+    for (const name of names) machine.done({ ...deletion(`/b/${name}/1`), prune: name !== "plain" });
+    machine.mkdir("/b/open", { mode: 0o777, implicit: true });
+    machine.create("/b/open/1");
+    assert.ok(machine.runAs({ uid: 7, gid: 7, groups: [] }, deletion("/b/open/1")).ok);
+    assert.equal(machine.at("/b").childCount, 5);
+  });
+
+  it("allow the deepest key, but only a few of them in one log entry", () => {
+    machine.isChecked = false;
+    const commands = Array.from({ length: 8 }, (_, n) => upload(`${n}${"/d".repeat(511)}`));
+    const { results } = machine.apply(requestOf(commands, { session, sequence: 16 }));
+    const outcomes = results[0]!.map((result) => result.ok || result.code);
+    assert.deepEqual([outcomes[0], outcomes.at(-1)], [true, "Busy"]);
+  });
+});

@@ -68,6 +68,7 @@ export class History {
       // Likewise for a finished unnamed file, which can be published or become a part.
       const session = this.machine.openSession();
       this.machine.write("/new", 1, { session, holders: [two], exclusive: true, unnamed: true });
+      this.#sequences.set(session, 2);
     }
     for (const [i, entry] of this.machine.entries.entries()) {
       applyTo(this.#clean, i + 1, entry);

@@ -26,10 +26,12 @@ export interface ReplaceOptions {
    * Receives the existing file, or undefined if there is none, and returns whether to replace it.
    * If the file changes before it is replaced, this is called again, as in a compare-and-swap.
    */
-  readonly precondition?: ((current: FileStatus | undefined) => boolean | Promise<boolean>) | undefined;
+  readonly precondition?:
+    | ((current: FileStatus | undefined) => boolean | Promise<boolean>)
+    | undefined;
   /**
-   * An existing ancestor of the path. Missing directories below it appear together with the file, as
-   * implicit directories. No symbolic link is followed.
+   * An existing ancestor of the path. Missing directories below it appear together with the file,
+   * as implicit directories. No symbolic link is followed.
    */
   readonly beneath?: string | undefined;
   /** Returns the `user` attributes to publish with the file, once all its content is written. */
@@ -74,7 +76,9 @@ export async function replaceFile(
     const file = handle.status;
     for (let attempt = 1; ; attempt++) {
       try {
-        const published = await target.at((place) => paths.inodes.publish(file.inode, place, { expected, xattrs: xattrs?.(file), completes }));
+        const published = await target.at((place) =>
+          paths.inodes.publish(file.inode, place, { expected, xattrs: xattrs?.(file), completes }),
+        );
         return { ...published, status: await writeThrough(paths, published.status) };
       } catch (error) {
         if (!hasCode(error, "VersionConflict") || attempt === maxAttempts) throw error;

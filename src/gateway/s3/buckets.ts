@@ -8,7 +8,13 @@ import { mayAccess, permission } from "../../rpc/posix/access.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { S3Error } from "./errors.ts";
 import { isText } from "./listing/directory-cursor.ts";
-import { continuationToken, continuedAfter, modifiedAt, ownerElement, pageSizeOf } from "./listing/parameters.ts";
+import {
+  continuationToken,
+  continuedAfter,
+  modifiedAt,
+  ownerElement,
+  pageSizeOf,
+} from "./listing/parameters.ts";
 import { bucketPath, requireBucket } from "./paths.ts";
 import type { S3Operation, S3Reply, S3Request } from "./request.ts";
 import { readXml } from "./xml.ts";
@@ -20,14 +26,20 @@ const maxBuckets = 10_000;
 /** The most directories that DeleteBucket removes. */
 const maxLeftovers = 10_000;
 
-const configuration = z.object({
-  CreateBucketConfiguration: z
-    .union([
-      z.string().trim().max(0).transform(() => undefined),
-      z.looseObject({ LocationConstraint: z.string().regex(regionPattern).optional() }),
-    ])
-    .optional(),
-}).strict();
+const configuration = z
+  .object({
+    CreateBucketConfiguration: z
+      .union([
+        z
+          .string()
+          .trim()
+          .max(0)
+          .transform(() => undefined),
+        z.looseObject({ LocationConstraint: z.string().regex(regionPattern).optional() }),
+      ])
+      .optional(),
+  })
+  .strict();
 
 export const bucketOperations: readonly S3Operation[] = [
   {
@@ -112,7 +124,8 @@ async function createBucket(request: S3Request): Promise<S3Reply> {
     checkName(bucket);
     const created = await client.mkdir(path, { mode: 0o700 }).catch(undefinedOn("AlreadyExists"));
     if (created !== undefined) {
-      if (region !== "") await client.inodes.setXattr(created.inode, regionXattr, Buffer.from(region));
+      if (region !== "")
+        await client.inodes.setXattr(created.inode, regionXattr, Buffer.from(region));
       return reply;
     }
   }

@@ -136,7 +136,11 @@ async function deleteCurrent({ client, bucket }: S3Request, object: Deletion): P
   return true;
 }
 
-function matches({ ETag, LastModifiedTime: time, Size }: Deletion, status: FileStatus, etag: string) {
+function matches(
+  { ETag, LastModifiedTime: time, Size }: Deletion,
+  status: FileStatus,
+  etag: string,
+) {
   return (
     isExpected({ "if-match": ETag }, validatorsOf({ status, etag })) &&
     (time === undefined || Date.parse(time) === modifiedAt(status).getTime()) &&

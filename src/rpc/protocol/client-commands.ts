@@ -114,8 +114,9 @@ export const clientCommands = {
     /** Extended attributes of the `user` namespace that appear together with the file. */
     xattrs: appended(list(struct({ name, value: bytes }))),
     /**
-     * The rest of the file's path after `name`. Missing directories are created as implicit ones. If
-     * this is set, even to an empty list, the file may come from any directory of the same mount.
+     * The rest of the file's path after `name`. Missing directories are created as implicit ones.
+     * If this is set, even to an empty list, the file may come from any directory of the same
+     * mount.
      */
     below: appended(list(name)),
     /** The multipart upload that the file completes. Fails with `Conflict` unless it is open. */

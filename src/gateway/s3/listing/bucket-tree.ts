@@ -7,7 +7,10 @@ import type { S3Request } from "../request.ts";
 import type { Directories } from "./directory-cursor.ts";
 
 /** @param isContinued The request continues a listing, which has already synced with the UFS. */
-export function bucketTree({ gateway, client, bucket }: S3Request, isContinued: boolean): Directories {
+export function bucketTree(
+  { gateway, client, bucket }: S3Request,
+  isContinued: boolean,
+): Directories {
   const root = bucketPath(bucket);
   const { operationTimeoutMs: deadlineMs, reads: from } = gateway.config.client;
   const options = { deadlineMs, from, idempotent: true };
@@ -17,8 +20,11 @@ export function bucketTree({ gateway, client, bucket }: S3Request, isContinued: 
       const isFirstPage = !isContinued && !started.has(directory);
       started.add(directory);
       const request = { directory, after, limit, isFirstPage, namesOnly: true, xattr: digestXattr };
-      return client.masters
-        .call(masterApi.list, { ...request, consistency: "linearizable" }, options);
+      return client.masters.call(
+        masterApi.list,
+        { ...request, consistency: "linearizable" },
+        options,
+      );
     },
     async find(path) {
       if (path !== "" && !path.split("/").every(isKeyComponent)) return undefined;

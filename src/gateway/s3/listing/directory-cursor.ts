@@ -1,7 +1,7 @@
 /**
  * Reads a directory in S3's key order. The masters sort by name, but a subdirectory's keys sort as
- * `name/`: after the files `name-1` and `name.txt`, since "-" and "." precede "/". The cursor holds a
- * subdirectory back until it has passed those names. All strings are latin1.
+ * `name/`: after the files `name-1` and `name.txt`, since "-" and "." precede "/". The cursor holds
+ * a subdirectory back until it has passed those names. All strings are latin1.
  */
 import { isUtf8 } from "node:buffer";
 import { hasCode } from "../../../lib/errors.ts";
@@ -57,8 +57,8 @@ export class DirectoryCursor {
   }
 
   /**
-   * Returns the next files and subdirectories, about `count` of them. Entries whose keys all precede
-   * the key `from` may be left out. `from` must not decrease between calls.
+   * Returns the next files and subdirectories, about `count` of them. Entries whose keys all
+   * precede the key `from` may be left out. `from` must not decrease between calls.
    */
   async next(from: string, count: number): Promise<Entry[]> {
     const bound = from.startsWith(this.base) ? firstName(from.slice(this.base.length)) : "";

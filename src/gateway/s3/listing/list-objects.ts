@@ -7,11 +7,22 @@ import type { S3Operation, S3Reply, S3Request } from "../request.ts";
 import type { XmlDocument } from "../xml.ts";
 import { bucketTree } from "./bucket-tree.ts";
 import { listKeys } from "./key-walk.ts";
-import { continuationToken, continuedAfter, keyEncoderOf, modifiedAt, ownerElement, pageSizeOf } from "./parameters.ts";
+import {
+  continuationToken,
+  continuedAfter,
+  keyEncoderOf,
+  modifiedAt,
+  ownerElement,
+  pageSizeOf,
+} from "./parameters.ts";
 
 const parameters = ["prefix", "delimiter", "max-keys", "encoding-type"];
 // The only optional attribute is the restore status, which exists only for archived objects.
-const listing = { method: "GET", target: "bucket", headers: ["x-amz-optional-object-attributes"] } as const;
+const listing = {
+  method: "GET",
+  target: "bucket",
+  headers: ["x-amz-optional-object-attributes"],
+} as const;
 
 export const listOperations: readonly S3Operation[] = [
   { ...listing, name: "ListObjects", query: [...parameters, "marker"], handle: listObjects },
@@ -38,7 +49,8 @@ async function listObjects(request: S3Request): Promise<S3Reply> {
   const { summary, objects, prefixes, next } = await readPage(request, marker, true);
   const ListBucketResult = {
     ...summary,
-    // boto3 does not decode this element, so encode only what decoding in other clients would change.
+    // boto3 does not decode this element, so encode only what decoding in other clients would
+    // change.
     Prefix: (query.get("prefix") ?? "").replace(/[%+]/g, encode),
     Marker: encode(marker ?? ""),
     NextMarker: next && encode(next),

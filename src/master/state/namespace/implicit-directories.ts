@@ -1,7 +1,7 @@
 /**
- * Directories that behave like the key prefixes of an object store. An implicit directory is created
- * by the command that publishes a file in it, and removed by the command that deletes its last entry
- * with `prune`. Concurrent uploads and deletions therefore need no coordination.
+ * Directories that behave like the key prefixes of an object store. An implicit directory is
+ * created by the command that publishes a file in it, and removed by the command that deletes its
+ * last entry with `prune`. Concurrent uploads and deletions therefore need no coordination.
  *
  * Invariant: pruning discards no settings. A directory stops being implicit when its owner, mode or
  * an extended attribute is set, and is kept while it has a policy or belongs to a job.

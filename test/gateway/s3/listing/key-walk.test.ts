@@ -35,7 +35,8 @@ class Tree implements Directories {
     const entry = { name: names.pop()!, status };
     this.byPath.set(path, entry);
     this.#children.set(status, []);
-    if (path !== "") this.#children.get(this.#add(names.join("/"), "directory").status)!.push(entry);
+    if (path !== "")
+      this.#children.get(this.#add(names.join("/"), "directory").status)!.push(entry);
     return entry;
   }
 
@@ -122,6 +123,9 @@ describe("S3 key walk", () => {
     await assert.rejects(listKeys(tree, everything), { code: "PermissionDenied" });
     tree.byPath.delete("a");
     const { keys } = await listKeys(tree, everything);
-    assert.deepEqual(keys.map(({ key }) => key), ["b/x"]);
+    assert.deepEqual(
+      keys.map(({ key }) => key),
+      ["b/x"],
+    );
   });
 });

@@ -2,7 +2,19 @@ import assert from "node:assert/strict";
 import { mkdir, readdir, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import {
-  CreateBucketCommand, DeleteBucketCommand, DeleteObjectCommand, DeleteObjectsCommand, GetBucketLocationCommand, HeadBucketCommand, ListBucketsCommand, ListObjectsCommand, ListObjectsV2Command, type ListObjectsV2Request, ListObjectVersionsCommand, paginateListObjectsV2, PutObjectCommand,
+  CreateBucketCommand,
+  DeleteBucketCommand,
+  DeleteObjectCommand,
+  DeleteObjectsCommand,
+  GetBucketLocationCommand,
+  HeadBucketCommand,
+  ListBucketsCommand,
+  ListObjectsCommand,
+  ListObjectsV2Command,
+  type ListObjectsV2Request,
+  ListObjectVersionsCommand,
+  paginateListObjectsV2,
+  PutObjectCommand,
 } from "@aws-sdk/client-s3";
 import { eventually } from "../../../support/eventually.ts";
 import { assertS3Error, s3ClientOf, s3KeyOf } from "../../../support/s3-api.ts";
@@ -20,7 +32,9 @@ describe("S3 API: buckets, listings and deletion", function () {
   });
 
   const put = (Key: string) =>
-    parts.s3.send(new PutObjectCommand({ Bucket, Key, Body: Buffer.from(Key.endsWith("/") ? "" : Key) }));
+    parts.s3.send(
+      new PutObjectCommand({ Bucket, Key, Body: Buffer.from(Key.endsWith("/") ? "" : Key) }),
+    );
   const remove = (Key: string, IfMatch?: string) =>
     parts.s3.send(new DeleteObjectCommand({ Bucket, Key, IfMatch }));
   const removeBucket = () => parts.s3.send(new DeleteBucketCommand({ Bucket }));
@@ -40,11 +54,18 @@ describe("S3 API: buckets, listings and deletion", function () {
     await s3.send(new CreateBucketCommand({ Bucket: "shared", CreateBucketConfiguration }));
     await admin.setAttributes("/shared", { mode: 0o755 });
     await s3.send(new CreateBucketCommand({ Bucket }));
-    await assertS3Error(s3.send(new CreateBucketCommand({ Bucket: "A_" })), 400, "InvalidBucketName");
+    await assertS3Error(
+      s3.send(new CreateBucketCommand({ Bucket: "A_" })),
+      400,
+      "InvalidBucketName",
+    );
     await put("secret");
     const ann = s3ClientOf(gateway, await s3KeyOf(cluster, { uid: 1001 }));
     const { Buckets } = await ann.send(new ListBucketsCommand({}));
-    assert.deepEqual(Buckets!.map(({ Name }) => Name), ["shared"]);
+    assert.deepEqual(
+      Buckets!.map(({ Name }) => Name),
+      ["shared"],
+    );
     const location = await ann.send(new GetBucketLocationCommand({ Bucket: "shared" }));
     assert.equal(location.LocationConstraint, "eu-west-1");
     await assertS3Error(ann.send(new CreateBucketCommand({ Bucket })), 409, "BucketAlreadyExists");
@@ -61,14 +82,19 @@ describe("S3 API: buckets, listings and deletion", function () {
     assert.deepEqual(await list({}, 1), keys);
     assert.deepEqual(await list({ Prefix: "a/", Delimiter: "/" }), ["a/", "a/b/"]);
     assert.deepEqual(await list({ StartAfter: "a.", Prefix: "a" }), keys.slice(2, 6));
-    const { Contents } = await parts.s3.send(new ListObjectsCommand({ Bucket, EncodingType: "url" }));
+    const { Contents } = await parts.s3.send(
+      new ListObjectsCommand({ Bucket, EncodingType: "url" }),
+    );
     assert.deepEqual(
       Contents!.map(({ Key, ETag }) => [decodeURIComponent(Key!), ETag]),
       keys.map((key, index) => [key, stored[index]!.ETag]),
     );
     const query = { Bucket, KeyMarker: "a.txt", MaxKeys: 1 };
     const { Versions, NextKeyMarker } = await parts.s3.send(new ListObjectVersionsCommand(query));
-    assert.deepEqual([Versions![0]!.VersionId, Versions![0]!.Size, NextKeyMarker], ["null", 0, "a/"]);
+    assert.deepEqual(
+      [Versions![0]!.VersionId, Versions![0]!.Size, NextKeyMarker],
+      ["null", 0, "a/"],
+    );
   });
 
   it("never leaves the bucket through a prefix or a symbolic link", async () => {
@@ -133,7 +159,10 @@ describe("S3 API: buckets, listings and deletion", function () {
     const batch = new DeleteObjectsCommand({ Bucket, Delete: { Objects: [...good, ...bad] } });
     const { Deleted, Errors } = await parts.s3.send(batch);
     assert.deepEqual(Deleted, good);
-    assert.deepEqual(Errors!.map(({ Code }) => Code), ["InvalidArgument", "PreconditionFailed", "NotImplemented"]);
+    assert.deepEqual(
+      Errors!.map(({ Code }) => Code),
+      ["InvalidArgument", "PreconditionFailed", "NotImplemented"],
+    );
     assert.deepEqual(await list(), ["kept"]);
     await remove("kept", ETag);
     assert.deepEqual(await list(), []);
@@ -148,13 +177,17 @@ describe("S3 API: buckets, listings and deletion", function () {
     const keys = ["a.txt", "a/b/1", "a/log-1"];
     await Promise.all(keys.map(plant));
     Bucket = "mounted";
-    await parts.admin.mounts.add(`/${Bucket}`, `file://${store}`, { options: { syncIntervalMs: "0" } });
+    await parts.admin.mounts.add(`/${Bucket}`, `file://${store}`, {
+      options: { syncIntervalMs: "0" },
+    });
     assert.deepEqual(await list({ StartAfter: "a-" }, 1), keys);
     await plant("a/log-2");
     const hasSynced = async () => (await list({ Prefix: "a/log" })).length === 2;
     await eventually("the new file to be listed", hasSynced);
     await put("x/y/1");
-    await eventually("the write-back", async () => (await readdir(join(store, "x/y"))).includes("1"));
+    await eventually("the write-back", async () =>
+      (await readdir(join(store, "x/y"))).includes("1"),
+    );
     await remove("x/y/1");
     await eventually("the deletion", async () => !(await readdir(store)).includes("x"));
     await assertS3Error(removeBucket(), 400, "InvalidRequest");

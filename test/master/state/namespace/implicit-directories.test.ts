@@ -2,7 +2,14 @@ import assert from "node:assert/strict";
 import type { SessionId } from "../../../../src/lib/ids.ts";
 import type { CommandOf } from "../../../../src/rpc/protocol/commands.ts";
 import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
-import { commitCommand, createCommand, Machine, nameOf, parentOf, requestOf } from "../machine-fixture.ts";
+import {
+  commitCommand,
+  createCommand,
+  Machine,
+  nameOf,
+  parentOf,
+  requestOf,
+} from "../machine-fixture.ts";
 
 describe("implicit directories", () => {
   let machine: Machine;
@@ -49,7 +56,10 @@ describe("implicit directories", () => {
     machine.mkdir("/c");
     const commands = [upload("x/y/1"), upload("x/y/z/1", "/c")];
     const { results } = machine.apply(requestOf(commands, { session, sequence: 4 }));
-    assert.deepEqual(results[0]!.map((result) => result.ok || result.code), ["QuotaExceeded", true]);
+    assert.deepEqual(
+      results[0]!.map((result) => result.ok || result.code),
+      ["QuotaExceeded", true],
+    );
     assert.equal(machine.at("/b").childCount, 0);
   });
 
@@ -67,9 +77,16 @@ describe("implicit directories", () => {
     const unchanged = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
     const [mode, xattr] = names.map((name) => machine.at(`/b/${name}`).id);
     machine.done({ kind: "setAttributes", inode: mode!, mode: 0o700, ...unchanged });
-    machine.done({ kind: "setXattr", inode: xattr!, name: "user.a", value: Buffer.of(), how: "set" });
+    machine.done({
+      kind: "setXattr",
+      inode: xattr!,
+      name: "user.a",
+      value: Buffer.of(),
+      how: "set",
+    });
     limit("/b/quota", 5);
-    for (const name of names) machine.done({ ...deletion(`/b/${name}/1`), prune: name !== "plain" });
+    for (const name of names)
+      machine.done({ ...deletion(`/b/${name}/1`), prune: name !== "plain" });
     machine.mkdir("/b/open", { mode: 0o777, implicit: true });
     machine.create("/b/open/1");
     assert.ok(machine.runAs({ uid: 7, gid: 7, groups: [] }, deletion("/b/open/1")).ok);

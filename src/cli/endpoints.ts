@@ -8,7 +8,12 @@ export interface Addresses {
   /** The base URL for each protocol. They are absent if no gateway is known. */
   readonly endpoints: { readonly http: string | undefined; readonly s3: string | undefined };
   /** All running gateways. */
-  readonly gateways: readonly { id: string; host: string; url: string; s3Url?: string | undefined }[];
+  readonly gateways: readonly {
+    id: string;
+    host: string;
+    url: string;
+    s3Url?: string | undefined;
+  }[];
   /** The base URL of each running process's /metrics, /livez and /readyz, by process id. */
   readonly metrics: Readonly<Record<string, string | undefined>>;
 }

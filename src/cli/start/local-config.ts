@@ -103,7 +103,10 @@ export function localConfigText(
   return `# Overwritten by each "weir start". Put your settings in weir.yaml beside .weir.\n${stringify(values)}`;
 }
 
-function gatewaySettings(ports: ClusterPorts["gateway"], own: Settings["gateway"]): Settings["gateway"] {
+function gatewaySettings(
+  ports: ClusterPorts["gateway"],
+  own: Settings["gateway"],
+): Settings["gateway"] {
   if (ports === undefined) return own;
   // Set `publicUrl` for a plain HTTP gateway on loopback. CLI commands can then find the gateway
   // without asking the masters, which may be down.

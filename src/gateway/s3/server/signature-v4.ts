@@ -40,7 +40,9 @@ export function parseSignatureV4(request: ParsedRequest, nowMs: number): Signatu
       const { scope, timestamp } = fields;
       const key = signingKey(secret, scope);
       const sign = (kind: string, digests: string) =>
-        createHmac("sha256", key).update(`${kind}\n${timestamp}\n${scope}\n${digests}`).digest("hex");
+        createHmac("sha256", key)
+          .update(`${kind}\n${timestamp}\n${scope}\n${digests}`)
+          .digest("hex");
       let previous = fields.signature;
       const isSigned = (canonical: Buffer) =>
         isSameSignature(sign(algorithm, hash("sha256", canonical)), previous);

@@ -55,7 +55,8 @@ describe("the body of an S3 request", () => {
     ] as const;
     for (const [name, value, code] of cases) {
       await read({ [name]: value }, "good");
-      for (const bad of ["bad", "worse"]) await assert.rejects(read({ [name]: value }, bad), { code });
+      for (const bad of ["bad", "worse"])
+        await assert.rejects(read({ [name]: value }, bad), { code });
     }
   });
 

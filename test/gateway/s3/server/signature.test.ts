@@ -21,7 +21,9 @@ function signed(signature: string, given: Record<string, string>) {
 }
 
 function verify(line: string, headers: Record<string, string>, ageMinutes = 0) {
-  return parseSignatureV4(requestOf(line, headers), signedAtMs + ageMinutes * 60_000).verify(secret);
+  return parseSignatureV4(requestOf(line, headers), signedAtMs + ageMinutes * 60_000).verify(
+    secret,
+  );
 }
 
 describe("S3 signatures", () => {

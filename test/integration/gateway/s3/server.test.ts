@@ -26,7 +26,8 @@ describe("the S3 server", () => {
   const parts = useS3Cluster({ masters: 3 });
   before(() => parts.admin.mkdir(`/${Bucket}`));
 
-  const put = (Key: string, Body: string) => parts.s3.send(new PutObjectCommand({ Bucket, Key, Body }));
+  const put = (Key: string, Body: string) =>
+    parts.s3.send(new PutObjectCommand({ Bucket, Key, Body }));
   const get = async (Key: string) =>
     (await parts.s3.send(new GetObjectCommand({ Bucket, Key }))).Body!.transformToString();
 
@@ -51,7 +52,10 @@ describe("the S3 server", () => {
     const pieces = ["a".repeat(70_001), "b".repeat(9000)];
     for (const ChecksumAlgorithm of checksumAlgorithms) {
       const Key = `${ChecksumAlgorithm} +%&=?*'é😀`;
-      const stream = { Body: Readable.from(pieces.map((each) => Buffer.from(each))), ContentLength: 79_001 };
+      const stream = {
+        Body: Readable.from(pieces.map((each) => Buffer.from(each))),
+        ContentLength: 79_001,
+      };
       await parts.s3.send(new PutObjectCommand({ Bucket, Key, ChecksumAlgorithm, ...stream }));
       assert.equal(await get(Key), pieces.join(""));
     }

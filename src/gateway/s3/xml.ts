@@ -107,6 +107,8 @@ export function parseXml(bytes: Buffer, arrays: readonly string[] = []): unknown
     tagValueProcessor: (_name, value) => value.replace(/&[^&;]*;/g, decodeReference),
   });
   try {
+    // Without validation, the parser accepts a truncated document.
+    // oxlint-disable-next-line typescript/no-deprecated -- its successor is a separate package
     return parser.parse(text, true);
   } catch (error) {
     throw malformed((error as Error).message.slice(0, 200));

@@ -20,7 +20,10 @@ export class Responder {
 
   /** Rejects if `reply.xml` does. The caller must then call `fail`. */
   async send(reply: S3Reply, intervalMs = keepAliveMs): Promise<void> {
-    if (!(reply.xml instanceof Promise)) return this.#end(reply, reply.xml);
+    if (!(reply.xml instanceof Promise)) {
+      this.#end(reply, reply.xml);
+      return;
+    }
     const timer = setInterval(() => {
       if (!this.#isKeptAlive) this.#setHead(reply).write(xmlDeclaration);
       else this.#response.write(" ");

@@ -48,6 +48,7 @@ export const suites: readonly Suite[] = [
   { name: "mount", summary: "FUSE, weir start and the tour" },
   { name: "api", summary: "the REST and S3 APIs on real clusters, and under schemathesis" },
   { name: "s3", summary: "buckets on a real S3 server" },
+  { name: "s3-api", summary: "the AWS CLI, boto3, rclone, DuckDB and Delta Lake on the S3 API" },
   { name: "cluster", summary: "real masters, workers and NATS" },
   {
     name: "faults",

@@ -13,7 +13,7 @@ const bob = { uid: 1000, gid: 1000, groups: [] };
 
 /** Starts an upload of Ann's under a quota of 100 bytes and two inodes. */
 function started() {
-  const machine = new Machine();
+  const machine = Machine.make();
   const session = machine.openSession();
   const holders = [machine.worker("one")];
   const { inode: directory } = machine.mkdir("/b", { mode: 0o777 });

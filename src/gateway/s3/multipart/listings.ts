@@ -15,6 +15,7 @@ export async function listParts(request: S3Request): Promise<S3Reply> {
   const after = request.query.get(marker) ? pageSizeOf(request, marker, maxPartNumber) : 0;
   const upload = await requireOpenUpload(request, { after, limit: limit + 1 });
   const parts = upload.parts.slice(0, limit);
+  const isTruncated = limit > 0 && upload.parts.length > limit;
   const ListPartsResult = {
     Bucket: request.bucket,
     Key: request.key,
@@ -22,9 +23,9 @@ export async function listParts(request: S3Request): Promise<S3Reply> {
     ChecksumAlgorithm: upload.scheme?.algorithm,
     ChecksumType: upload.scheme?.type,
     PartNumberMarker: after,
-    NextPartNumberMarker: parts.at(-1)?.number ?? after,
+    NextPartNumberMarker: isTruncated ? parts.at(-1)!.number : undefined,
     MaxParts: limit,
-    IsTruncated: limit > 0 && upload.parts.length > limit,
+    IsTruncated: isTruncated,
     Part: parts.map((part) => ({
       PartNumber: part.number,
       LastModified: new Date(part.mtime.sec * 1000),

@@ -28,7 +28,7 @@ async function begin(s3: sdk.S3Client, path: string, more: Partial<sdk.CreateMul
 
 describe("S3 multipart uploads", function () {
   this.timeout(120_000);
-  const world = useS3Cluster({ quotaBytes: { MEM: 32 * mebibyte, SSD: 64 * mebibyte } });
+  const world = useS3Cluster({ quotaBytes: { MEM: 8 * mebibyte, SSD: 16 * mebibyte } });
   const contentOf = async (path: string) => {
     const chunks = [];
     for await (const chunk of world.admin.readFile(path)) chunks.push(chunk);
@@ -155,7 +155,7 @@ describe("S3 multipart uploads", function () {
   it("can be larger than the workers' tiers", async () => {
     const upload = await begin(world.s3, "/shared/huge");
     const parts = [];
-    for (let number = 1; number <= 24; number++) parts.push(await upload.part(number, large));
+    for (let number = 1; number <= 6; number++) parts.push(await upload.part(number, large));
     await upload.complete(parts);
     assert.ok((await contentOf("/shared/huge")).equals(Buffer.concat(parts.map(() => large))));
   });

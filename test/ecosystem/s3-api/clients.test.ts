@@ -31,12 +31,15 @@ describe("S3 clients", function () {
     shell = new GuideShell("s3-clients.md", cluster, {
       ...Object.fromEntries(own.map((name) => [name, undefined])),
       HOME: cluster.directory,
+      PYTHONDONTWRITEBYTECODE: undefined,
       PATH: `${prefix}/bin:${process.env["PATH"]}`,
       AWS_ACCESS_KEY_ID: key.accessKeyId,
       AWS_SECRET_ACCESS_KEY: key.secretAccessKey,
       AWS_ENDPOINT_URL: gateway.s3Url,
       AWS_REGION: "us-east-1",
     });
+    // conda-forge builds the extension itself, so it lacks DuckDB's signature.
+    shell.addProgram("duckdb", `'${prefix}/bin/duckdb' -unsigned`);
     await shell.follow("AWS CLI");
     await shell.run(`
       mkdir -p tree/a/b 'tree/a b'

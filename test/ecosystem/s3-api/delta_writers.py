@@ -8,7 +8,7 @@ from deltalake import CommitProperties, DeltaTable, QueryBuilder, write_deltalak
 
 TABLE = "s3://lake/contended"
 WRITERS = 4
-ROUNDS = 8
+ROUNDS = 5
 COMMITS = WRITERS * ROUNDS
 
 

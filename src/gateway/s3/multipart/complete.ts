@@ -101,7 +101,7 @@ function matchingPart(entry: ListedPart, part: Part | undefined): Part {
 function checkSizes(parts: readonly Part[], expected: string | undefined): void {
   const small = parts.slice(0, -1).find(({ size }) => size < minPartBytes);
   if (small !== undefined) {
-    const reason = `part ${small.number} has ${small.size} bytes, expected at least ${minPartBytes}`;
+    const reason = `part ${small.number} has ${small.size} bytes, expected at least 5 MiB`;
     throw new S3Error("EntityTooSmall", `Cannot complete the upload: ${reason}`);
   }
   const total = parts.reduce((sum, { size }) => sum + size, 0);

@@ -73,7 +73,14 @@ export const multipartOperations: readonly S3Operation[] = [
     method: "GET",
     target: "bucket",
     selectors: ["uploads"],
-    query: ["prefix", "delimiter", "encoding-type", "key-marker", "upload-id-marker", "max-uploads"],
+    query: [
+      "prefix",
+      "delimiter",
+      "encoding-type",
+      "key-marker",
+      "upload-id-marker",
+      "max-uploads",
+    ],
     handle: listUploads,
   },
 ];

@@ -35,6 +35,8 @@ const commonHeaders = new Set([
 const defaultValues: Readonly<Record<string, readonly string[]>> = {
   "x-amz-acl": ["private", "bucket-owner-full-control"],
   "x-amz-bucket-object-lock-enabled": ["false"],
+  // No object has annotations, so copying them and leaving them out are the same.
+  "x-amz-object-annotation-directive": ["copy", "exclude"],
   "x-amz-storage-class": ["standard"],
 };
 

@@ -10,9 +10,15 @@ const mebibyte = 1024 * 1024;
 const large = randomBytes(5 * mebibyte);
 
 /** Starts an upload. Each of its operations can go through another client. */
-async function begin(s3: sdk.S3Client, path: string, more: Partial<sdk.CreateMultipartUploadRequest> = {}) {
+async function begin(
+  s3: sdk.S3Client,
+  path: string,
+  more: Partial<sdk.CreateMultipartUploadRequest> = {},
+) {
   const [, Bucket, Key] = /^\/([^/]+)\/(.*)$/.exec(path)!;
-  const { UploadId } = await s3.send(new sdk.CreateMultipartUploadCommand({ Bucket, Key, ...more }));
+  const { UploadId } = await s3.send(
+    new sdk.CreateMultipartUploadCommand({ Bucket, Key, ...more }),
+  );
   const id = { Bucket, Key, UploadId };
   return {
     id,
@@ -20,8 +26,14 @@ async function begin(s3: sdk.S3Client, path: string, more: Partial<sdk.CreateMul
       const { ETag } = await client.send(new sdk.UploadPartCommand({ ...id, PartNumber, Body }));
       return { PartNumber, ETag };
     },
-    complete: (Parts: sdk.CompletedPart[], options: Partial<sdk.CompleteMultipartUploadRequest> = {}, client = s3) =>
-      client.send(new sdk.CompleteMultipartUploadCommand({ ...id, MultipartUpload: { Parts }, ...options })),
+    complete: (
+      Parts: sdk.CompletedPart[],
+      options: Partial<sdk.CompleteMultipartUploadRequest> = {},
+      client = s3,
+    ) =>
+      client.send(
+        new sdk.CompleteMultipartUploadCommand({ ...id, MultipartUpload: { Parts }, ...options }),
+      ),
     abort: (client = s3) => client.send(new sdk.AbortMultipartUploadCommand(id)),
   };
 }
@@ -104,7 +116,8 @@ describe("S3 multipart uploads", function () {
   });
 
   it("belong to their user and the superuser", async () => {
-    const clientOf = async (uid: number) => s3ClientOf(world.gateway, await s3KeyOf(world.cluster, { uid }));
+    const clientOf = async (uid: number) =>
+      s3ClientOf(world.gateway, await s3KeyOf(world.cluster, { uid }));
     const [ann, bob] = [await clientOf(1001), await clientOf(1002)];
     await world.admin.mkdir("/shared/closed");
     await assertS3Error(begin(ann, "/shared/closed/a/b"), 403, "AccessDenied");
@@ -145,7 +158,10 @@ describe("S3 multipart uploads", function () {
       await Promise.all(numbers.slice(from, from + 30).map((number) => upload.part(number, "")));
     }
     const pages = [];
-    for await (const page of sdk.paginateListParts({ client: world.s3, pageSize: 505 }, { ...upload.id })) {
+    for await (const page of sdk.paginateListParts(
+      { client: world.s3, pageSize: 505 },
+      { ...upload.id },
+    )) {
       pages.push(page.Parts!.map(({ PartNumber }) => PartNumber));
     }
     assert.deepEqual(pages, [numbers.slice(0, 505), numbers.slice(505)]);

@@ -45,7 +45,8 @@ export function s3Rates(weir: S3Server, untilIdle: () => Promise<unknown>): Prom
         action: keyof Workload,
         passes: number,
       ) => {
-        const amount = passes * count * (unit === "MiB/s" ? size / mib : 1);
+        const objects = action === "getUnread" ? count / (rounds + 1) : passes * count;
+        const amount = objects * (unit === "MiB/s" ? size / mib : 1);
         const rates = sides.map((): number[] => []);
         for (let round = 0; round <= rounds; round++) {
           for (const [index, side] of sides.entries()) {
@@ -68,6 +69,7 @@ export function s3Rates(weir: S3Server, untilIdle: () => Promise<unknown>): Prom
         await measure("s3-get-large", "MiB/s", "get", 4);
       } else {
         for (const side of sides) await side.put();
+        await measure("s3-get-small-first", "objects/s", "getUnread", 1);
         await measure("s3-get-small", "objects/s", "get", 2);
         await measure("s3-list", "keys/s", "list", 5);
       }
@@ -113,7 +115,10 @@ async function prepare(server: S3Server, { prefix, count, size, streams }: Load)
     } while (ContinuationToken !== undefined);
     assert.equal(keys, count);
   };
+  const unread = [...gets];
   return {
+    /** Reads the next share of the objects, which the gateway has not cached yet. */
+    getUnread: () => sendAll(server, unread.splice(0, count / (rounds + 1)), streams),
     put: () => sendAll(server, puts, streams),
     get: async () => assert.equal(await sendAll(server, gets, streams), count * size),
     list,

@@ -15,6 +15,7 @@ import { preconditionFailed, readConditions, validatorsOf } from "./conditions.t
 import { openObject, requireObject, type S3Object } from "./describe.ts";
 import { contentHeaders, isStoredHeader } from "./metadata.ts";
 import { checksumTypeOf } from "./record.ts";
+import { isCached, maxSmallBytes, readSmall } from "./small-objects.ts";
 
 /** How often to start again if the object is replaced before its first byte is read. */
 const maxAttempts = 5;
@@ -40,7 +41,8 @@ interface Selection extends ReadRange {
 
 async function getObject(request: S3Request): Promise<S3Reply | undefined> {
   const { method, query, response } = request;
-  const options = { withLayout: method === "GET", withParts: query.has("partNumber") };
+  const withLayout = method === "GET" && !isCached(nameOf(request));
+  const options = { withLayout, withParts: query.has("partNumber") };
   for (let attempt = 1; ; attempt++) {
     try {
       return await respond(request, await requireObject(request, options));
@@ -70,11 +72,21 @@ async function respond(request: S3Request, object: S3Object): Promise<S3Reply | 
     response.writeHead(selection.isPartial ? 206 : 200, headers);
     return true;
   };
-  if (request.method === "GET" && selection.length > 0) {
+  const { offset, length } = selection;
+  if (request.method === "HEAD" || length === 0) {
+    if (writeHead()) response.end();
+  } else if (object.size <= maxSmallBytes) {
+    const bytes = await readSmall(client, nameOf(request), object);
+    if (writeHead()) response.end(bytes.subarray(offset, offset + length));
+  } else {
     const file = await openObject(client, object);
     await sendRange(response, file, selection, writeHead).finally(() => file.close());
-  } else if (writeHead()) response.end();
+  }
   return undefined;
+}
+
+function nameOf({ bucket, key }: S3Request): string {
+  return `${bucket}/${key}`;
 }
 
 function selectRange({ headers }: S3Request, { size, etag, checksum }: S3Object): Selection {

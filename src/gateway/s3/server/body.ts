@@ -4,7 +4,6 @@
  * Invariant: the iteration ends normally only if every length, signature and digest is correct.
  */
 import assert from "node:assert/strict";
-import { createHash } from "node:crypto";
 import {
   type ChecksumAlgorithm,
   checksumAlgorithms,
@@ -14,6 +13,7 @@ import {
 } from "../checksums.ts";
 import { S3Error } from "../errors.ts";
 import type { RequestBody, S3Request } from "../request.ts";
+import { StreamHashes } from "../stream-hashes.ts";
 import { ChunkDecoder } from "./aws-chunked.ts";
 import type { ChunkVerifier } from "./signature.ts";
 
@@ -80,25 +80,31 @@ export function verifiedBody(
   async function* read(): AsyncGenerator<Buffer> {
     const { chunks } = payload;
     const decoder = chunks && new ChunkDecoder(chunks === "signed" ? verifyChunk : undefined);
-    const md5 = createHash("md5");
-    const sha256 = payload.sha256 === undefined ? undefined : createHash("sha256");
+    const hashes = new StreamHashes(payload.sha256 === undefined ? ["md5"] : ["md5", "sha256"]);
     const hasher = algorithm && createHasher(algorithm);
     let size = 0;
-    for await (const input of open()) {
-      for (const piece of decoder?.push(input) ?? [input]) {
-        size += piece.length;
-        if (size > (payload.size ?? size)) throw wrongSize(payload);
-        for (const each of [md5, sha256, hasher]) each?.update(piece);
-        yield piece;
+    let md5: string | undefined;
+    let sha256: string | undefined;
+    try {
+      for await (const input of open()) {
+        for (const piece of decoder?.push(input) ?? [input]) {
+          size += piece.length;
+          if (size > (payload.size ?? size)) throw wrongSize(payload);
+          hasher?.update(piece);
+          await hashes.update(piece);
+          yield piece;
+        }
       }
+    } finally {
+      [md5, sha256] = await hashes.end();
     }
     const trailers = decoder?.end() ?? new Map<string, string>();
     if (size !== (payload.size ?? size)) throw wrongSize(payload);
-    if (sha256?.digest("hex") !== payload.sha256) {
+    if (sha256 !== payload.sha256) {
       throw new S3Error("XAmzContentSHA256Mismatch", mismatch("x-amz-content-sha256"));
     }
     const checksum = algorithm && { algorithm, value: hasher!.digest().toString("base64") };
-    const actual = { size, md5: md5.digest("hex"), ...(checksum && { checksum }) };
+    const actual = { size, md5: md5!, ...(checksum && { checksum }) };
     if (actual.md5 !== (payload.md5 ?? actual.md5)) {
       throw new S3Error("BadDigest", mismatch("Content-MD5"));
     }

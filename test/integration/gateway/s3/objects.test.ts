@@ -68,6 +68,7 @@ describe("S3 objects", () => {
 
   it("drops the digests and metadata of a file that is changed in place", async () => {
     await put("edited", "old", { Metadata: { mtime: "1" } });
+    await get("edited");
     await parts.admin.writeFile("/objects/edited", Buffer.from("new"));
     const { text, ETag, ChecksumCRC32, Metadata } = await get("edited");
     assert.deepEqual([text, ChecksumCRC32, Metadata], ["new", undefined, {}]);
@@ -172,13 +173,14 @@ describe("S3 objects", () => {
     }
   });
 
-  it("hides the MD5 and metadata from a user who may not read the file", async () => {
+  it("hides the MD5 and content from a user who may not read the file", async () => {
     await put("private", "pin");
+    await get("private");
     await parts.admin.setAttributes("/objects/private", { mode: 0o600 });
     const s3 = s3ClientOf(parts.gateway, await s3KeyOf(parts.cluster, { uid: 2001 }));
     try {
       assert.notEqual(await listedEtag("private", s3), md5("pin"));
-      await assertS3Error(s3.send(new HeadObjectCommand({ Bucket, Key: "private" })), 403);
+      await assertS3Error(s3.send(new GetObjectCommand({ Bucket, Key: "private" })), 403);
     } finally {
       s3.destroy();
     }

@@ -1,0 +1,40 @@
+/**
+ * Caches the content of small objects, which saves a call to a worker. Every request still asks the
+ * masters for the current version and for permission, so the cache never serves stale data.
+ */
+import { LRUCache } from "lru-cache";
+import type { WeirClient } from "../../../client/client.ts";
+import { etagOf } from "../../http/conditions.ts";
+import { openObject, type S3Object } from "./describe.ts";
+
+export const maxSmallBytes = 64 * 1024;
+const entryOverheadBytes = 512;
+
+const contents = new LRUCache<string, { readonly version: string; readonly bytes: Buffer }>({
+  maxSize: 32 * 1024 * 1024,
+  sizeCalculation: ({ bytes }, name) => bytes.length + name.length + entryOverheadBytes,
+  // An occasional real read keeps a popular object cached on the workers, and its atime recent.
+  ttl: 60_000,
+});
+
+/** Returns whether some version of the object `name` (bucket/key) is cached. */
+export function isCached(name: string): boolean {
+  return contents.has(name);
+}
+
+/** Returns the content of an object of up to `maxSmallBytes`. The caller must not change it. */
+export async function readSmall(
+  client: WeirClient,
+  name: string,
+  object: S3Object,
+): Promise<Buffer> {
+  // The S3 ETag cannot identify the version, because a user can set it.
+  const version = etagOf(object.status);
+  const cached = contents.get(name);
+  if (cached?.version === version) return cached.bytes;
+  const bytes = Buffer.alloc(object.size);
+  const file = await openObject(client, object);
+  await file.readInto(bytes, 0).finally(() => file.close());
+  contents.set(name, { version, bytes });
+  return bytes;
+}

@@ -64,6 +64,7 @@ export const suites: readonly Suite[] = [
   { name: "monitoring", summary: "metrics, health checks and alerts, with a real Prometheus" },
   { name: "python", summary: "the Python package with fsspec, pandas, zarr and Dask" },
   { name: "hadoop", summary: "the Hadoop file system under Hadoop's contract tests" },
+  { name: "r", summary: "the R package and its guide; installs R from conda-forge" },
   { name: "browser", summary: "the dashboard in headless Chromium" },
   { name: "engines", summary: "jobs on Slurm, Dask and Kubernetes" },
   { name: "tooling", summary: "the scripts and the npm package" },

@@ -1,7 +1,12 @@
 /** Checks users' tokens against the replicated state, which shows whether they were revoked. */
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { User } from "../../rpc/protocol/users.ts";
-import { isAccessKeyId, refusedToken, type TokenPrincipal, userNameOf } from "../../security/principal.ts";
+import {
+  isAccessKeyId,
+  refusedToken,
+  type TokenPrincipal,
+  userNameOf,
+} from "../../security/principal.ts";
 import { type MasterParts, readBarrier } from "../handlers/context.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { accountOf } from "../state/access/users.ts";

@@ -1,7 +1,13 @@
 /** `weir user s3-key`: creates an access key for the S3 API. */
 import type { Command } from "commander";
 import { defaultS3KeyTtlMs } from "../../../client/admin/users.ts";
-import { type CliContext, type CommonOptions, commandsBelow, configOf, withClient } from "../../context.ts";
+import {
+  type CliContext,
+  type CommonOptions,
+  commandsBelow,
+  configOf,
+  withClient,
+} from "../../context.ts";
 import { addressesOf } from "../../endpoints.ts";
 import { printResult, shellWord } from "../../output.ts";
 import { ensureOwner } from "../../start/sign-in.ts";
@@ -30,7 +36,9 @@ eval "$(weir user s3-key)". List keys with weir token ls, and end one with weir 
         const endpoint = (await addressesOf(masters, config)).endpoints.s3;
         const key = config.security.insecure
           ? placeholderKey
-          : await users.createS3Key(name ?? (await ensureOwner(users)).name, { ttlMs: options.ttl });
+          : await users.createS3Key(name ?? (await ensureOwner(users)).name, {
+              ttlMs: options.ttl,
+            });
         if (endpoint === undefined) {
           context.stderr.write("No gateway is running. Start one, and set AWS_ENDPOINT_URL.\n");
         }

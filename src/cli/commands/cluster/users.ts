@@ -101,19 +101,24 @@ function registerToken(program: Command, context: CliContext): void {
       }),
     );
 
-  command("ls", "List the ids of valid tokens and S3 keys", ["ls"]).action((options: CommonOptions) =>
-    withClient(context, options, async (client, output) => {
-      const users = await client.users.list();
-      const all = users.flatMap(({ name, tokens }) =>
-        tokens.map((token) => ({ user: name, kind: isAccessKeyId(token.id) ? "s3-key" : "token", ...token })),
-      );
-      printResult(output, all, () =>
-        table(
-          ["ID", "USER", "EXPIRES", "KIND"],
-          all.map(({ id, user, expiresAtMs, kind }) => [id, user, timeText(expiresAtMs), kind]),
-        ),
-      );
-    }),
+  command("ls", "List the ids of valid tokens and S3 keys", ["ls"]).action(
+    (options: CommonOptions) =>
+      withClient(context, options, async (client, output) => {
+        const users = await client.users.list();
+        const all = users.flatMap(({ name, tokens }) =>
+          tokens.map((token) => ({
+            user: name,
+            kind: isAccessKeyId(token.id) ? "s3-key" : "token",
+            ...token,
+          })),
+        );
+        printResult(output, all, () =>
+          table(
+            ["ID", "USER", "EXPIRES", "KIND"],
+            all.map(({ id, user, expiresAtMs, kind }) => [id, user, timeText(expiresAtMs), kind]),
+          ),
+        );
+      }),
   );
 
   command("revoke <id>", "Revoke a token or S3 key, and end its connections", [

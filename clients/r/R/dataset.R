@@ -1,0 +1,51 @@
+#' Use data sets that are larger than memory
+#'
+#' `weir_dataset()` opens a directory of Parquet, CSV or Arrow files for dplyr. A query streams only
+#' the partitions and columns that it needs. `weir_arrow_path()` returns a location for other arrow
+#' functions, such as `write_dataset()` and `read_parquet()`.
+#'
+#' Both use Weir's S3 API, so the top-level directory must exist and be a valid bucket name.
+#' `weir user s3-key` prints the variables that the defaults read.
+#'
+#' @inheritParams weir_list
+#' @param ... Further arguments for `arrow::open_dataset()`, such as `format = "csv"`.
+#' @param s3 The result of `weir_s3()`.
+#' @param endpoint The URL of a gateway's S3 API.
+#' @param access_key,secret_key An S3 access key of a Weir user.
+#' @return An arrow `Dataset`, `SubTreeFileSystem` or `S3FileSystem`, respectively.
+#' @export
+weir_dataset <- function(path, ..., s3 = weir_s3()) {
+  location <- weir_arrow_path(path, s3)
+  arrow::open_dataset(location, ...)
+}
+
+#' @rdname weir_dataset
+#' @export
+weir_arrow_path <- function(path, s3 = weir_s3()) s3$path(sub("^/+", "", api_path(path)))
+
+#' @rdname weir_dataset
+#' @export
+weir_s3 <- function(endpoint = Sys.getenv("AWS_ENDPOINT_URL"),
+                    access_key = Sys.getenv("AWS_ACCESS_KEY_ID"),
+                    secret_key = Sys.getenv("AWS_SECRET_ACCESS_KEY")) {
+  # Without an endpoint, arrow would send the data to Amazon.
+  if (!grepl("^https?://.", endpoint) || !nzchar(access_key) || !nzchar(secret_key)) {
+    fail(
+      "ConfigInvalid",
+      "Cannot use the S3 API: expected its URL and an access key. ",
+      'Hint: run eval "$(weir user s3-key)" before starting R'
+    )
+  }
+  if (!requireNamespace("arrow", quietly = TRUE) || !arrow::arrow_with_s3()) {
+    fail("NotSupported", "Cannot use the S3 API: it needs the package arrow, built with S3 support")
+  }
+  arrow::S3FileSystem$create(
+    access_key = access_key,
+    secret_key = secret_key,
+    scheme = sub(":.*", "", endpoint),
+    endpoint_override = gsub("^https?://|/+$", "", endpoint),
+    region = "us-east-1",
+    # The default of three seconds is too short for an election or a read from slow storage.
+    request_timeout = 120
+  )
+}

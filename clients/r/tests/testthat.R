@@ -1,0 +1,4 @@
+library(testthat)
+library(weir)
+
+test_check("weir")

@@ -1,0 +1,52 @@
+local_state <- function(env = parent.frame()) {
+  withr::local_envvar(WEIR_CONFIG = NA, WEIR_ENDPOINT = NA, WEIR_TOKEN = NA, .local_envir = env)
+  withr::local_dir(withr::local_tempdir(.local_envir = env), .local_envir = env)
+  dir.create(".weir/run", recursive = TRUE)
+  writeLines("gateway: {publicUrl: 'http://127.0.0.1:1/'}", ".weir/weir.yaml")
+  writeLines("owner-secret", ".weir/owner-token")
+  writeLines(sprintf('{"pid": %d}', Sys.getpid()), ".weir/run/supervisor.pid")
+}
+
+test_that("the owner's token goes only to the running local cluster", {
+  skip_on_os("windows")
+  local_state()
+  expect_equal(weir_connect()$endpoint, "http://127.0.0.1:1")
+  expect_equal(weir_connect()$token(), "owner-secret")
+  expect_equal(weir_connect(token = "")$token(), "")
+  expect_null(weir_connect("http://elsewhere")$token())
+  writeLines('{"pid": 2147483647}', ".weir/run/supervisor.pid")
+  expect_error(weir_connect(), "is stopped", class = "weir_Unavailable")
+})
+
+test_that("a client does not show its token", {
+  client <- weir_connect("http://gateway", token = "secret")
+  expect_no_match(capture.output(print(client), str(client)), "secret")
+})
+
+test_that("missing and invalid settings are explained", {
+  local_state()
+  unlink(".weir", recursive = TRUE)
+  expect_error(weir_list(), "WEIR_ENDPOINT", class = "weir_ConfigInvalid")
+  expect_error(weir_connect("gateway:19999"), "expected a URL")
+  expect_error(weir_s3(endpoint = ""), "weir user s3-key")
+  client <- weir_connect("http://127.0.0.1:1", retry_seconds = 0)
+  for (path in list("a", "", NA_character_, NULL, c("/a", "/b"))) {
+    expect_error(weir_remove(path, client = client), class = "weir_InvalidArgument")
+  }
+  error <- expect_error(weir_mkdir("/a", client), class = "weir_Unavailable")
+  expect_equal(error$outcome, "notApplied")
+})
+
+test_that("a change is retried only if it did not take effect", {
+  unavailable <- function(outcome) {
+    body <- sprintf('{"code": "Unavailable", "detail": "No leader", "outcome": "%s"}', outcome)
+    httr2::response(503, headers = "Content-Type: application/problem+json", body = charToRaw(body))
+  }
+  client <- weir_connect("http://gateway")
+  httr2::local_mocked_responses(list(
+    unavailable("notApplied"), unavailable("unknown"),
+    unavailable("unknown"), httr2::response_json(body = list(entries = list()))
+  ))
+  expect_equal(expect_error(weir_rename("/a", "/b", client = client))$outcome, "unknown")
+  expect_equal(nrow(weir_list(client = client)), 0)
+})

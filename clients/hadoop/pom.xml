@@ -13,7 +13,7 @@
   </properties>
 
   <dependencies>
-    <!-- Also supplies HttpClient and Jackson, which Hadoop and Spark both ship. -->
+    <!-- Also supplies HttpClient and Gson, which Hadoop and Spark both ship. -->
     <dependency>
       <groupId>org.apache.hadoop</groupId>
       <artifactId>hadoop-common</artifactId>

@@ -45,7 +45,7 @@ describe("The Hadoop file system [needs: maven]", function () {
   it("passes Hadoop's contract tests, and survives broken connections", () =>
     maven(
       "surefire:test",
-      `-DargLine=${jvmOptions}`,
+      `-DargLine=${jvmOptions} -Djava.io.tmpdir=${project()}`,
       "-Dweir.cluster.disposable",
       `-Dweir.worker.host=${hostname()}`,
     ));

@@ -1,6 +1,6 @@
 package io.weir.hadoop;
 
-import com.fasterxml.jackson.databind.JsonNode;
+import com.google.gson.JsonObject;
 import java.io.IOException;
 import java.util.HashSet;
 import java.util.Set;
@@ -19,12 +19,16 @@ final class Identity {
   private final Set<String> groups = new HashSet<>();
   private final String role;
 
-  Identity(String userName, JsonNode whoami) {
+  Identity(String userName, JsonObject whoami) {
     this.userName = userName;
-    uid = whoami.path("uid").asLong(-1);
-    role = whoami.path("role").asText();
-    groups.add(whoami.path("gid").asText());
-    whoami.path("groups").forEach(group -> groups.add(group.asText()));
+    uid = whoami.has("uid") ? whoami.get("uid").getAsLong() : -1;
+    role = whoami.get("role").getAsString();
+    if (whoami.has("gid")) {
+      groups.add(whoami.get("gid").getAsString());
+    }
+    if (whoami.has("groups")) {
+      whoami.getAsJsonArray("groups").forEach(group -> groups.add(group.getAsString()));
+    }
   }
 
   String nameOf(long owner) {

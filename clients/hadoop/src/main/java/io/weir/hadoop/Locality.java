@@ -1,6 +1,7 @@
 package io.weir.hadoop;
 
-import com.fasterxml.jackson.databind.JsonNode;
+import com.google.gson.JsonElement;
+import com.google.gson.JsonObject;
 import java.io.IOException;
 import java.net.URI;
 import java.nio.file.Files;
@@ -34,15 +35,16 @@ final class Locality {
   /** Returns the ranges that overlap the given one, in order. An uncached range has no hosts. */
   List<BlockLocation> locate(Path path, long offset, long length) throws IOException {
     var request = Request.forPath("GET", "/files/locations", path);
-    JsonNode layout = client.call(request.query("offset", offset).query("length", length));
-    long blockSize = layout.get("blockSizeBytes").asLong();
+    JsonObject layout = client.call(request.query("offset", offset).query("length", length));
+    long blockSize = layout.get("blockSizeBytes").getAsLong();
     List<BlockLocation> blocks = new ArrayList<>();
     BlockLocation last = null;
-    for (JsonNode extent : layout.get("blocks")) {
-      String[] hosts = RestClient.JSON.treeToValue(extent.get("hosts"), String[].class);
+    for (JsonElement element : layout.getAsJsonArray("blocks")) {
+      JsonObject extent = element.getAsJsonObject();
+      String[] hosts = RestClient.JSON.fromJson(extent.get("hosts"), String[].class);
       Arrays.sort(hosts);
-      long from = extent.get("offset").asLong();
-      long size = extent.get("length").asLong();
+      long from = extent.get("offset").getAsLong();
+      long size = extent.get("length").getAsLong();
       // Each append makes an extent, but schedulers expect about one location per block.
       if (last != null
           && last.getLength() + size <= blockSize
@@ -79,10 +81,12 @@ final class Locality {
     if (gatewayByHost == null || Time.monotonicNow() - listedAtMs > REFRESH_MS) {
       Map<String, URI> found = new HashMap<>();
       var request = new Request("GET", "/processes", "Cannot list the gateways");
-      for (JsonNode process : client.call(request).get("processes")) {
-        if (process.get("kind").asText().equals("gateway") && process.get("isUp").asBoolean()) {
-          String host = process.get("host").asText();
-          URI url = URI.create(process.get("address").asText());
+      for (JsonElement element : client.call(request).getAsJsonArray("processes")) {
+        JsonObject process = element.getAsJsonObject();
+        if (process.get("kind").getAsString().equals("gateway")
+            && process.get("isUp").getAsBoolean()) {
+          String host = process.get("host").getAsString();
+          URI url = URI.create(process.get("address").getAsString());
           if (isUsable(host, url)) {
             found.putIfAbsent(host, url);
           }

@@ -1,6 +1,7 @@
 package io.weir.hadoop;
 
-import com.fasterxml.jackson.databind.JsonNode;
+import com.google.gson.JsonElement;
+import com.google.gson.JsonObject;
 import java.io.FileNotFoundException;
 import java.io.IOException;
 import java.util.ArrayList;
@@ -17,8 +18,6 @@ import org.apache.hadoop.util.functional.RemoteIterators;
 
 /** The metadata routes of the REST API. All paths must be qualified. Thread-safe. */
 final class Namespace {
-  private static final int PAGE_ENTRIES = 1000;
-
   private final RestClient client;
   private final String userName;
   private Identity identity;
@@ -137,7 +136,7 @@ final class Namespace {
     return String.format("%04o", mode.toShort());
   }
 
-  private WeirStatus statusOf(Path path, JsonNode info) throws IOException {
+  private WeirStatus statusOf(Path path, JsonObject info) throws IOException {
     return new WeirStatus(path, info, identity(), client.settings.blockSizeBytes);
   }
 
@@ -167,19 +166,21 @@ final class Namespace {
 
     private void fetch() throws IOException {
       var request = Request.forPath("GET", "/files/list", directory);
-      JsonNode page = client.call(request.query("limit", PAGE_ENTRIES).query("after", after));
+      request.query("limit", client.settings.pageEntries).query("after", after);
+      JsonObject page = client.call(request);
       List<WeirStatus> found = new ArrayList<>();
-      for (JsonNode info : page.get("entries")) {
+      for (JsonElement element : page.getAsJsonArray("entries")) {
+        JsonObject info = element.getAsJsonObject();
         // Use the absolute path, because Hadoop takes a colon in a bare name for a scheme.
-        Path path = new Path(WeirFileSystem.SCHEME, null, info.get("path").asText());
-        boolean isLink = info.get("kind").asText().equals("symlink");
+        Path path = new Path(WeirFileSystem.SCHEME, null, info.get("path").getAsString());
+        boolean isLink = info.get("kind").getAsString().equals("symlink");
         WeirStatus status = isLink ? find(path) : statusOf(path, info);
         if (status != null) {
           found.add(status);
         }
       }
       entries = found.iterator();
-      after = page.path("next").textValue();
+      after = page.has("next") ? page.get("next").getAsString() : null;
     }
   }
 }

@@ -1,6 +1,5 @@
 package io.weir.hadoop;
 
-import java.io.IOException;
 import java.net.URI;
 import java.net.URLEncoder;
 import java.nio.charset.StandardCharsets;
@@ -55,8 +54,8 @@ final class Request {
     return this;
   }
 
-  Request json(Map<String, ?> fields) throws IOException {
-    byte[] text = RestClient.JSON.writeValueAsBytes(fields);
+  Request json(Map<String, ?> fields) {
+    byte[] text = RestClient.JSON.toJson(fields, Map.class).getBytes(StandardCharsets.UTF_8);
     body = new ByteArrayEntity(text, ContentType.APPLICATION_JSON);
     return this;
   }

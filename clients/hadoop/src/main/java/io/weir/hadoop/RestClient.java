@@ -1,10 +1,12 @@
 package io.weir.hadoop;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.ObjectMapper;
+import com.google.gson.Gson;
+import com.google.gson.JsonObject;
+import com.google.gson.JsonParseException;
 import java.io.Closeable;
 import java.io.IOException;
 import java.net.URI;
+import java.nio.charset.StandardCharsets;
 import java.security.cert.CertificateException;
 import java.util.ArrayList;
 import java.util.Collections;
@@ -35,7 +37,7 @@ import org.apache.http.util.EntityUtils;
  * is repeated only if it is idempotent. Thread-safe.
  */
 final class RestClient implements Closeable {
-  static final ObjectMapper JSON = new ObjectMapper();
+  static final Gson JSON = new Gson();
 
   private static final int CONNECT_TIMEOUT_MS = 5000;
   /** A gateway that has failed is tried last for this long. */
@@ -82,8 +84,8 @@ final class RestClient implements Closeable {
             .build();
   }
 
-  /** Returns the JSON response, or null if it has no body. */
-  JsonNode call(Request request) throws IOException {
+  /** Returns the JSON response, which is empty if there is no body. */
+  JsonObject call(Request request) throws IOException {
     return send(request, RestClient::jsonOf);
   }
 
@@ -162,16 +164,19 @@ final class RestClient implements Closeable {
       String code = status.getStatusCode() >= 500 ? "Unavailable" : "ProtocolError";
       return new WeirException(code, gateway + " answered " + status, true, null);
     }
-    JsonNode body = jsonOf(response);
-    boolean isUnknown = !body.path("outcome").asText().equals("notApplied");
-    String code = body.path("code").asText();
-    return new WeirException(code, body.path("detail").asText(), isUnknown, null);
+    JsonObject body = jsonOf(response);
+    boolean isUnknown = !body.get("outcome").getAsString().equals("notApplied");
+    String code = body.get("code").getAsString();
+    return new WeirException(code, body.get("detail").getAsString(), isUnknown, null);
   }
 
-  private static JsonNode jsonOf(CloseableHttpResponse response) throws IOException {
+  private static JsonObject jsonOf(CloseableHttpResponse response) throws IOException {
     try (response) {
       HttpEntity body = response.getEntity();
-      return body == null ? null : JSON.readTree(EntityUtils.toByteArray(body));
+      String text = body == null ? "{}" : EntityUtils.toString(body, StandardCharsets.UTF_8);
+      return JSON.fromJson(text, JsonObject.class);
+    } catch (JsonParseException e) {
+      throw new IOException("The response is not a JSON object", e);
     }
   }
 

@@ -25,6 +25,7 @@ final class Settings {
   final long retryTimeoutMs;
   final int writeBufferBytes;
   final long blockSizeBytes;
+  final int pageEntries;
   final boolean usesLocality;
   /** Null for the path's policy. */
   final String writeType;
@@ -60,6 +61,8 @@ final class Settings {
     writeBufferBytes =
         positive("write.buffer.size", conf.getLongBytes("fs.weir.write.buffer.size", 16 << 20));
     blockSizeBytes = positive("block.size", conf.getLongBytes("fs.weir.block.size", 64 << 20));
+    pageEntries = conf.getInt("fs.weir.list.page.size", 1000);
+    require(pageEntries >= 1 && pageEntries <= 5000, "list.page.size", "1 to 5000");
     usesLocality = conf.getBoolean("fs.weir.locality.enabled", true);
     writeType = conf.getTrimmed("fs.weir.write.type");
   }

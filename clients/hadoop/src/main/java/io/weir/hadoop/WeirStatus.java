@@ -1,6 +1,6 @@
 package io.weir.hadoop;
 
-import com.fasterxml.jackson.databind.JsonNode;
+import com.google.gson.JsonObject;
 import org.apache.hadoop.fs.BlockLocation;
 import org.apache.hadoop.fs.EtagSource;
 import org.apache.hadoop.fs.FileStatus;
@@ -16,20 +16,20 @@ final class WeirStatus extends FileStatus implements EtagSource {
   private final String etag;
 
   /** Converts a FileInfo of the REST API. */
-  WeirStatus(Path path, JsonNode info, Identity identity, long blockSizeBytes) {
+  WeirStatus(Path path, JsonObject info, Identity identity, long blockSizeBytes) {
     super(
-        info.get("kind").asText().equals("file") ? info.get("size").asLong() : 0,
-        info.get("kind").asText().equals("directory"),
+        info.get("kind").getAsString().equals("file") ? info.get("size").getAsLong() : 0,
+        info.get("kind").getAsString().equals("directory"),
         1,
         blockSizeBytes,
-        info.get("mtimeMs").asLong(),
-        info.get("atimeMs").asLong(),
-        new FsPermission(Short.parseShort(info.get("mode").asText(), 8)),
-        identity.nameOf(info.get("uid").asLong()),
-        info.get("gid").asText(),
+        info.get("mtimeMs").getAsLong(),
+        info.get("atimeMs").getAsLong(),
+        new FsPermission(Short.parseShort(info.get("mode").getAsString(), 8)),
+        identity.nameOf(info.get("uid").getAsLong()),
+        info.get("gid").getAsString(),
         path);
-    inode = info.get("inode").asLong();
-    etag = info.path("etag").textValue();
+    inode = info.get("inode").getAsLong();
+    etag = info.has("etag") ? info.get("etag").getAsString() : null;
   }
 
   /** Returns null unless this is a regular file. */

@@ -50,7 +50,7 @@ public class WeirFileSystemTest {
     conf.set("fs.weir.endpoint", "http://127.0.0.1:1," + proxy.url());
     conf.set("fs.weir.locality.enabled", "false");
     conf.set("fs.weir.write.buffer.size", "4m");
-    conf.set("fs.AbstractFileSystem.weir.impl", WeirFs.class.getName());
+    conf.set("fs.weir.list.page.size", "2");
     fs = FileSystem.newInstance(directory.toUri(), conf);
   }
 
@@ -138,10 +138,10 @@ public class WeirFileSystemTest {
 
   @Test
   public void listsSeveralPages() throws IOException {
-    for (int i = 0; i < 1001; i++) {
+    for (int i = 0; i < 5; i++) {
       fs.mkdirs(new Path(directory, "d" + i));
     }
-    assertEquals(1001, fs.listStatus(directory).length);
+    assertEquals(5, fs.listStatus(directory).length);
     assertTrue(fs.delete(directory, true));
   }
 

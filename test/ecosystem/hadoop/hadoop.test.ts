@@ -38,17 +38,23 @@ describe("The Hadoop file system [needs: maven]", function () {
     const listDependencies = ["dependency:build-classpath", `-Dmdep.outputFile=${list}`];
     await maven("-q", "package", "-DskipTests", ...listDependencies);
     const own = ["target/weir-hadoop.jar", "src/test/resources"].map((at) => join(project(), at));
-    env["HADOOP_CLASSPATH"] = [...own, await readFile(list, "utf8")].join(":");
-    env["HADOOP_FS"] = `java ${jvmOptions} -cp ${env["HADOOP_CLASSPATH"]} org.apache.hadoop.fs.FsShell`;
+    const classpath = [...own, await readFile(list, "utf8")].join(":");
+    env["HADOOP_FS"] = `java ${jvmOptions} -cp ${classpath} org.apache.hadoop.fs.FsShell`;
   });
 
-  it("passes Hadoop's contract tests, and survives broken connections", () =>
-    maven(
+  it("passes Hadoop's contract tests, and survives broken connections", async () => {
+    await maven(
       "surefire:test",
       `-DargLine=${jvmOptions} -Djava.io.tmpdir=${project()}`,
       "-Dweir.cluster.disposable",
       `-Dweir.worker.host=${hostname()}`,
-    ));
+    );
+    const path = join(project(), "target/surefire-reports/TEST-io.weir.hadoop.ContractTest.xml");
+    const skipped = /<testcase name="([^"]*)"[^>]*>\s*<skipped(?: message="([^"]*)")?/g;
+    for (const [, name, reason = ""] of (await readFile(path, "utf8")).matchAll(skipped)) {
+      process.stderr.write(`Hadoop skipped ${name}: ${reason}\n`);
+    }
+  });
 
   it("runs the commands of its guide", async () => {
     const guide = await readFile("docs/guides/hadoop.md", "utf8");

@@ -6,7 +6,7 @@
 import assert from "node:assert/strict";
 import { execSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
-import { readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { join } from "node:path";
 import { Agent, request } from "undici";
@@ -37,18 +37,23 @@ await issueFiles(
   { caDir: certsDir, out: certsDir },
   { clusterName: "weir", role: "gateway", hosts: [address] },
 );
-const environment = { WEIR_GATEWAY_HOST: address };
+const scrapeToken = randomBytes(32).toString("hex");
+const tokenFile = join(cluster.directory, "scrape-token");
+writeFileSync(tokenFile, scrapeToken, { mode: 0o600 });
+const environment = { WEIR_GATEWAY_HOST: address, WEIR_METRICS_TOKEN_FILE: tokenFile };
 const cache = await startGateway(cluster, { name: "cache", environment });
 const front = await startGateway(cluster, { name: "front", environment });
 
 const caFile = join(certsDir, "ca.crt");
 const dispatcher = new Agent({ connect: { ca: readFileSync(caFile) } });
-async function get({ url, adminToken }: TestGateway, path: string): Promise<string> {
-  const headers = { authorization: `Bearer ${adminToken}` };
-  return (await request(url + path, { dispatcher, headers })).body.text();
+async function get({ url }: TestGateway, path: string, token: string): Promise<string> {
+  const headers = { authorization: `Bearer ${token}` };
+  const { statusCode, body } = await request(url + path, { dispatcher, headers, reset: true });
+  assert.equal(statusCode, 200);
+  return body.text();
 }
 async function hasServedRanges(gateway: TestGateway): Promise<boolean> {
-  return (await get(gateway, "/metrics")).includes('"206"');
+  return (await get(gateway, "/metrics", scrapeToken)).includes('"206"');
 }
 function hadoopFs(command: string, input?: Buffer): Buffer {
   const env = { ...process.env, WEIR_ENDPOINT: front.url, WEIR_TOKEN: front.adminToken };
@@ -57,7 +62,7 @@ function hadoopFs(command: string, input?: Buffer): Buffer {
 }
 
 await eventually("the gateway to register", async () =>
-  (await get(front, "/api/v1/processes")).includes(cache.url),
+  (await get(front, "/api/v1/processes", front.adminToken)).includes(cache.url),
 );
 const data = randomBytes(3 * 1024 * 1024);
 hadoopFs("-put - weir:///data", data);

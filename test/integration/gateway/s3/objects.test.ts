@@ -107,7 +107,7 @@ describe("S3 objects", () => {
           () => assertS3Error(pending, 412).then(() => []),
         );
       };
-      const winners = await Promise.all(Array.from({ length: 8 }, (_, i) => write(round + i)));
+      const winners = await Promise.all(Array.from({ length: 8 }, (_, i) => write(`${round}${i}`)));
       const { text, ETag } = await get("log/0.json");
       assert.deepEqual(winners.flat(), [text]);
       return ETag;

@@ -51,6 +51,8 @@ export interface LayoutSources {
   readonly signal: AbortSignal;
   /** Whether the worker caches data that it reads from the UFS. Default: true. */
   readonly cache?: boolean;
+  /** Whether even a small read caches its whole block. Has no effect if `cache` is false. */
+  readonly eager?: boolean | undefined;
   /** Whether the worker moves the blocks that are read to its fastest tier. */
   readonly promote?: boolean | undefined;
 }
@@ -153,6 +155,7 @@ async function* readSegment(
       length: range.to - at,
       ufs: place.ufs,
       cache: sources.cache ?? true,
+      ...(sources.eager === true ? { eager: true } : {}),
       ...(sources.promote === true ? { promote: true } : {}),
     };
     const token = layout.tokens?.find((each) => allowsRead(each, request, layout.blockSizeBytes));

@@ -36,6 +36,8 @@ export interface BlockRead {
   readonly ufs?: UfsSource | undefined;
   /** Whether the worker caches the block after a miss. */
   readonly cache: boolean;
+  /** Whether even a small read caches its whole block. Has no effect if `cache` is false. */
+  readonly eager?: boolean | undefined;
   /** Whether to move the block to the worker's fastest tier. */
   readonly promote?: boolean | undefined;
   /** Required unless the cluster is insecure. */

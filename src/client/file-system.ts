@@ -93,6 +93,8 @@ export interface OpenOptions {
   readonly followsCuts?: boolean | undefined;
   /** Reads only the version that was committed at the open, or fails with `Stale`. */
   readonly snapshot?: boolean | undefined;
+  /** Makes even a small read cache its whole block, unless the read type is `NO_CACHE`. */
+  readonly cachesEagerly?: boolean | undefined;
   /**
    * What the masters returned when they checked the permissions for this open. They are
    * asked again only to locate the data, which `lazy` leaves to the first read.

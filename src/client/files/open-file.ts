@@ -157,7 +157,7 @@ export class OpenFile implements FileHandle {
     this.#host = host;
     this.#file = file;
     this.#options = options;
-    this.#reader = new FileReader(host.reads, status);
+    this.#reader = new FileReader(host.reads, status, options.cachesEagerly);
     this.#snapshot = options.snapshot === true ? status : undefined;
     file.handles.add(this);
     const session = options.draft && host.writes.session.current;

@@ -77,6 +77,7 @@ export interface ReadSources {
 
 export class FileReader {
   readonly #sources: ReadSources;
+  readonly #cachesEagerly: boolean;
   readonly #readAhead: ReadAhead;
   readonly #run = new ReadRun();
   /**
@@ -104,8 +105,9 @@ export class FileReader {
    */
   #hasRead = false;
 
-  constructor(sources: ReadSources, status: FileStatus) {
+  constructor(sources: ReadSources, status: FileStatus, cachesEagerly = false) {
     this.#sources = sources;
+    this.#cachesEagerly = cachesEagerly;
     this.#status = status;
     this.#readAhead = new ReadAhead(
       (offset, length, signal) => this.#fetch(offset, length, signal),
@@ -505,7 +507,7 @@ export class FileReader {
       { offset, length },
       {
         ...{ client: blocks, replicas, anyWorker: () => order, signal },
-        ...{ cache: layout.cache ?? true, promote: layout.promote },
+        ...{ cache: layout.cache ?? true, promote: layout.promote, eager: this.#cachesEagerly },
       },
     );
   }

@@ -1,6 +1,6 @@
 /**
  * Handles cache misses: reads blocks from the UFS and caches them while serving readers. Small
- * reads of a large block bypass the cache (see `BlockDemand`).
+ * reads of a large block bypass the cache (see `BlockDemand`), unless they are `eager`.
  *
  * Invariants
  * 1. All readers of a block share one load and read its file. Only small blocks stay in memory.
@@ -203,6 +203,7 @@ export class BlockLoader {
 
   #isToLoad(request: BlockRead): boolean {
     if (!request.cache) return false;
+    if (request.eager === true) return true;
     const name = blockName(request);
     return this.#loads.has(name) || this.#demand.isWorthwhile(name, request);
   }

@@ -17,7 +17,8 @@ import {
   tagsXattr,
 } from "./record.ts";
 
-const forReading = { read: true, write: false, snapshot: true };
+// Query engines repeat small reads of footers and columns, which would otherwise stay uncached.
+const forReading = { read: true, write: false, snapshot: true, cachesEagerly: true };
 
 export type ObjectAddress = Pick<S3Request, "client" | "bucket" | "key">;
 

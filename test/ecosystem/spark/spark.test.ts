@@ -1,12 +1,13 @@
 /** Real Spark, configured by the commands of docs/guides/spark.md. */
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { mkdtemp, rm } from "node:fs/promises";
+import { mkdtemp, readdir, rm } from "node:fs/promises";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { leaderOf } from "../../integration/support/kill-leader.ts";
+import { eventually } from "../../support/eventually.ts";
 import { startGateway, type TestGateway } from "../../support/gateway.ts";
 import { type Host, LocalCluster } from "../../support/local-cluster.ts";
 import { GuideShell, runScript } from "../guide-shell.ts";
@@ -41,6 +42,9 @@ describe("Spark [needs: maven] [needs: venv] [needs: programs] [needs: netns]", 
     gateway = await startGateway(cluster);
     cleanups.unshift(gateway.stop);
     shell = new GuideShell("spark.md", cluster, { ...environment, WEIR_JAR: jar });
+    // Spark looks in Maven's local repository first. Unlike Spark, Maven uses configured mirrors.
+    await shell.run(`mvn -B -q org.apache.maven.plugins:maven-dependency-plugin:3.8.1:get \
+      -Dartifact=org.apache.hadoop:hadoop-aws:3.4.1`);
     await shell.follow("Configure Spark");
     await shell.follow("Run a job");
   });
@@ -97,10 +101,12 @@ describe("Spark [needs: maven] [needs: venv] [needs: programs] [needs: netns]", 
     assert.equal(kills, 4);
     await Promise.all(cluster.masters.map((master) => master.ready()));
     for (const table of ["hadoop", "s3"]) {
-      const listing = await shell.run(`
-        weir fs persist --wait /lake/${table} >&2
-        LC_ALL=C ls '${directory}/root/lake/${table}'`);
-      assert.equal(listing, "_SUCCESS\npart=0\npart=1\npart=2\n", table);
+      await shell.run(`weir fs persist --wait /lake/${table}`);
+      await eventually(`the UFS to hold only the committed output in "${table}"`, async () => {
+        const names = await readdir(join(directory, "root/lake", table));
+        assert.deepEqual(names.sort(), ["_SUCCESS", "part=0", "part=1", "part=2"]);
+        return true;
+      });
     }
   });
 
@@ -120,7 +126,7 @@ describe("Spark [needs: maven] [needs: venv] [needs: programs] [needs: netns]", 
   /** Kills and restarts the leader, without waiting for the election. */
   async function killLeaderAndReturnAtOnce(): Promise<void> {
     await Promise.all(cluster.masters.map((master) => master.ready()));
-    const leader = await leaderOf(cluster);
+    const leader = await eventually("a leader", () => leaderOf(cluster));
     await leader.kill();
     leader.start();
   }

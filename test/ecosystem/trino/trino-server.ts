@@ -8,7 +8,8 @@ import { ControlledProcess } from "../../support/local-cluster.ts";
 import { type GuideShell, jvmOptions, runScript } from "../guide-shell.ts";
 
 const version = "434";
-/** Loading all 46 plug-ins would take most of the test's time. */
+const cliVersion = "476";
+/** Loading all plug-ins would take most of the test's time. */
 const plugins = ["hive", "tpch"];
 
 /**
@@ -62,10 +63,10 @@ export async function startTrino(shell: GuideShell): Promise<ControlledProcess> 
 }
 
 async function installCli(shell: GuideShell, directory: string): Promise<string> {
-  const jar = join(directory, `trino-cli-${version}-executable.jar`);
+  const jar = join(directory, `trino-cli-${cliVersion}-executable.jar`);
   if (existsSync(jar)) return jar;
   process.stderr.write("Installing Trino's CLI from Maven Central …\n");
   await shell.run(`mvn -B -q org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy \
-    -Dartifact=io.trino:trino-cli:${version}:jar:executable -DoutputDirectory='${directory}'`);
+    -Dartifact=io.trino:trino-cli:${cliVersion}:jar:executable -DoutputDirectory='${directory}'`);
   return jar;
 }

@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
 import { hash, randomBytes } from "node:crypto";
 import {
+  CompleteMultipartUploadCommand,
   CopyObjectCommand,
   type CopyObjectCommandInput,
+  CreateMultipartUploadCommand,
   DeleteObjectTaggingCommand,
   GetObjectAttributesCommand,
   GetObjectCommand,
@@ -13,6 +15,7 @@ import {
   PutObjectCommand,
   type PutObjectCommandInput,
   PutObjectTaggingCommand,
+  UploadPartCommand,
 } from "@aws-sdk/client-s3";
 import {
   digestXattr,
@@ -96,6 +99,27 @@ describe("S3 objects", () => {
     await assertS3Error(get("digits", { Range: "bytes=10-" }), 416, "InvalidRange");
     await assertS3Error(get("digits", { IfNoneMatch: ETag }), 304);
     await assertS3Error(get("digits", { IfMatch: md5("") }), 412, "PreconditionFailed");
+  });
+
+  it("serves the parts of a multipart object by number", async () => {
+    const { s3 } = parts;
+    const { Key, UploadId } = await s3.send(
+      new CreateMultipartUploadCommand({ Bucket, Key: "mp" }),
+    );
+    const upload = { Bucket, Key, UploadId };
+    const bodies = [randomBytes(5 * 1024 * 1024), randomBytes(100)];
+    const Parts = [];
+    for (const [index, Body] of bodies.entries()) {
+      const PartNumber = index + 1;
+      const { ETag } = await s3.send(new UploadPartCommand({ ...upload, PartNumber, Body }));
+      Parts.push({ PartNumber, ETag });
+    }
+    await s3.send(new CompleteMultipartUploadCommand({ ...upload, MultipartUpload: { Parts } }));
+    for (const [index, body] of bodies.entries()) {
+      const { bytes, PartsCount } = await get("mp", { PartNumber: index + 1 });
+      assert.deepEqual([md5(bytes), PartsCount], [md5(body), 2]);
+    }
+    await assertS3Error(get("mp", { PartNumber: 3 }), 400, "InvalidPart");
   });
 
   it("lets exactly one of several conditional writers win", async () => {

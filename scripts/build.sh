@@ -17,11 +17,11 @@ if is_stale "$stamp"; then
   touch dist/.building # sources that change meanwhile are newer than this
   rm -rf dist/programs
   programs="cli/main master/main worker/main gateway/main fuse/main fuse/serve master/metastore/snapshot/reader master/metastore/snapshot/database-checker worker/storage/sidecar-reader ufs/local/batch-steps"
-  # Native packages and one rarely used package are not bundled.
+  # Native packages and the cloud SDKs, which are loaded on demand, are not bundled.
   node_modules/.bin/esbuild $(printf 'src/%s.ts ' $programs) \
     --bundle --platform=node --target=node20 --format=cjs --out-extension:.js=.cjs --sourcemap \
     --external:classic-level --external:msgpackr-extract --external:@node-rs/crc32 --external:koffi --external:fuse-native \
-    --external:@aws-sdk/client-s3 \
+    --external:@aws-sdk/client-s3 --external:@azure/storage-blob --external:@azure/identity \
     '--banner:js=const fileUrl = require("node:url").pathToFileURL(__filename).href;' --define:import.meta.url=fileUrl \
     --outbase=src --outdir=dist/programs --supported:dynamic-import=false --log-override:empty-import-meta=silent --log-level=warning
   for program in $programs; do

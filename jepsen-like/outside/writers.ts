@@ -15,7 +15,7 @@ import {
 import { temporaryPrefix } from "../../src/lib/reserved-names.ts";
 import { httpStatusOf } from "../../src/ufs/errors.ts";
 import { replacedPrefix } from "../../src/ufs/paths.ts";
-import { fingerprintOf } from "../../src/ufs/s3/responses.ts";
+import { fingerprintOf } from "../../src/ufs/object-store/responses.ts";
 import type { Bucket } from "../cluster/bucket.ts";
 import type { OutsideOutput } from "./operations.ts";
 

@@ -49,6 +49,8 @@ export const suites: readonly Suite[] = [
   { name: "api", summary: "the REST and S3 APIs on real clusters, and under schemathesis" },
   { name: "s3", summary: "buckets on a real S3 server" },
   { name: "s3-api", summary: "the AWS CLI, boto3, rclone, DuckDB and Delta Lake on the S3 API" },
+  { name: "azure", summary: "Azure Blob containers on Azurite" },
+  { name: "hdfs", summary: "WebHDFS mounts on a real namenode and datanode" },
   { name: "cluster", summary: "real masters, workers and NATS" },
   {
     name: "faults",

@@ -4,19 +4,26 @@
  */
 import { isUtf8 } from "node:buffer";
 
+/** Returns whether a URI names an object store. Weir applies S3's limits to all of them. */
+export function isObjectStoreUri(uri: string): boolean {
+  return /^(s3|az):/.test(uri);
+}
+
 export const maxKeyBytes = 1024;
 export const maxObjectBytes = 5 * 2 ** 40;
 /** Limit for an encoded symlink target, which must fit in S3's 2 KiB of user metadata. */
 export const maxTargetBytes = 1600;
 
-/** Prefix of a key component that encodes a non-UTF-8 name; see ufs/s3/names.ts. */
+/** Prefix of a key component that encodes a non-UTF-8 name; see ufs/object-store/names.ts. */
 export const bytesPrefix = "%B%";
 
-/** Converts an unescaped name (latin1) to a component of an S3 key. */
-export function partOf(name: string): string {
+/** Converts an unescaped name (latin1) to a component of a key. Encodes `unsafe` names too. */
+export function partOf(name: string, unsafe?: RegExp): string {
   const bytes = Buffer.from(name, "latin1");
-  if (!name.startsWith(bytesPrefix) && isUtf8(bytes)) return bytes.toString("utf8");
-  return bytesPrefix + name.replace(/[^!-$&-~]/g, (byte) => percent(byte).toUpperCase());
+  if (!name.startsWith(bytesPrefix) && isUtf8(bytes) && !unsafe?.test(name))
+    return bytes.toString("utf8");
+  const encoded = unsafe === undefined ? /[^!-$&-~]/g : /[^!-$&-~]|\\|\.$/g;
+  return bytesPrefix + name.replace(encoded, (byte) => percent(byte).toUpperCase());
 }
 
 /** Encodes a link target (latin1) as printable ASCII. */

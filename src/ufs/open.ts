@@ -1,5 +1,6 @@
 /** Opens a UFS by its URI. */
 import { timeoutSignal } from "../lib/clock.ts";
+import { openAzure } from "./azure/azure.ts";
 import { holesOption } from "./holes.ts";
 import { openHttp } from "./http/http.ts";
 import { LocalFileSystem } from "./local/local.ts";
@@ -25,6 +26,16 @@ const knownOptions = {
       "storageClass",
       "attributes",
     ],
+    holesOption,
+  ],
+  az: [
+    "account",
+    "accountKey",
+    "sasToken",
+    "anonymous",
+    "endpoint",
+    "caFile",
+    "attributes",
     holesOption,
   ],
   http: ["user", "password", "token", "index", "caFile"],
@@ -74,6 +85,8 @@ function openAt(address: UfsAddress, target: OpenOptions): Promise<UnderFileSyst
       return LocalFileSystem.open(uri, address.directory, target.boundary);
     case "s3":
       return openS3(address, options, Date.now, target.warn);
+    case "az":
+      return openAzure(address, options, target.warn);
     case "http":
     case "https":
       return openHttp(uri, address.url, options);

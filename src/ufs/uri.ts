@@ -10,6 +10,7 @@ export type UfsAddress =
       /** Key prefix without leading or trailing slashes; "" is the whole bucket. */
       readonly prefix: string;
     }
+  | { readonly scheme: "az"; readonly container: string; readonly prefix: string }
   | { readonly scheme: "http" | "https" /** Ends with "/". */; readonly url: URL }
   | {
       readonly scheme: "webhdfs" | "swebhdfs";
@@ -20,7 +21,7 @@ export type UfsAddress =
     };
 
 const supportedForms =
-  "file:///DIRECTORY, s3://BUCKET/PREFIX, http(s)://HOST/PATH or (s)webhdfs://HOST:PORT/PATH";
+  "file:///DIRECTORY, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX, http(s)://HOST/PATH or (s)webhdfs://HOST:PORT/PATH";
 
 /**
  * Parses a UFS URI.
@@ -53,6 +54,14 @@ export function parseUfsUri(uri: string): UfsAddress {
         throw refuse(`"${authority}" is not a valid bucket name`);
       }
       return { scheme, bucket: authority, prefix: prefixOf(path, refuse) };
+    case "az":
+      if (redactUri(uri) !== uri) {
+        throw refuse("it contains credentials; pass them as the option accountKey or sasToken");
+      }
+      if (!/^[$a-z0-9][a-z0-9-]{2,62}$/.test(authority)) {
+        throw refuse(`"${authority}" is not a valid container name`);
+      }
+      return { scheme, container: authority, prefix: prefixOf(path, refuse) };
     case "http":
     case "https":
       if (authority.includes("@")) {

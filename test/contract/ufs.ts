@@ -13,6 +13,8 @@ export interface UfsUnderTest {
   open(): Promise<UnderFileSystem>;
   /** False if the UFS does not support symbolic links and rejects them. */
   readonly makesLinks?: false;
+  /** Names that the UFS stores with the prefix `%B%`, which makes them sort first. */
+  readonly encodedNames?: RegExp;
 }
 
 export async function* chunksOf(...parts: (string | Uint8Array)[]): AsyncIterable<Uint8Array> {
@@ -313,7 +315,8 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
       "line\nend",
     ];
     for (const name of names) await put(ufs, `odd/${name}`, name);
-    assert.deepEqual(namesOf(await listAll(ufs, "odd", 2)), [...names].sort());
+    const stored = (name: string) => (underTest.encodedNames?.test(name) ? `%B%${name}` : name);
+    assert.deepEqual(namesOf(await listAll(ufs, "odd", 2)).map(stored), names.map(stored).sort());
     for (const name of names) {
       assert.equal((await readWhole(ufs, `odd/${name}`)).toString(), name);
     }

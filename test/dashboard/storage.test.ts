@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import { mkdirSync, statSync, writeFileSync } from "node:fs";
+import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { WebHdfsServer } from "../support/servers/webhdfs-server.ts";
+import { Azurite } from "../support/servers/azurite.ts";
 import { DashboardFixture, hostileMarkup } from "./fixture.ts";
 import { inspect } from "./inspect.ts";
 
@@ -9,13 +9,14 @@ describe("The dashboard's mounts and write-back screens [needs: browser]", funct
   this.timeout(300_000);
   const ui = new DashboardFixture({ writebackDelayMs: 0 });
   const local = (name: string) => join(ui.cluster.directory, name);
-  let hdfs: WebHdfsServer;
+  let azurite: Azurite;
 
   before(async () => {
-    for (const name of ["hdfs", "hot", "cold"]) mkdirSync(local(name));
-    hdfs = await WebHdfsServer.start(local("hdfs"));
-    const options = { user: "weir", maxHoleBytes: "1", syncIntervalMs: "600000" };
-    await ui.client.mounts.add("/warehouse", `webhdfs://${hdfs.host}/`, { options });
+    for (const name of ["hot", "cold"]) mkdirSync(local(name));
+    azurite = await Azurite.start();
+    await azurite.container("warehouse").create();
+    const options = { ...azurite.options, maxHoleBytes: "1", syncIntervalMs: "600000" };
+    await ui.client.mounts.add("/warehouse", "az://warehouse", { options });
     const layers = ["hot", "cold"].map((name) => ({ name, uri: `file://${local(name)}` }));
     await ui.client.mounts.addUnion("/archive", { layers, writeLayer: "hot" });
     // The mount refuses these sparse files.
@@ -32,7 +33,7 @@ describe("The dashboard's mounts and write-back screens [needs: browser]", funct
     writeFileSync(ui.inUfs(hostileMarkup), "theirs");
     await persist(`/${hostileMarkup}`);
   });
-  after(() => hdfs?.close());
+  after(() => azurite?.close());
 
   async function persist(path: string): Promise<void> {
     const json = { kind: "persist", path };
@@ -59,7 +60,8 @@ describe("The dashboard's mounts and write-back screens [needs: browser]", funct
     await ui.press("Retry", "tr:has-text('kept.img')");
     await ui.press("All");
     await ui.see("main", "The queue is empty");
-    assert.equal(statSync(local("hdfs/kept.img")).size, 2 ** 20);
+    const kept = await azurite.container("warehouse").getBlobClient("kept.img").getProperties();
+    assert.equal(kept.contentLength, 2 ** 20);
     assert.equal((await ui.client.stat("/warehouse/dropped.img")).persistence, "none");
   });
 

@@ -29,6 +29,7 @@ import { MountQueue, pathsOf, type PendingWriteback } from "./mount-queue.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
+import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 
 /** Maximum write-back results per log entry. Kept small, because applying blocks the event loop. */
 const resultsPerEntry = 64;
@@ -270,7 +271,7 @@ export class WritebackAttempts {
     // its whole layout, so the upload would never succeed. Drop the upload, which lets compaction
     // defragment the file. open-file-writeback.ts queues it again later.
     const isTooQuick = error.code === "Stale" && hasMovedOn(reader, op);
-    if (isTooQuick || (error.code === "NameTooLong" && isS3Delete(reader, op))) {
+    if (isTooQuick || (error.code === "NameTooLong" && isObjectDelete(reader, op))) {
       this.#propose([pending], [done(op, {})]).catch(() => this.#pause(pending));
       return;
     }
@@ -394,12 +395,12 @@ function isFileDeleted(reader: StateReader, { action }: WritebackOp): boolean {
 }
 
 /**
- * Returns whether the operation deletes an S3 object. If such a deletion fails with `NameTooLong`,
+ * Returns whether the operation deletes an object. If such a deletion fails with `NameTooLong`,
  * it counts as done, because no object can have that key. A local UFS differs: renaming a parent
  * directory can give an existing file an overlong path.
  */
-function isS3Delete(reader: StateReader, { action, mountId }: WritebackOp): boolean {
+function isObjectDelete(reader: StateReader, { action, mountId }: WritebackOp): boolean {
   if (action.kind !== "delete") return false;
   const mount = mountOf(reader, mountId);
-  return mount?.layers === undefined && mount?.uri.startsWith("s3:") === true;
+  return mount?.layers === undefined && isObjectStoreUri(mount?.uri ?? "");
 }

@@ -13,6 +13,7 @@ type Options = Readonly<Record<string, string>>;
 
 /** Options that are safe to display. Every other option is treated as a credential. */
 const shownOptions: ReadonlySet<string> = new Set([
+  "account",
   "caFile",
   "endpoint",
   "index",

@@ -3,61 +3,48 @@
  * with the `operation` argument. A lookup of a missing object returns undefined.
  */
 import type { Readable } from "node:stream";
-import { isDeepStrictEqual } from "node:util";
-import type { HeadObjectCommandOutput, S3Client } from "@aws-sdk/client-s3";
-import pMap from "p-map";
+import type { S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { requireExpected } from "../conditions.ts";
-import { httpStatusOf, isNoSuchObject, requirePermit, s3Error, ignoreCodes } from "../errors.ts";
+import { httpStatusOf, ignoreCodes, isNoSuchObject, requirePermit, s3Error } from "../errors.ts";
+import { toMetadata } from "../object-store/keys.ts";
+import { partBytesOf, smallestPartBytes } from "../object-store/parts.ts";
+import type { ObjectProperties } from "../object-store/properties.ts";
 import {
   conditionOf,
   fingerprintOf,
-  headOf,
-  objectMatchesFingerprint,
+  type Head,
   isUsableEtag,
-  type ListedObject,
   type ListedPage,
   objectFingerprint,
-  statOf,
-  toPage,
+  objectMatchesFingerprint,
   overwriteDelayMs,
+  statOf,
   withMtime,
-} from "./responses.ts";
-import { requestConcurrency } from "../retries.ts";
-import { QuickGet } from "./quick-get.ts";
+} from "../object-store/responses.ts";
+import {
+  type Download,
+  type KeyRange,
+  ObjectStore,
+  pageLimit,
+  type PutOptions,
+} from "../object-store/store.ts";
+import type { Conditional, OperationControl, ReadOptions } from "../types.ts";
 import { Fence, type Guard } from "./fence.ts";
-import { below, copySource } from "./keys.ts";
+import type { Sdk } from "./middleware.ts";
 import { MultipartUploads, type MultipartUploadsOptions } from "./multipart.ts";
 import type { BucketOptions } from "./options.ts";
-import {
-  BucketProperties,
-  copyDirectives,
-  type ObjectProperties,
-  type PropertiesOptions,
-} from "./properties.ts";
-import { partBytesOf, smallestPartBytes, upload } from "./upload.ts";
-import { UploadMemory } from "./upload-memory.ts";
-import type { Conditional, OperationControl, ReadOptions, WriteOptions } from "../types.ts";
-import type { Sdk } from "./middleware.ts";
+import { BucketProperties, copyDirectives, type PropertiesOptions } from "./properties.ts";
+import { QuickGet } from "./quick-get.ts";
+import { headOf, toPage } from "./responses.ts";
+import { upload } from "./upload.ts";
 
-/** Maximum number of keys per list or delete request. */
-export const pageLimit = 1000;
 /** Maximum source size for CopyObject. */
 const maxCopyBytes = 5 * 1024 ** 3;
-/** Upload memory budget shared by all buckets. */
-const uploadMemory = new UploadMemory();
-
-export interface KeyRange {
-  readonly prefix: string;
-  readonly delimiter?: string;
-  readonly startAfter?: string | undefined;
-  readonly token?: string | undefined;
-  readonly limit: number;
-}
-
-export class Bucket {
-  /** The key of the mount's root. */
+export class Bucket extends ObjectStore {
+  readonly hasBatchDelete = true;
+  readonly toError = s3Error;
   readonly root: string;
   readonly options: BucketOptions;
   readonly properties: BucketProperties;
@@ -72,10 +59,10 @@ export class Bucket {
    */
   readonly #copyFence = new Fence();
   readonly #uploads: MultipartUploads;
-  readonly #uploadMemory = uploadMemory.ofBucket();
   #quick: QuickGet | undefined;
 
   constructor(options: MultipartUploadsOptions & PropertiesOptions, bucketOptions: BucketOptions) {
+    super();
     this.options = bucketOptions;
     this.properties = new BucketProperties(options);
     this.root = options.root;
@@ -102,11 +89,7 @@ export class Bucket {
     this.#client.destroy();
   }
 
-  async head(
-    key: string,
-    operation: string,
-    signal?: AbortSignal,
-  ): Promise<HeadObjectCommandOutput | undefined> {
+  async head(key: string, operation: string, signal?: AbortSignal): Promise<Head | undefined> {
     try {
       return await this.#client.send(
         new this.#sdk.HeadObjectCommand({ Bucket: this.#name, Key: key }),
@@ -118,13 +101,27 @@ export class Bucket {
     }
   }
 
-  /** Starts a ranged GET. Returns undefined past the end of the object. Throws raw SDK errors. */
+  /**
+   * Fetches an object's metadata with HEAD. If that is refused (403, or 400 for SSE-C encryption),
+   * falls back to a listing. A listing has no file mode, so the file is shown as private to root.
+   */
+  override async describe(key: string, operation: string): Promise<Head | undefined> {
+    try {
+      return await this.head(key, operation);
+    } catch (thrown) {
+      if (![400, 403].includes(httpStatusOf((thrown as Error).cause) ?? 0)) throw thrown;
+      const [listed] = (await this.list({ prefix: key, limit: 1 }, operation)).keys;
+      if (listed?.key !== key) throw thrown;
+      const { etag: ETag, size: ContentLength, modified: LastModified } = listed;
+      const Metadata = key.endsWith("/") ? {} : toMetadata({ mode: 0o600 });
+      return { ETag, ContentLength, LastModified, Metadata };
+    }
+  }
+
   async get(
     key: string,
     { offset, length, fingerprint, signal, onAttributes }: ReadOptions,
-  ): Promise<
-    { chunks: AsyncIterable<Uint8Array>; length: number; fingerprint: string } | undefined
-  > {
+  ): Promise<Download | undefined> {
     const range = `bytes=${offset}-${offset + length - 1}`;
     const etag = conditionOf(fingerprint);
     const ifMatch = etag === undefined ? undefined : `"${etag}"`;
@@ -166,12 +163,10 @@ export class Bucket {
     }
   }
 
-  /** Uploads a stream as one object and returns its fingerprint. */
   async put(
     key: string,
     source: AsyncIterable<Uint8Array>,
-    options: { readonly properties: ObjectProperties } & Pick<WriteOptions, "size" | "aside"> &
-      Conditional,
+    options: PutOptions,
     operation: string,
   ): Promise<string> {
     const { size, properties, signal, permit, aside } = options;
@@ -181,7 +176,7 @@ export class Bucket {
     const target = {
       ...{ sdk, client, bucket, key, properties, size, signal, permit, aside, look, operation },
       check,
-      memory: this.#uploadMemory,
+      memory: this.memory,
       ...{ fence: this.#fence, uploads: this.#uploads },
     };
     void this.#uploads.sweepIfDue();
@@ -212,7 +207,7 @@ export class Bucket {
 
   #copyGuard(
     { source, target }: { readonly source: string; readonly target: string },
-    head: HeadObjectCommandOutput,
+    head: Head,
     options: Conditional,
     operation: string,
   ): Guard {
@@ -237,15 +232,10 @@ export class Bucket {
     );
   }
 
-  /**
-   * Copies the object version described by `head` within the bucket. `given` overrides its
-   * properties. Returns the copy's fingerprint, or undefined if the server reported none and the
-   * target has already been replaced.
-   */
   async copy(
     source: string,
     target: string,
-    head: HeadObjectCommandOutput,
+    head: Head,
     operation: string,
     given?: ObjectProperties,
     options: Conditional = {},
@@ -288,7 +278,6 @@ export class Bucket {
     return made?.ContentLength === size ? objectFingerprint(made) : undefined;
   }
 
-  /** Deletes an object, conditionally on `fingerprint` if the server supports that. */
   async delete(key: string, operation: string, fingerprint?: string): Promise<void> {
     const object = { Bucket: this.#name, Key: key, IfMatch: conditionOf(fingerprint) };
     try {
@@ -301,29 +290,7 @@ export class Bucket {
     }
   }
 
-  /** Like `delete`, but checks the fingerprint first in case the server ignores conditions. */
-  async deleteUnchanged(
-    key: string,
-    fingerprint: string,
-    control: OperationControl,
-    operation: string,
-  ): Promise<void> {
-    const head = await this.head(key, operation);
-    requirePermit(control, operation);
-    if (head !== undefined && objectFingerprint(head) === fingerprint)
-      await this.delete(key, operation, fingerprint);
-  }
-
-  /** Deletes all objects under a directory key, page by page. */
-  async deleteBelow(key: string, control: OperationControl, operation: string): Promise<void> {
-    for await (const page of this.pagesBelow(key, operation)) {
-      const [failure] = await this.deleteMany(page, control, operation);
-      if (failure !== undefined) throw failure.error;
-    }
-  }
-
-  /** Deletes up to `pageLimit` objects as `delete` does, and returns the per-key errors. */
-  async deleteMany(
+  override async deleteMany(
     objects: readonly { readonly key: string; readonly fingerprint?: string | undefined }[],
     control: OperationControl,
     operation: string,
@@ -337,20 +304,7 @@ export class Bucket {
     ).catch(ignoreCodes("PermissionDenied", "NotSupported"));
     // The batch was refused, so delete the objects one by one. Ceph rejects batch deletes if the
     // credentials are restricted to a prefix.
-    if (response === undefined) {
-      const failures = await pMap(
-        objects,
-        ({ key, fingerprint }) => {
-          requirePermit(control, operation);
-          return this.delete(key, operation, fingerprint).then(
-            () => [],
-            (thrown: unknown) => [{ key, error: s3Error(thrown, operation) }],
-          );
-        },
-        requestConcurrency,
-      );
-      return failures.flat();
-    }
+    if (response === undefined) return super.deleteMany(objects, control, operation);
     return (response.Errors ?? []).map(({ Key: key = "", Code: name, Message: message = "" }) => {
       return { key, error: s3Error({ name, message: `${key}: ${message}` }, operation) };
     });
@@ -375,34 +329,6 @@ export class Bucket {
     );
   }
 
-  async hasPrefix(prefix: string, operation: string, signal?: AbortSignal): Promise<boolean> {
-    const page = await this.list({ prefix, limit: 1 }, operation, signal);
-    return page.keys.length > 0;
-  }
-
-  /** Returns whether any object exists under the directory key. */
-  hasBelow(key: string, operation: string, signal?: AbortSignal): Promise<boolean> {
-    return this.hasPrefix(below(key), operation, signal);
-  }
-
-  /** Yields all objects under a directory key, page by page. */
-  async *pagesBelow(key: string, operation: string): AsyncIterable<readonly ListedObject[]> {
-    let startAfter: string | undefined;
-    do {
-      const page = await this.list({ prefix: below(key), startAfter, limit: pageLimit }, operation);
-      if (page.keys.length > 0) yield page.keys;
-      startAfter = page.token === undefined ? undefined : page.lastKey;
-    } while (startAfter !== undefined);
-  }
-
-  /** Reads the whole object version described by `head`. */
-  async *contentOf(key: string, head: HeadObjectCommandOutput): AsyncIterable<Uint8Array> {
-    const length = head.ContentLength ?? 0;
-    if (length === 0) return;
-    yield* (await this.get(key, { offset: 0, length, fingerprint: objectFingerprint(head) }))
-      ?.chunks ?? [];
-  }
-
   /**
    * Runs an SDK call and converts its errors to WeirErrors whose message starts with `operation`.
    */
@@ -419,11 +345,7 @@ export class Bucket {
   }
 }
 
-/** Returns whether two objects have the same content and metadata, so that no copy is needed. */
-export function isCopy(present: HeadObjectCommandOutput, source: HeadObjectCommandOutput): boolean {
-  const isSame = isUsableEtag(source.ETag) && present.ETag === source.ETag;
-  return (
-    isSame &&
-    [source.Metadata, withMtime(source)].some((each) => isDeepStrictEqual(present.Metadata, each))
-  );
+/** The value of x-amz-copy-source. */
+function copySource(bucket: string, key: string): string {
+  return `${bucket}/${key.split("/").map(encodeURIComponent).join("/")}`;
 }

@@ -4,8 +4,8 @@
  */
 import type { PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
 import { httpStatusOf } from "../errors.ts";
-import { decodeListed } from "./keys.ts";
 import type { BucketOptions } from "./options.ts";
+import { decodeListed } from "./responses.ts";
 
 export const requestPayerHeader = "x-amz-request-payer";
 /** Minimum interval between credential reloads, which may run a program or call a token service. */

@@ -7,10 +7,10 @@ import { createHash } from "node:crypto";
 import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { isNoSuchObject } from "../errors.ts";
-import { below } from "./keys.ts";
-import type { ObjectProperties } from "./properties.ts";
-import type { Sdk } from "./middleware.ts";
+import { below } from "../object-store/keys.ts";
+import type { ObjectProperties } from "../object-store/properties.ts";
 import type { Guard } from "./fence.ts";
+import type { Sdk } from "./middleware.ts";
 
 export interface Part {
   readonly Bucket: string;

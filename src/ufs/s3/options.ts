@@ -1,16 +1,13 @@
 /** Validation of the S3 mount options that select credentials and say how objects are stored. */
-import type { ServerSideEncryption, StorageClass } from "@aws-sdk/client-s3";
+import type { StorageClass } from "@aws-sdk/client-s3";
 import { mountRefusal } from "../errors.ts";
+import { flagReader, type StoreOptions } from "../object-store/options.ts";
 
-export interface BucketOptions {
+export interface BucketOptions extends StoreOptions {
   /** Send requests unsigned. */
   readonly anonymous: boolean;
   readonly requesterPays: boolean;
-  /** If false, objects have default modes and owners, and changes to them are not persisted. */
-  readonly attributes: boolean;
-  readonly sse: ServerSideEncryption | undefined;
   readonly sseKmsKeyId: string | undefined;
-  readonly storageClass: StorageClass | undefined;
 }
 
 const encryptions = ["AES256", "aws:kms", "aws:kms:dsse"] as const;
@@ -27,11 +24,7 @@ export function bucketOptionsOf(
   awsClasses?: readonly string[],
 ): BucketOptions {
   const refuse = mountRefusal(uri);
-  const flag = (name: string, fallback: boolean) => {
-    const value = options[name] ?? String(fallback);
-    if (value === "true" || value === "false") return value === "true";
-    throw refuse(`${name} is "${value}", expected true or false`);
-  };
+  const flag = flagReader(options, refuse);
   const [anonymous, requesterPays] = [flag("anonymous", false), flag("requesterPays", false)];
   const { sseKmsKeyId, storageClass } = options;
   const sse = options["sse"] ?? (sseKmsKeyId === undefined ? undefined : "aws:kms");

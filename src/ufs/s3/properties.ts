@@ -8,119 +8,36 @@
  *    on servers that ignore them in copies and multipart uploads.
  * 2. Tags or grants that the credentials cannot read or write cause a warning, not a failed write.
  */
-import { posix } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import type {
   GetObjectAclCommandOutput,
-  HeadObjectCommandOutput,
   PutObjectCommandInput,
   S3Client,
 } from "@aws-sdk/client-s3";
-import { lookup } from "mime-types";
 import { httpStatusOf, isNoSuchObject, s3Error } from "../errors.ts";
+import {
+  encryptionOf,
+  expiryOf,
+  grantFieldOf,
+  grantFields,
+  headerFields,
+  type ObjectProperties,
+  userMetadataOf,
+} from "../object-store/properties.ts";
+import type { Head, ObjectHead } from "../object-store/responses.ts";
+import { percentEncoded, textOf } from "../paths.ts";
+import type { Warn } from "../types.ts";
 import { createsObject, type Sdk } from "./middleware.ts";
 import { archiveClasses } from "./options.ts";
-import type { PortableProperties, Warn } from "../types.ts";
-import { percentEncoded, textOf } from "../paths.ts";
-import type { ObjectHead } from "./responses.ts";
-
-const headerFields = [
-  "CacheControl",
-  "ContentDisposition",
-  "ContentEncoding",
-  "ContentLanguage",
-  "ContentType",
-  "WebsiteRedirectLocation",
-] as const;
-const grantFieldOf = {
-  FULL_CONTROL: "GrantFullControl",
-  READ: "GrantRead",
-  READ_ACP: "GrantReadACP",
-  WRITE_ACP: "GrantWriteACP",
-} as const;
-const grantFields = Object.values(grantFieldOf);
-const storageFields = ["ServerSideEncryption", "SSEKMSKeyId", "BucketKeyEnabled"] as const;
-
-/**
- * An object's properties, under the field names that PutObject, CopyObject and
- * CreateMultipartUpload use.
- */
-export type ObjectProperties = Pick<
-  PutObjectCommandInput,
-  | (typeof headerFields | typeof grantFields | typeof storageFields)[number]
-  | "Expires"
-  | "Metadata"
-  | "StorageClass"
-  | "Tagging"
-> & {
-  /** The object may have tags that the credentials cannot read. */
-  readonly tagsUnknown?: boolean;
-};
-
-const unknownType = "application/octet-stream";
-
-/** Returns the Content-Type for the extension of a key. */
-export function contentTypeOf(key: string): string {
-  return lookup(posix.extname(key)) || unknownType;
-}
-
-/** Returns the metadata that Weir did not write. */
-export function userMetadataOf({ Metadata = {} }: ObjectProperties): Record<string, string> {
-  return Object.fromEntries(Object.entries(Metadata).filter(([name]) => !name.startsWith("weir-")));
-}
-
-/**
- * Returns an object's server-side encryption settings. Weir's internal copies must use them too.
- */
-export function encryptionOf(head: HeadObjectCommandOutput): ObjectProperties {
-  return pick(head, storageFields);
-}
-
-/** Returns the properties that remain meaningful in another UFS. */
-export function toPortable(properties: ObjectProperties): PortableProperties {
-  return {
-    headers: {
-      ...pick(properties, [...headerFields, "Tagging"] as const),
-      Expires: properties.Expires?.toUTCString(),
-    },
-    metadata: userMetadataOf(properties),
-    grants: pick(properties, grantFields),
-  };
-}
-
-export function fromPortable(portable: PortableProperties): ObjectProperties {
-  const { headers = {}, metadata, grants = {} } = portable;
-  return {
-    ...pick(headers, [...headerFields, "Tagging"]),
-    ...pick(grants, grantFields),
-    Expires: expiryOf(headers["Expires"]),
-    Metadata: metadata,
-  };
-}
 
 /** Returns the CopyObject metadata and tagging directives that give the copy `properties`. */
-export function copyDirectives(head: HeadObjectCommandOutput, properties: ObjectProperties) {
+export function copyDirectives(head: Head, properties: ObjectProperties) {
   const isUnchanged = isDeepStrictEqual({ ...properties, ...headersOf(head) }, properties);
   return {
     // Use COPY to preserve tags that we cannot read: Ceph drops them if the metadata is replaced.
     MetadataDirective: properties.tagsUnknown === true && isUnchanged ? "COPY" : "REPLACE",
     TaggingDirective: properties.Tagging === undefined ? undefined : "REPLACE",
   } as const;
-}
-
-/** Returns whether an object has only the default properties that Weir gives a new object. */
-function isPlain(key: string, properties: ObjectProperties): boolean {
-  const { ContentType, GrantFullControl, ...others } = pick(properties, [
-    ...headerFields,
-    ...grantFields,
-    "Tagging",
-    "Expires",
-  ]);
-  return (
-    ContentType === contentTypeOf(key) &&
-    GrantFullControl?.includes(",") !== true &&
-    Object.keys({ ...others, ...userMetadataOf(properties) }).length === 0
-  );
 }
 
 export interface PropertiesOptions {
@@ -192,43 +109,6 @@ export class BucketProperties {
     }
   }
 
-  /** Whether two objects have the same headers, user metadata, tags and grants. */
-  async areEqual(one: ObjectHead, other: ObjectHead, operation: string): Promise<boolean> {
-    const [a, b] = await Promise.all([this.of(one, operation), this.of(other, operation)]);
-    return isDeepStrictEqual(toPortable(a), toPortable(b));
-  }
-
-  /**
-   * Returns the properties that an object should have after a rename. Editors, `sed -i` and rsync
-   * save a file by renaming a temporary one over it. An object with only default properties
-   * therefore inherits those of the object it replaces. If it replaces nothing and its Content-Type
-   * is unknown, the type is derived from the new name.
-   */
-  async afterRename(
-    source: ObjectHead,
-    target: {
-      readonly key: string;
-      readonly head: HeadObjectCommandOutput | undefined;
-      readonly properties: PortableProperties | undefined;
-    },
-    operation: string,
-  ): Promise<ObjectProperties> {
-    const own = await this.of(source, operation);
-    if (!isPlain(source.key, own)) return own;
-    const { key, head, properties } = target;
-    const replaced = properties
-      ? fromPortable(properties)
-      : head && (await this.of({ key, head }, operation));
-    if (replaced === undefined) {
-      return own.ContentType === unknownType ? { ...own, ContentType: contentTypeOf(key) } : own;
-    }
-    return {
-      ...{ ...own, ...replaced },
-      ...(own.SSEKMSKeyId === undefined ? {} : encryptionOf(source.head)),
-      Metadata: { ...userMetadataOf(replaced), ...own.Metadata },
-    };
-  }
-
   /** Sends a request that creates an object; if it is rejected, tries without grants or tags. */
   async #create<T>(
     input: PutObjectCommandInput,
@@ -289,7 +169,7 @@ function isRejection(thrown: unknown): boolean {
 }
 
 /** Returns the properties that a HEAD shows. Node gives header values as one character per byte. */
-function headersOf(head: HeadObjectCommandOutput): ObjectProperties {
+function headersOf(head: Head): ObjectProperties {
   const { StorageClass, Metadata = {} } = head;
   const properties = { ...encryptionOf(head), Expires: expiryOf(head.ExpiresString) };
   for (const field of headerFields) {
@@ -308,14 +188,6 @@ function headersOf(head: HeadObjectCommandOutput): ObjectProperties {
   return properties;
 }
 
-/**
- * Parses an Expires header. An invalid date means "already expired" (RFC 9111, 5.3), so it becomes
- * the epoch.
- */
-function expiryOf(text: string | undefined): Date | undefined {
-  return text === undefined ? undefined : new Date(Date.parse(text) || 0);
-}
-
 /** Converts an ACL to grant headers. Includes the owner, who may differ from Weir's account. */
 function grantsOf(grants: GetObjectAclCommandOutput["Grants"] = []): ObjectProperties {
   const properties: ObjectProperties = {};
@@ -330,9 +202,4 @@ function grantsOf(grants: GetObjectAclCommandOutput["Grants"] = []): ObjectPrope
     if (grantees.length > 0) properties[field] = grantees.join(",");
   }
   return properties;
-}
-
-function pick<T, K extends keyof T>(from: T, fields: readonly K[]): Pick<T, K> {
-  const present = fields.filter((field) => from[field] !== undefined);
-  return Object.fromEntries(present.map((field) => [field, from[field]])) as Pick<T, K>;
 }

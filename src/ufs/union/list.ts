@@ -6,7 +6,7 @@
  * they may appear in two pages, and the caller must look up which layer provides them.
  */
 import { isEscaped, mayListOutOfOrder } from "../../lib/escaped-names.ts";
-import { escapedSortKey } from "../s3/names.ts";
+import { escapedSortKey } from "../object-store/names.ts";
 import type { ListOptions, UfsListEntry } from "../types.ts";
 import { inUnion, withLayerName, type UnionLayer } from "./layers.ts";
 

@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import * as sdk from "@aws-sdk/client-s3";
 import { Bucket } from "../../../src/ufs/s3/bucket.ts";
 import { bucketOptionsOf } from "../../../src/ufs/s3/options.ts";
-import { findKnown } from "../../../src/ufs/s3/previous-fingerprints.ts";
-import { renameBelow } from "../../../src/ufs/s3/rename.ts";
+import { findKnown } from "../../../src/ufs/object-store/previous-fingerprints.ts";
+import { renameBelow } from "../../../src/ufs/object-store/rename.ts";
 
 interface Input {
   readonly Key?: string;

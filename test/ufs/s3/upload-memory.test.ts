@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import * as sdk from "@aws-sdk/client-s3";
 import { Fence } from "../../../src/ufs/s3/fence.ts";
-import { smallestPartBytes, type Upload, upload } from "../../../src/ufs/s3/upload.ts";
-import { UploadMemory } from "../../../src/ufs/s3/upload-memory.ts";
+import { smallestPartBytes } from "../../../src/ufs/object-store/parts.ts";
+import { type Upload, upload } from "../../../src/ufs/s3/upload.ts";
+import { UploadMemory } from "../../../src/ufs/object-store/upload-memory.ts";
 
 const MiB = 1024 ** 2;
 

@@ -7,6 +7,7 @@
  * being written, non-empty directories and names with queued write-back are kept.
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
+import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
@@ -318,7 +319,7 @@ function isObjectStore({
   writeLayer,
 }: Pick<Mount, "uri" | "layers" | "writeLayer">): boolean {
   const written = layers?.find(({ name }) => name === writeLayer)?.uri ?? uri;
-  return written.startsWith("s3:");
+  return isObjectStoreUri(written);
 }
 
 /** Marks the directory as loaded and in sync with the UFS as of `startedAtMs`. */

@@ -4,6 +4,7 @@ const maxLength = 4096;
 
 const remoteSchemes = new Map<string, [authority: string, form: string, credentials: string]>([
   ["s3", ["bucket", "s3://BUCKET/PREFIX", "accessKey and secretKey"]],
+  ["az", ["container", "az://CONTAINER/PREFIX", "account, and accountKey or sasToken"]],
   ["http", ["host", "http(s)://HOST/PATH", "user and password"]],
   ["https", ["host", "http(s)://HOST/PATH", "user and password"]],
   ["webhdfs", ["host", "webhdfs://HOST:PORT/PATH", "user or delegation"]],
@@ -13,7 +14,7 @@ const remoteSchemes = new Map<string, [authority: string, form: string, credenti
 /** Returns an error message if the URI is invalid. */
 export function validateUfsAddress(uri: string): string | undefined {
   const expected =
-    "expected file:///DIRECTORY, s3://BUCKET/PREFIX, http(s)://HOST/PATH or (s)webhdfs://HOST:PORT/PATH";
+    "expected file:///DIRECTORY, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX, http(s)://HOST/PATH or (s)webhdfs://HOST:PORT/PATH";
   if (uri.length > maxLength) {
     return `the address has ${uri.length} characters, expected at most ${maxLength}`;
   }
@@ -51,7 +52,9 @@ export function normalizedUfsLocation(
   if (parts === null) return uri;
   const [, scheme, authority, path] = parts as unknown as [string, string, string, string];
   if (scheme === "file") return `file:/${normalizePath(unescaped(path))}`;
-  const endpoint = (options["endpoint"] ?? "").toLowerCase().replace(/\/$/, "");
+  const endpoint = (options["account"] ?? options["endpoint"] ?? "")
+    .toLowerCase()
+    .replace(/\/$/, "");
   return `${scheme}:${endpoint}|${authority}/${normalizePath(path)}`;
 }
 

@@ -7,6 +7,7 @@ import { escapePrefix, isEscaped } from "../../../lib/escaped-names.ts";
 import type { MountId } from "../../../lib/ids.ts";
 import {
   encodeTarget,
+  isObjectStoreUri,
   maxKeyBytes,
   maxObjectBytes,
   maxTargetBytes,
@@ -33,8 +34,8 @@ function prefixBytesOf(reader: PointReader, mountId: MountId): number | undefine
   if (mount === undefined) return undefined;
   let longest: number | undefined;
   for (const { uri, readOnly } of mount.layers ?? [mount]) {
-    if (readOnly || !uri.startsWith("s3:")) continue;
-    const prefix = uri.replace(/^s3:\/\/[^/]*\/*|\/+$/g, "");
+    if (readOnly || !isObjectStoreUri(uri)) continue;
+    const prefix = uri.replace(/^\w+:\/\/[^/]*\/*|\/+$/g, "");
     longest = Math.max(longest ?? 0, prefix === "" ? 0 : Buffer.byteLength(prefix) + 1);
   }
   return longest;

@@ -1,9 +1,9 @@
-/** Resolves UFS paths to S3 keys. */
+/** Resolves UFS paths to object keys. */
 import { WeirError } from "../../lib/errors.ts";
 import { internalComponentsOf, joinPath } from "../paths.ts";
-import { type Bucket, pageLimit } from "./bucket.ts";
 import { below, requireKeyLength } from "./keys.ts";
 import { digestOf, type ParsedName, parseName } from "./names.ts";
+import { type ObjectStore, pageLimit } from "./store.ts";
 
 export interface KeyLocation {
   readonly key: string;
@@ -12,12 +12,12 @@ export interface KeyLocation {
 }
 
 /**
- * Returns the S3 key of a path under `root`. Contacts S3 only to expand names that were abbreviated
+ * Returns the key of a path under `root`. Sends requests only to expand names that were abbreviated
  * because they exceed 255 bytes (names.ts).
  * @throws WeirError `InvalidArgument` for an invalid path, `NameTooLong`
  */
 export async function locateKey(
-  bucket: Bucket,
+  store: ObjectStore,
   root: string,
   path: string,
   operation: string,
@@ -27,9 +27,9 @@ export async function locateKey(
   for (const name of internalComponentsOf(path, operation)) {
     if (isObject)
       throw new WeirError("NotDirectory", `${operation}: a path component is not a directory`);
-    const parsed = parseName(name, operation);
+    const parsed = parseName(name, operation, store.unsafeNames);
     const part =
-      parsed.kind === "part" ? parsed.part : await longPart(bucket, key, parsed, operation);
+      parsed.kind === "part" ? parsed.part : await longPart(store, key, parsed, operation);
     key = joinPath(key, part);
     isObject = parsed.isObject;
   }
@@ -39,7 +39,7 @@ export async function locateKey(
 
 /** Finds the full key component for an abbreviated name, by its prefix and digest. */
 async function longPart(
-  bucket: Bucket,
+  store: ObjectStore,
   directoryKey: string,
   { head, digest }: Extract<ParsedName, { kind: "long" }>,
   operation: string,
@@ -48,7 +48,7 @@ async function longPart(
   let token: string | undefined;
   do {
     const range = { prefix: prefix + head, delimiter: "/", token, limit: pageLimit };
-    const page = await bucket.list(range, operation);
+    const page = await store.list(range, operation);
     const keys = page.keys.map(({ key }) => key);
     const parts = [...keys, ...page.prefixes.map((each) => each.slice(0, -1))];
     const found = parts.find((each) => digestOf(each.slice(prefix.length)) === digest);

@@ -5,7 +5,7 @@ import {
   hiddenCopyMetadata,
   objectFingerprint,
   overwriteDelayMs,
-} from "../../../src/ufs/s3/responses.ts";
+} from "../../../src/ufs/object-store/responses.ts";
 
 describe("the fingerprint of an object", () => {
   const print = (ETag: string, ContentLength: number, second: number) =>

@@ -1,5 +1,5 @@
 /**
- * Encodes paths, file types and attributes as S3 keys and metadata. See names.ts for escaping.
+ * Encodes paths, file types and attributes as object keys and metadata. See names.ts for escaping.
  *
  * A file is an object. A directory is a key prefix; the empty marker object `path/` holds its
  * attributes and lets it exist while empty. A symbolic link is an object of `linkBytes` with its
@@ -7,9 +7,9 @@
  * `weir-mtime`. Listings omit metadata, so their entries are marked `attributesPending`.
  */
 import { WeirError } from "../../lib/errors.ts";
-import { encodeTarget, maxKeyBytes, maxTargetBytes } from "../../lib/s3-limits.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
-import { replacedName, latin1Of, percentDecoded } from "../paths.ts";
+import { encodeTarget, maxKeyBytes, maxTargetBytes } from "../../lib/s3-limits.ts";
+import { latin1Of, percentDecoded, replacedName } from "../paths.ts";
 import type { UfsAttributes, UfsTimestamp } from "../types.ts";
 
 export const defaultFileMode = 0o644;
@@ -47,16 +47,6 @@ export function noteKey(root: string, key: string): string | undefined {
 /** Returns the prefix of the objects under a directory key; "" for the whole bucket. */
 export function below(key: string): string {
   return key === "" ? "" : `${key}/`;
-}
-
-/** Decodes a key listed with `EncodingType: "url"`. Both `+` and `%20` stand for a space. */
-export function decodeListed(encoded: string): string {
-  return decodeURIComponent(encoded.replaceAll("+", " "));
-}
-
-/** The value of x-amz-copy-source. */
-export function copySource(bucket: string, key: string): string {
-  return `${bucket}/${key.split("/").map(encodeURIComponent).join("/")}`;
 }
 
 /** The entry names in one page of an S3 listing, as they appear in the keys, in latin1. */
@@ -139,4 +129,9 @@ export function timestampOf(date: Date | undefined): UfsTimestamp {
   const ms = date?.getTime() ?? 0;
   const sec = Math.floor(ms / 1000);
   return { sec, nsec: (ms - sec * 1000) * 1_000_000 };
+}
+
+/** Compares keys in S3 order, by UTF-8 bytes. */
+export function compareKeys(a: string, b: string): number {
+  return Buffer.compare(Buffer.from(a), Buffer.from(b));
 }

@@ -7,7 +7,7 @@ import {
   objectNameOf,
   type ParsedName,
   parseName,
-} from "../../../src/ufs/s3/names.ts";
+} from "../../../src/ufs/object-store/names.ts";
 import { partOf } from "../../../src/lib/s3-limits.ts";
 
 /** Ordinary and awkward key components. */

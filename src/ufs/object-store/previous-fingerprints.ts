@@ -17,16 +17,16 @@
 import { randomUUID } from "node:crypto";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { requirePermit } from "../errors.ts";
+import type { OperationControl } from "../types.ts";
+import { noteKey } from "./keys.ts";
+import { encryptionOf } from "./properties.ts";
 import {
-  objectMatchesFingerprint,
   hiddenCopyMetadata,
   objectFingerprint,
   type ObjectHead,
+  objectMatchesFingerprint,
 } from "./responses.ts";
-import type { Bucket } from "./bucket.ts";
-import { noteKey } from "./keys.ts";
-import { encryptionOf } from "./properties.ts";
-import type { OperationControl } from "../types.ts";
+import type { ObjectStore } from "./store.ts";
 
 /** Metadata keys for the previous fingerprints (oldest first) and for the current one. */
 const [formerName, nowName] = ["weir-former", "weir-now"];
@@ -35,14 +35,14 @@ const tokenName = "weir-copy-token";
 const maxFormer = 24;
 
 export async function previousFingerprints(
-  bucket: Bucket,
+  store: ObjectStore,
   { key, head }: ObjectHead,
   operation: string,
 ): Promise<readonly string[]> {
   const own = key.includes(temporaryPrefix) ? head.Metadata?.[formerName] : undefined;
   if (own !== undefined) return own.split(" ");
-  const at = noteKey(bucket.root, key);
-  const note = at === undefined ? undefined : (await bucket.head(at, operation))?.Metadata;
+  const at = noteKey(store.root, key);
+  const note = at === undefined ? undefined : (await store.head(at, operation))?.Metadata;
   if (note === undefined) return [];
   const isAnnounced = note[tokenName] === `${head.Metadata?.[tokenName]} ${head.ContentLength}`;
   return isAnnounced || note[nowName] === objectFingerprint(head)
@@ -55,13 +55,13 @@ export async function previousFingerprints(
  * change its ETag. Returns metadata to set on the copy: a random token that ties the two together.
  */
 export async function announceCopy(
-  bucket: Bucket,
+  store: ObjectStore,
   { key, head }: ObjectHead,
   former: readonly string[],
   control: OperationControl,
   operation: string,
 ): Promise<Record<string, string>> {
-  const at = noteKey(bucket.root, key);
+  const at = noteKey(store.root, key);
   if (at === undefined) return {};
   const token = randomUUID();
   const note = {
@@ -70,32 +70,32 @@ export async function announceCopy(
     [tokenName]: `${token} ${head.ContentLength}`,
   };
   requirePermit(control, operation);
-  await bucket.putEmpty(at, note, operation);
+  await store.putEmpty(at, note, operation);
   return { [tokenName]: token };
 }
 
 /** Returns whether `fingerprint` is the object's current or a previous fingerprint. */
 export async function isKnownAs(
-  bucket: Bucket,
+  store: ObjectStore,
   seen: ObjectHead,
   fingerprint: string,
   operation: string,
 ): Promise<boolean> {
   if (objectMatchesFingerprint(objectFingerprint(seen.head), fingerprint)) return true;
-  return (await previousFingerprints(bucket, seen, operation)).includes(fingerprint);
+  return (await previousFingerprints(store, seen, operation)).includes(fingerprint);
 }
 
 /** Returns the object at `key` if it has, or previously had, the fingerprint. */
 export async function findKnown(
-  bucket: Bucket,
+  store: ObjectStore,
   key: string | undefined,
   fingerprint: string | undefined,
   operation: string,
 ): Promise<ObjectHead | undefined> {
   if (key === undefined || fingerprint === undefined) return undefined;
-  const head = await bucket.head(key, operation);
+  const head = await store.head(key, operation);
   const isIt =
-    head !== undefined && (await isKnownAs(bucket, { key, head }, fingerprint, operation));
+    head !== undefined && (await isKnownAs(store, { key, head }, fingerprint, operation));
   return isIt ? { key, head } : undefined;
 }
 
@@ -104,25 +104,22 @@ export async function findKnown(
  * fingerprints, so that readers can still identify it by them.
  */
 export async function retainHiddenCopy(
-  bucket: Bucket,
+  store: ObjectStore,
   seen: ObjectHead,
   target: string,
   control: OperationControl,
   operation: string,
 ): Promise<void> {
   const { key, head } = seen;
-  const former = [
-    ...(await previousFingerprints(bucket, seen, operation)),
-    objectFingerprint(head),
-  ];
+  const former = [...(await previousFingerprints(store, seen, operation)), objectFingerprint(head)];
   const metadata = { ...hiddenCopyMetadata(head), [formerName]: textOf(former) };
   requirePermit(control, operation);
-  await bucket.copy(key, target, head, operation, { ...encryptionOf(head), Metadata: metadata });
+  await store.copy(key, target, head, operation, { ...encryptionOf(head), Metadata: metadata });
 }
 
 /** Records that the object with fingerprint `now` previously had the fingerprints in `former`. */
 export async function noteFormer(
-  bucket: Bucket,
+  store: ObjectStore,
   key: string,
   options: {
     readonly former: readonly string[];
@@ -134,14 +131,14 @@ export async function noteFormer(
 ): Promise<void> {
   const { now } = options;
   const former = options.former.filter((each) => each !== now);
-  const at = noteKey(bucket.root, key);
+  const at = noteKey(store.root, key);
   if (at === undefined || now === undefined) return;
   if (former.length === 0) {
-    if (options.wasAnnounced === true) await bucket.delete(at, operation);
+    if (options.wasAnnounced === true) await store.delete(at, operation);
     return;
   }
   requirePermit(control, operation);
-  await bucket.putEmpty(at, { [formerName]: textOf(former), [nowName]: now }, operation);
+  await store.putEmpty(at, { [formerName]: textOf(former), [nowName]: now }, operation);
 }
 
 /** Serializes up to `maxFormer` fingerprints. Keeps the oldest, which the masters may still use. */

@@ -1,5 +1,5 @@
 /**
- * Maps the slash-separated parts of S3 keys to file names and back. Parts that are not valid file
+ * Maps the slash-separated parts of keys to file names and back. Parts that are not valid file
  * names are escaped with the prefix `%S3%`, so that every key has a unique path:
  *
  * | key | path |
@@ -11,15 +11,16 @@
  * | `a/` with content (not a directory marker) | `a/%S3%%` |
  * | a part longer than 255 bytes | `%S3%` + its start + `%#` + a digest |
  *
- * Conversely, a name that is not UTF-8 or starts with `%B%` is stored with the prefix `%B%`.
+ * Conversely, a name that is not UTF-8 or starts with `%B%` is stored with the prefix `%B%`. So is
+ * a name that matches the argument `unsafe`, which is `ObjectStore.unsafeNames`.
  *
  * Invariants
  * 1. `nameOf` and `objectNameOf` together are injective, and `parseName` inverts them. A digest is
  *    resolved by listing.
  * 2. `partOf` and `nameOf` are inverses for all unescaped names.
  */
-import { escapePrefix, isEscaped } from "../../lib/escaped-names.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { escapePrefix, isEscaped } from "../../lib/escaped-names.ts";
 import { bytesPrefix, partOf } from "../../lib/s3-limits.ts";
 import { hashOf, latin1Of, percentDecoded, percentEncoded, validTextOf } from "../paths.ts";
 
@@ -47,12 +48,15 @@ export type ParsedName =
     };
 
 /**
- * Converts a component of an S3 key to a file name. For an object that has the same name as a
+ * Converts a component of an object key to a file name. For an object that has the same name as a
  * directory, use `objectNameOf`.
  */
-export function nameOf(part: string): string {
+export function nameOf(part: string, unsafe?: RegExp): string {
   const bytes = latin1Of(part);
-  return bytesOf(bytes) ?? (isOrdinary(bytes) ? bytes : escaped(part, ""));
+  return (
+    bytesOf(bytes, unsafe) ??
+    (isOrdinary(bytes) && !unsafe?.test(bytes) ? bytes : escaped(part, ""))
+  );
 }
 
 /**
@@ -64,11 +68,11 @@ export function objectNameOf(part: string): string {
 }
 
 /**
- * Converts a file name back to a component of an S3 key.
+ * Converts a file name back to a component of an object key.
  * @throws WeirError `InvalidArgument` for an invalid escaped name
  */
-export function parseName(name: string, operation: string): ParsedName {
-  if (!isEscaped(name)) return { kind: "part", part: partOf(name), isObject: false };
+export function parseName(name: string, operation: string, unsafe?: RegExp): ParsedName {
+  if (!isEscaped(name)) return { kind: "part", part: partOf(name, unsafe), isObject: false };
   const isObject = name.length > escapePrefix.length && name.endsWith("%");
   const rest = name.slice(escapePrefix.length, isObject ? -1 : undefined);
   const long = /^([^]*)%#([0-9a-f]{32})$/.exec(rest);
@@ -77,7 +81,7 @@ export function parseName(name: string, operation: string): ParsedName {
     if (head !== undefined) return { kind: "long", head, digest: long[2]!, isObject };
   } else {
     const part = unescaped(rest);
-    if (part !== undefined && (isObject ? objectNameOf(part) : nameOf(part)) === name) {
+    if (part !== undefined && (isObject ? objectNameOf(part) : nameOf(part, unsafe)) === name) {
       return { kind: "part", part, isObject };
     }
   }
@@ -142,9 +146,9 @@ function unescaped(rest: string): string | undefined {
  * Decodes a key component with the prefix `%B%`, which is used to store non-UTF-8 file names.
  * Returns undefined for any other component.
  */
-function bytesOf(bytes: string): string | undefined {
+function bytesOf(bytes: string, unsafe: RegExp | undefined): string | undefined {
   if (!bytes.startsWith(bytesPrefix)) return undefined;
   const name = percentDecoded(bytes.slice(bytesPrefix.length));
   const isName = name.length <= maxNameBytes && !/[/\0]/.test(name) && !isEscaped(name);
-  return isName && latin1Of(partOf(name)) === bytes ? name : undefined;
+  return isName && latin1Of(partOf(name, unsafe)) === bytes ? name : undefined;
 }

@@ -1,11 +1,11 @@
-/** Deletes S3 objects, optionally retaining a hidden copy for clients that have the file open. */
+/** Deletes objects, optionally retaining a hidden copy for clients that have the file open. */
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { requirePermit } from "../errors.ts";
-import { type ListedObject, objectFingerprint } from "./responses.ts";
-import type { Bucket } from "./bucket.ts";
-import { isKnownAs, retainHiddenCopy } from "./previous-fingerprints.ts";
-import { below, noteKey, replacedKey } from "./keys.ts";
 import type { FileDeleteResult, OperationControl } from "../types.ts";
+import { below, noteKey, replacedKey } from "./keys.ts";
+import { isKnownAs, retainHiddenCopy } from "./previous-fingerprints.ts";
+import { type ListedObject, objectFingerprint } from "./responses.ts";
+import type { ObjectStore } from "./store.ts";
 
 /**
  * How many keys to list when checking that a directory is empty apart from its marker object and
@@ -26,7 +26,7 @@ interface FileRemoval extends OperationControl {
  * copy was retained for clients that have the file open.
  */
 export async function removeObject(
-  bucket: Bucket,
+  store: ObjectStore,
   key: string,
   what: FileRemoval,
   operation: string,
@@ -37,19 +37,19 @@ export async function removeObject(
   const aside = what.aside?.key;
   const keeps = what.aside?.must === true && aside !== undefined;
   if (keeps || fingerprint !== undefined) {
-    const head = await bucket.head(key, operation);
+    const head = await store.head(key, operation);
     const isOther =
       head !== undefined &&
       fingerprint !== undefined &&
-      !(await isKnownAs(bucket, { key, head }, fingerprint, operation));
+      !(await isKnownAs(store, { key, head }, fingerprint, operation));
     if (head === undefined || isOther) {
-      const end = { aside: keeps && (await bucket.head(aside, operation)) !== undefined };
+      const end = { aside: keeps && (await store.head(aside, operation)) !== undefined };
       return isOther ? { ...end, isChanged: true } : end;
     }
     if (keeps) {
-      await retainHiddenCopy(bucket, { key, head }, aside, what, operation);
+      await retainHiddenCopy(store, { key, head }, aside, what, operation);
       // Check again: the object may have changed during the copy, and some servers ignore If-Match.
-      const now = await bucket.head(key, operation);
+      const now = await store.head(key, operation);
       if (now !== undefined && objectFingerprint(now) !== objectFingerprint(head))
         return { aside: true, isChanged: true };
     }
@@ -59,27 +59,27 @@ export async function removeObject(
   const remove = (each: string | undefined) =>
     each === undefined
       ? undefined
-      : bucket.delete(each, operation, each === key ? print : undefined);
+      : store.delete(each, operation, each === key ? print : undefined);
   // A copy can change an object's fingerprint, and a hidden "note" object then records the old one.
   // Delete the object before its note. Otherwise a retry would not recognize the object and would
   // assume that it was written outside Weir.
   const isCopy = print !== fingerprint;
   if (isCopy) await remove(key);
   // Also delete a hidden copy from an earlier attempt if it is no longer needed.
-  const others = [replacedKey(key), noteKey(bucket.root, key), keeps ? undefined : aside];
+  const others = [replacedKey(key), noteKey(store.root, key), keeps ? undefined : aside];
   await Promise.all((isCopy ? others : [key, ...others]).map(async (each) => remove(each)));
   return { aside: keeps };
 }
 
 /** Deletes a directory's marker and hidden objects, unless it contains anything else. */
 export async function removeEmpty(
-  bucket: Bucket,
+  store: ObjectStore,
   key: string,
   control: OperationControl,
   operation: string,
 ): Promise<void> {
   const range = { prefix: below(key), limit: emptyDirectoryKeys };
-  const { keys, token } = await bucket.list(range, operation, control.signal);
+  const { keys, token } = await store.list(range, operation, control.signal);
   const isOurs = ({ key: each, size }: ListedObject) => {
     const name = each.slice(below(key).length);
     if (name === "") return size === 0;
@@ -87,5 +87,5 @@ export async function removeEmpty(
   };
   if (token !== undefined || !keys.every(isOurs)) return;
   requirePermit(control, operation);
-  await Promise.all(keys.map((each) => bucket.delete(each.key, operation)));
+  await Promise.all(keys.map((each) => store.delete(each.key, operation)));
 }

@@ -1,15 +1,15 @@
 /**
- * Deletes many S3 objects with few requests. A listing verifies their fingerprints, and one batch
+ * Deletes many objects with few requests. A listing verifies their fingerprints, and one batch
  * request deletes those that match. All others fall back to `removeObject`.
  */
 import pMap from "p-map";
 import { deleteResultOf, requireNoBatchError } from "../batch-delete.ts";
 import { requestConcurrency } from "../retries.ts";
-import { objectMatchesFingerprint, listedFingerprint } from "./responses.ts";
-import { type Bucket, pageLimit } from "./bucket.ts";
-import { noteKey, replacedKey } from "./keys.ts";
-import { removeObject } from "./removal.ts";
 import type { FileDeleteResult, OperationControl } from "../types.ts";
+import { compareKeys, noteKey, replacedKey } from "./keys.ts";
+import { removeObject } from "./removal.ts";
+import { listedFingerprint, objectMatchesFingerprint } from "./responses.ts";
+import { type ObjectStore, pageLimit } from "./store.ts";
 
 export interface ObjectToRemove {
   readonly key: string;
@@ -21,22 +21,22 @@ export interface ObjectToRemove {
 
 /** Deletes the objects and returns their results in order. `operation` prefixes batch errors. */
 export async function removeObjects(
-  bucket: Bucket,
+  store: ObjectStore,
   objects: readonly ObjectToRemove[],
   control: OperationControl,
   operation: string,
 ): Promise<readonly FileDeleteResult[]> {
-  const plain = objects.filter(({ aside }) => aside?.must !== true);
+  const plain = store.hasBatchDelete ? objects.filter(({ aside }) => aside?.must !== true) : [];
   const unconditional = plain.filter(({ fingerprint }) => fingerprint === undefined);
   const removed = new Set([
-    ...(await removeExpected(bucket, unconditional, control, operation)),
-    ...(await removeKnown(bucket, plain, control, operation)),
+    ...(await removeExpected(store, unconditional, control, operation)),
+    ...(await removeKnown(store, plain, control, operation)),
   ]);
   const results = await pMap(
     objects,
     (object): Promise<FileDeleteResult> => {
       if (removed.has(object)) return Promise.resolve({ aside: false });
-      const removal = removeObject(bucket, object.key, { ...object, ...control }, object.operation);
+      const removal = removeObject(store, object.key, { ...object, ...control }, object.operation);
       return deleteResultOf(removal, object.operation);
     },
     requestConcurrency,
@@ -46,7 +46,7 @@ export async function removeObjects(
 
 /** Deletes objects and Weir's related hidden objects. Returns those that were fully deleted. */
 async function removeExpected(
-  bucket: Bucket,
+  store: ObjectStore,
   objects: readonly ObjectToRemove[],
   control: OperationControl,
   operation: string,
@@ -58,12 +58,12 @@ async function removeExpected(
   for (let from = 0; from < objects.length; from += atOnce) {
     const page = objects.slice(from, from + atOnce);
     const keys = page.flatMap(({ key, fingerprint, aside }) => {
-      const others = [replacedKey(key), noteKey(bucket.root, key), aside?.key].filter(
+      const others = [replacedKey(key), noteKey(store.root, key), aside?.key].filter(
         (each) => each !== undefined,
       );
       return [{ key, fingerprint }, ...others.map((each) => ({ key: each }))];
     });
-    const refusals = await bucket.deleteMany(keys, control, operation);
+    const refusals = await store.deleteMany(keys, control, operation);
     const refused = new Set(refusals.map(({ key }) => key));
     for (const object of page) {
       const { key, aside } = object;
@@ -80,7 +80,7 @@ async function removeExpected(
  * leaving little time for another program to overwrite an object.
  */
 async function removeKnown(
-  bucket: Bucket,
+  store: ObjectStore,
   objects: readonly ObjectToRemove[],
   control: OperationControl,
   operation: string,
@@ -96,7 +96,7 @@ async function removeKnown(
   for (let next = 0; next < known.length; ) {
     const limit = 2 * (known.length - next);
     const range = { prefix, startAfter: keyBefore(known[next]!.key), limit };
-    const page = await bucket.list(range, operation, control.signal);
+    const page = await store.list(range, operation, control.signal);
     const prints = new Map(page.keys.map((object) => [object.key, listedFingerprint(object)]));
     // Always advance by at least one object, even if unrelated keys fill the page.
     const from = next++;
@@ -105,8 +105,7 @@ async function removeKnown(
       const print = prints.get(key);
       return print !== undefined && objectMatchesFingerprint(print, fingerprint!);
     });
-    for (const each of await removeExpected(bucket, expected, control, operation))
-      removed.add(each);
+    for (const each of await removeExpected(store, expected, control, operation)) removed.add(each);
   }
   return removed;
 }
@@ -125,9 +124,4 @@ function keyBefore(key: string): string {
   const last = key.slice(rest.length);
   const isPlain = last > "!" && last <= "~";
   return isPlain ? `${rest}${String.fromCharCode(last.charCodeAt(0) - 1)}~` : rest;
-}
-
-/** Compares keys in S3 order, by UTF-8 bytes. */
-function compareKeys(a: string, b: string): number {
-  return Buffer.compare(Buffer.from(a), Buffer.from(b));
 }

@@ -1,18 +1,18 @@
 /** Tests the cost of a listing page for a prefix too large for a real test server. */
 import assert from "node:assert/strict";
-import type { Bucket } from "../../../src/ufs/s3/bucket.ts";
-import { listBelow } from "../../../src/ufs/s3/listing.ts";
+import type { ObjectStore } from "../../../src/ufs/object-store/store.ts";
+import { listBelow } from "../../../src/ufs/object-store/listing.ts";
 
 const objects = 50_000_000;
 const nameAt = (place: number) => `f${String(place).padStart(8, "0")}`;
 
 /** Generates keys on demand and counts them. */
-class HugeBucket implements Pick<Bucket, "list" | "hasPrefix"> {
+class HugeBucket implements Pick<ObjectStore, "list" | "hasPrefix"> {
   readonly options = { attributes: true };
   keysGiven = 0;
   requests = 0;
 
-  async list({ prefix, startAfter, token, limit }: Parameters<Bucket["list"]>[0]) {
+  async list({ prefix, startAfter, token, limit }: Parameters<ObjectStore["list"]>[0]) {
     const last = token ?? startAfter;
     const from = last === undefined ? 0 : Number(last.slice(-8)) + 1;
     const length = Math.min(limit, 1000, objects - from);
@@ -38,7 +38,7 @@ describe("a listing of fifty million objects", () => {
       const bucket = new HugeBucket();
       const after = from === 0 ? undefined : nameAt(from - 1);
       const page = await listBelow(
-        bucket as unknown as Bucket,
+        bucket as unknown as ObjectStore,
         "d",
         { after, limit },
         "Cannot list",

@@ -1,17 +1,17 @@
 /**
- * Lists an S3 prefix as a directory, in name order. S3's order differs: it sorts the directory `a`
+ * Lists a prefix as a directory, in name order. S3's order differs: it sorts the directory `a`
  * as `a/`, which comes after `a-b`. Extra requests therefore look for directories that belong in
  * the current page but that S3 would return later.
  */
 import pMap from "p-map";
+import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { latin1Of, textOf } from "../paths.ts";
 import { requestConcurrency } from "../retries.ts";
-import { fileEntry, type ListedObject, statOf } from "./responses.ts";
-import type { Bucket } from "./bucket.ts";
+import { defaultDirectory, type ListOptions, type UfsListEntry, type UfsPage } from "../types.ts";
 import { below, linkBytes, possiblyHidden } from "./keys.ts";
 import { nameOf, objectNameOf } from "./names.ts";
-import { type ListOptions, type UfsListEntry, type UfsPage, defaultDirectory } from "../types.ts";
-import { latin1Of, textOf } from "../paths.ts";
-import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { fileEntry, type ListedObject, statOf } from "./responses.ts";
+import type { ObjectStore } from "./store.ts";
 
 /** The objects and subdirectories directly below a prefix, by name (one character per byte). */
 interface Parts {
@@ -21,27 +21,27 @@ interface Parts {
 
 /** Returns a page for `UnderFileSystem.list`, or undefined if the prefix has no objects. */
 export async function listBelow(
-  bucket: Bucket,
+  store: ObjectStore,
   key: string,
   options: ListOptions,
   operation: string,
 ): Promise<UfsPage | undefined> {
   const { limit, signal } = options;
   if (limit === 0) {
-    const isPresent = await bucket.hasBelow(key, operation, signal);
+    const isPresent = await store.hasBelow(key, operation, signal);
     return isPresent ? { entries: [], last: false } : undefined;
   }
   const after = options.after ?? "";
-  const found = await partsBelow(bucket, below(key), { after, limit, signal }, operation);
+  const found = await partsBelow(store, below(key), { after, limit, signal }, operation);
   if (found === undefined) return undefined;
   const { objects, directories } = found;
   const parts = [...new Set([...objects.keys(), ...directories])].sort();
   const page = parts.slice(0, limit + (parts[0] === "" ? 1 : 0));
   const entries = await pMap(
-    entriesOf(page, found),
+    entriesOf(page, found, store.unsafeNames),
     async ({ entry, object }) => {
-      const listed = bucket.options.attributes ? { ...entry, attributesPending: true } : entry;
-      return object === undefined ? listed : withTarget(bucket, listed, object, operation);
+      const listed = store.options.attributes ? { ...entry, attributesPending: true } : entry;
+      return object === undefined ? listed : withTarget(store, listed, object, operation);
     },
     requestConcurrency,
   );
@@ -54,7 +54,7 @@ export async function listBelow(
  * reaches the end. Returns undefined if S3 lists nothing.
  */
 async function partsBelow(
-  bucket: Bucket,
+  store: ObjectStore,
   prefix: string,
   { after, limit, signal }: ListOptions & { readonly after: string },
   operation: string,
@@ -74,7 +74,7 @@ async function partsBelow(
   let sawAnything = false;
   while (!last && seen() < limit) {
     const range = { prefix, delimiter: "/", startAfter, token, limit: limit - seen() + 1 };
-    const page = await bucket.list(range, operation, signal);
+    const page = await store.list(range, operation, signal);
     sawAnything ||= page.keys.length + page.prefixes.length > 0;
     for (const object of page.keys) {
       const part = latin1Of(object.key.slice(prefix.length));
@@ -100,7 +100,7 @@ async function partsBelow(
     const hidden = possiblyHidden(shown, after);
     if (after === "" && !directories.has("")) hidden.push("");
     for (const part of hidden) {
-      const isPresent = await bucket.hasPrefix(`${prefix}${textOf(part)}/`, operation, signal);
+      const isPresent = await store.hasPrefix(`${prefix}${textOf(part)}/`, operation, signal);
       if (isPresent) directories.add(part);
     }
   }
@@ -111,6 +111,7 @@ async function partsBelow(
 function entriesOf(
   parts: readonly string[],
   { objects, directories }: Parts,
+  unsafe: RegExp | undefined,
 ): { entry: UfsListEntry; object: ListedObject | undefined }[] {
   return parts.flatMap((part) => {
     const object = objects.get(part);
@@ -118,9 +119,9 @@ function entriesOf(
     const text = textOf(part);
     const shown: { entry: UfsListEntry; object: ListedObject | undefined }[] = [];
     if (isDirectory)
-      shown.push({ entry: { name: nameOf(text), ...defaultDirectory }, object: undefined });
+      shown.push({ entry: { name: nameOf(text, unsafe), ...defaultDirectory }, object: undefined });
     if (object !== undefined) {
-      const name = isDirectory || part === "" ? objectNameOf(text) : nameOf(text);
+      const name = isDirectory || part === "" ? objectNameOf(text) : nameOf(text, unsafe);
       shown.push({ entry: fileEntry(name, object), object });
     }
     return shown;
@@ -132,14 +133,14 @@ function entriesOf(
  * size, so only objects of that size need a HEAD request.
  */
 async function withTarget(
-  bucket: Bucket,
+  store: ObjectStore,
   entry: UfsListEntry,
   { key, size }: ListedObject,
   operation: string,
 ): Promise<UfsListEntry> {
   if (size !== linkBytes) return entry;
-  const head = await bucket.head(key, operation);
+  const head = await store.head(key, operation);
   return head === undefined
     ? entry
-    : { name: entry.name, ...statOf(head, bucket.options.attributes) };
+    : { name: entry.name, ...statOf(head, store.options.attributes) };
 }

@@ -1,27 +1,31 @@
 /**
- * Renames S3 objects by copying and deleting. This is not atomic; a retry resumes and skips
+ * Renames objects by copying and deleting. This is not atomic; a retry resumes and skips
  * finished copies. If a copy has a new ETag, the old one stays valid (previous-fingerprints.ts).
  *
  * Readers use the source directory until its rename completes, so nothing is deleted before
  * everything is copied. Objects that are added to the source meanwhile are moved too.
  */
+import { isDeepStrictEqual } from "node:util";
 import pMap from "p-map";
 import { hasCode } from "../../lib/errors.ts";
 import { areSameBytes, conflictError, requireExpected } from "../conditions.ts";
 import { requirePermit } from "../errors.ts";
 import { requestConcurrency } from "../retries.ts";
+import type { Conditional, Move, OperationControl } from "../types.ts";
+import { below, noteKey, replacedKey } from "./keys.ts";
+import { noteFormer, previousFingerprints, retainHiddenCopy } from "./previous-fingerprints.ts";
+import { haveSameProperties, propertiesAfterRename } from "./properties.ts";
 import {
   fingerprintOf,
+  type Head,
   isUsableEtag,
   listedFingerprint,
   type ListedObject,
   objectFingerprint,
   type ObjectHead,
+  withMtime,
 } from "./responses.ts";
-import { type Bucket, isCopy, pageLimit } from "./bucket.ts";
-import { previousFingerprints, retainHiddenCopy, noteFormer } from "./previous-fingerprints.ts";
-import { below, noteKey, replacedKey } from "./keys.ts";
-import type { Conditional, OperationControl, Move } from "../types.ts";
+import { type ObjectStore, pageLimit } from "./store.ts";
 
 interface RenameKeys {
   readonly source: string;
@@ -33,73 +37,79 @@ interface RenameKeys {
  * hidden key. In the result, `wasThere` says whether the source existed.
  */
 export async function renameObject(
-  bucket: Bucket,
+  store: ObjectStore,
   { source, target, aside }: RenameKeys & { readonly aside: string | undefined },
   control: Move & OperationControl,
   operation: string,
 ): Promise<{ aside: boolean; wasThere: boolean }> {
   const replaced = replacedKey(source);
   const [head, present, retained] = await Promise.all([
-    bucket.head(source, operation),
-    bucket.head(target, operation),
-    replaced === undefined ? undefined : bucket.head(replaced, operation),
+    store.head(source, operation),
+    store.head(target, operation),
+    replaced === undefined ? undefined : store.head(replaced, operation),
   ]);
   requireExpected(control.source, head && objectFingerprint(head), operation);
   requireExpected(control.expected, present && objectFingerprint(present), operation);
   const isRetained = async () =>
-    aside !== undefined && (await bucket.head(aside, operation)) !== undefined;
+    aside !== undefined && (await store.head(aside, operation)) !== undefined;
   const retainedAt = replacedKey(target);
   if (retained !== undefined && retainedAt !== undefined) {
     requirePermit(control, operation);
-    await bucket.copy(replaced!, retainedAt, retained, operation);
-    await bucket.delete(replaced!, operation);
+    await store.copy(replaced!, retainedAt, retained, operation);
+    await store.delete(replaced!, operation);
   }
   if (head !== undefined) {
     // An interrupted attempt may already have saved the original target at `aside` and overwritten
     // the target. Saving the target again would then destroy the original.
     const mayBeCopy = present?.ContentLength === head.ContentLength;
     if (aside !== undefined && present !== undefined && !(mayBeCopy && (await isRetained()))) {
-      await retainHiddenCopy(bucket, { key: target, head: present }, aside, control, operation);
+      await retainHiddenCopy(store, { key: target, head: present }, aside, control, operation);
     }
     const original = { key: source, head };
-    const noted = await previousFingerprints(bucket, original, operation);
+    const noted = await previousFingerprints(store, original, operation);
     let now: string | undefined = objectFingerprint(head);
     if (
       present === undefined ||
       !isCopy(present, head) ||
-      !(await bucket.properties.areEqual(original, { key: target, head: present }, operation))
+      !(await haveSameProperties(
+        store.properties,
+        original,
+        { key: target, head: present },
+        operation,
+      ))
     ) {
-      const properties = await bucket.properties.afterRename(
+      const properties = await propertiesAfterRename(
+        store.properties,
         original,
         { key: target, head: present, properties: control.replacedProperties },
         operation,
       );
       requirePermit(control, operation);
-      now = await bucket.copy(source, target, head, operation, properties, control);
+      now = await store.copy(source, target, head, operation, properties, control);
     }
     const former = [...noted, objectFingerprint(head)];
-    await noteFormer(bucket, target, { former, now }, control, operation);
-    await bucket.deleteUnchanged(source, objectFingerprint(head), control, operation);
-    if (noted.length > 0) await bucket.delete(noteKey(bucket.root, source)!, operation);
+    await noteFormer(store, target, { former, now }, control, operation);
+    await store.deleteUnchanged(source, objectFingerprint(head), control, operation);
+    if (noted.length > 0) await store.delete(noteKey(store.root, source)!, operation);
   }
   return { aside: await isRetained(), wasThere: head !== undefined };
 }
 
 /** Moves all objects under a directory key. Returns false if there are none. */
 export async function renameBelow(
-  bucket: Bucket,
+  store: ObjectStore,
   renameKeys: RenameKeys,
   control: Conditional,
   operation: string,
 ): Promise<boolean> {
-  if (!(await bucket.hasBelow(renameKeys.source, operation))) return false;
-  const notes = noteKey(bucket.root, renameKeys.source);
-  const hasNotes = notes !== undefined && (await bucket.hasBelow(notes, operation));
-  const move = new DirectoryRename(bucket, { ...renameKeys, hasNotes }, control, operation);
+  if (!(await store.hasBelow(renameKeys.source, operation))) return false;
+  const notes = noteKey(store.root, renameKeys.source);
+  const hasNotes = notes !== undefined && (await store.hasBelow(notes, operation));
+  const move = new DirectoryRename(store, { ...renameKeys, hasNotes }, control, operation);
   await move.pass({ deletes: false });
   do await move.pass({ deletes: true });
-  while (await bucket.hasBelow(renameKeys.source, operation));
-  if (hasNotes) await bucket.deleteBelow(notes, control, operation);
+  while (await store.hasBelow(renameKeys.source, operation));
+  if (hasNotes) await store.deleteBelow(notes, control, operation);
   return true;
 }
 
@@ -112,7 +122,7 @@ interface DirectoryRenameKeys extends RenameKeys {
 }
 
 class DirectoryRename {
-  readonly #bucket: Bucket;
+  readonly #store: ObjectStore;
   readonly #renameKeys: DirectoryRenameKeys;
   readonly #control: Conditional;
   readonly #operation: string;
@@ -128,12 +138,12 @@ class DirectoryRename {
   readonly #copies = new Map<string, string | undefined>();
 
   constructor(
-    bucket: Bucket,
+    store: ObjectStore,
     renameKeys: DirectoryRenameKeys,
     control: Conditional,
     operation: string,
   ) {
-    this.#bucket = bucket;
+    this.#store = store;
     this.#renameKeys = renameKeys;
     this.#control = control;
     this.#operation = operation;
@@ -144,13 +154,13 @@ class DirectoryRename {
    * `deletes`, also deletes the source objects that an earlier pass copied.
    */
   async pass({ deletes }: { readonly deletes: boolean }): Promise<void> {
-    const [bucket, control, operation] = [this.#bucket, this.#control, this.#operation];
+    const [store, control, operation] = [this.#store, this.#control, this.#operation];
     const { source, target } = this.#renameKeys;
     let startAfter: string | undefined;
-    for await (const page of bucket.pagesBelow(source, operation)) {
+    for await (const page of store.pagesBelow(source, operation)) {
       requirePermit(control, operation);
       const range = { prefix: below(target), startAfter, limit: pageLimit };
-      const { keys, token } = await bucket.list(range, operation);
+      const { keys, token } = await store.list(range, operation);
       const present = new Map(keys.map(({ key, etag }) => [key, fingerprintOf(etag)]));
       const isCopied = (object: ListedObject) => {
         const { key, size, etag } = object;
@@ -177,7 +187,7 @@ class DirectoryRename {
   /** Deletes copied source objects, except those that have changed since they were listed. */
   async #deleteCopied(objects: readonly ListedObject[]): Promise<void> {
     const known = objects.map((each) => ({ key: each.key, fingerprint: listedFingerprint(each) }));
-    const refusals = await this.#bucket.deleteMany(known, this.#control, this.#operation);
+    const refusals = await this.#store.deleteMany(known, this.#control, this.#operation);
     const refusal = refusals.find(({ error }) => !hasCode(error, "Stale", "NotFound"));
     if (refusal !== undefined) throw refusal.error;
   }
@@ -188,7 +198,7 @@ class DirectoryRename {
    */
   async #requireReplaceable(source: ObjectHead, target: ObjectHead): Promise<void> {
     if (this.#copies.get(source.key) === objectFingerprint(target.head)) return;
-    const read = ({ key, head }: ObjectHead) => this.#bucket.contentOf(key, head);
+    const read = ({ key, head }: ObjectHead) => this.#store.contentOf(key, head);
     const isSame =
       source.head.ContentLength === target.head.ContentLength &&
       (await areSameBytes(read(source), read(target)));
@@ -196,11 +206,11 @@ class DirectoryRename {
   }
 
   async #move(key: string, { mayBeThere, deletes }: { mayBeThere: boolean; deletes: boolean }) {
-    const [bucket, control, operation] = [this.#bucket, this.#control, this.#operation];
+    const [store, control, operation] = [this.#store, this.#control, this.#operation];
     const target = this.#targetOf(key);
     const [head, present] = await Promise.all([
-      bucket.head(key, operation),
-      mayBeThere ? bucket.head(target, operation) : undefined,
+      store.head(key, operation),
+      mayBeThere ? store.head(target, operation) : undefined,
     ]);
     if (head === undefined) return;
     // Compare properties too: an earlier attempt may have copied the object but not its tags.
@@ -208,23 +218,24 @@ class DirectoryRename {
       present !== undefined &&
       isCopy(present, head) &&
       (deletes ||
-        (await bucket.properties.areEqual(
+        (await haveSameProperties(
+          store.properties,
           { key, head },
           { key: target, head: present },
           operation,
         )));
     const print = objectFingerprint(head);
     const noted = this.#renameKeys.hasNotes
-      ? await previousFingerprints(bucket, { key, head }, operation)
+      ? await previousFingerprints(store, { key, head }, operation)
       : [];
     const note = (now: string | undefined) =>
-      noteFormer(bucket, target, { former: [...noted, print], now }, control, operation);
+      noteFormer(store, target, { former: [...noted, print], now }, control, operation);
     if (isPresent) {
       // An earlier attempt may have copied the object without recording its previous fingerprints.
       await note(print);
       if (!deletes) return;
       requirePermit(control, operation);
-      await bucket.delete(key, operation, print);
+      await store.delete(key, operation, print);
       return;
     }
     let { expected } = control;
@@ -234,7 +245,7 @@ class DirectoryRename {
     }
     requirePermit(control, operation);
     try {
-      const now = await bucket.copy(key, target, head, operation, undefined, {
+      const now = await store.copy(key, target, head, operation, undefined, {
         ...control,
         expected,
       });
@@ -250,4 +261,13 @@ class DirectoryRename {
   #targetOf(key: string): string {
     return this.#renameKeys.target + key.slice(this.#renameKeys.source.length);
   }
+}
+
+/** Returns whether two objects have the same content and metadata, so that no copy is needed. */
+function isCopy(present: Head, source: Head): boolean {
+  const isSame = isUsableEtag(source.ETag) && present.ETag === source.ETag;
+  return (
+    isSame &&
+    [source.Metadata, withMtime(source)].some((each) => isDeepStrictEqual(present.Metadata, each))
+  );
 }

@@ -1,5 +1,5 @@
 /**
- * Memory budget for S3 upload parts, shared by the whole process. One bucket may use two thirds of
+ * Memory budget for upload parts, shared by the whole process. One bucket may use two thirds of
  * it, so that a slow or unreachable bucket does not block the others.
  *
  * Invariant: a waiting upload holds none of the shared budget, so uploads cannot deadlock.

@@ -1,11 +1,11 @@
 /** Changes mode, owner and mtime in an object's metadata by copying the object onto itself. */
 import { isDeepStrictEqual } from "node:util";
 import { requirePermit } from "../errors.ts";
-import { objectFingerprint, withMtime, type ObjectHead } from "./responses.ts";
-import type { Bucket } from "./bucket.ts";
-import { announceCopy, previousFingerprints, noteFormer } from "./previous-fingerprints.ts";
-import { toMetadata } from "./keys.ts";
 import type { OperationControl, UfsAttributes } from "../types.ts";
+import { toMetadata } from "./keys.ts";
+import { announceCopy, noteFormer, previousFingerprints } from "./previous-fingerprints.ts";
+import { objectFingerprint, type ObjectHead, withMtime } from "./responses.ts";
+import type { ObjectStore } from "./store.ts";
 
 /**
  * Sets the given attributes and preserves all other properties. Returns the new fingerprint; the
@@ -13,7 +13,7 @@ import type { OperationControl, UfsAttributes } from "../types.ts";
  * @throws WeirError `Conflict` or `Stale` if the object was replaced after its HEAD
  */
 export async function setObjectAttributes(
-  bucket: Bucket,
+  store: ObjectStore,
   seen: ObjectHead,
   attributes: UfsAttributes,
   control: OperationControl,
@@ -24,18 +24,18 @@ export async function setObjectAttributes(
   if (isDeepStrictEqual({ ...head.Metadata, ...changes }, head.Metadata))
     return objectFingerprint(head);
   const [properties, noted] = await Promise.all([
-    bucket.properties.of(seen, operation),
-    previousFingerprints(bucket, seen, operation),
+    store.properties.of(seen, operation),
+    previousFingerprints(store, seen, operation),
   ]);
   const former = [...noted, objectFingerprint(head)];
   // Copying the object may change its ETag, unless it was uploaded in one part without KMS. If it
   // may, first record the old ETags as aliases, so that reads that use them keep working.
-  const usesKms = [head.ServerSideEncryption, bucket.options.sse].some((s) => s?.includes("kms"));
+  const usesKms = [head.ServerSideEncryption, store.options.sse].some((s) => s?.includes("kms"));
   const keepsEtag = /^[0-9a-f]{32}$/.test(objectFingerprint(head)) && !usesKms;
-  const announced = keepsEtag ? {} : await announceCopy(bucket, seen, former, control, operation);
+  const announced = keepsEtag ? {} : await announceCopy(store, seen, former, control, operation);
   const Metadata = { ...withMtime(head, properties.Metadata), ...changes, ...announced };
   requirePermit(control, operation);
-  const now = await bucket.copy(
+  const now = await store.copy(
     key,
     key,
     head,
@@ -44,6 +44,6 @@ export async function setObjectAttributes(
     { ...control, expected: objectFingerprint(head) },
   );
   if (keepsEtag && now === objectFingerprint(head)) return now;
-  await noteFormer(bucket, key, { former, now, wasAnnounced: !keepsEtag }, control, operation);
+  await noteFormer(store, key, { former, now, wasAnnounced: !keepsEtag }, control, operation);
   return now;
 }

@@ -1,0 +1,66 @@
+/** A UFS on an Azure Blob Storage container or prefix. */
+import { Agent } from "node:http";
+import { Agent as SecureAgent } from "node:https";
+import { mountRefusal } from "../errors.ts";
+import { maxHoleBytes } from "../holes.ts";
+import { loadCaCertificates } from "../http/ca-certificates.ts";
+import { ObjectFileSystem } from "../object-store/file-system.ts";
+import { flagReader } from "../object-store/options.ts";
+import type { UnderFileSystem, Warn } from "../types.ts";
+import { Container } from "./container.ts";
+
+type Options = Readonly<Record<string, string>>;
+
+/** Opens the UFS without contacting it. @throws WeirError `InvalidArgument` for bad options */
+export async function openAzure(
+  { container, prefix }: { readonly container: string; readonly prefix: string },
+  options: Options,
+  warn: Warn = () => undefined,
+): Promise<UnderFileSystem> {
+  const uri = prefix === "" ? `az://${container}` : `az://${container}/${prefix}`;
+  const refuse = mountRefusal(uri);
+  const flag = flagReader(options, refuse);
+  const [anonymous, attributes] = [flag("anonymous", false), flag("attributes", true)];
+  const error = addressError(options) ?? credentialsError(options);
+  if (error !== undefined) throw refuse(error);
+  const { account = "", accountKey, sasToken } = options;
+  const { endpoint = `https://${account}.blob.core.windows.net` } = options;
+  const url = new URL(`${endpoint.replace(/\/$/, "")}/${container}`);
+  url.search = sasToken ?? "";
+  const ca = await loadCaCertificates(options["caFile"], refuse);
+  const pool = { keepAlive: true, maxSockets: 64 };
+  const agent = url.protocol === "http:" ? new Agent(pool) : new SecureAgent({ ...pool, ca });
+
+  // These packages are slow to load, so they are imported only when they are needed.
+  const sdk = await import("@azure/storage-blob");
+  const credential =
+    accountKey !== undefined
+      ? new sdk.StorageSharedKeyCredential(account, accountKey)
+      : anonymous || sasToken !== undefined
+        ? undefined
+        : new (await import("@azure/identity")).DefaultAzureCredential();
+  // requests.ts retries instead of the SDK, so that every attempt checks the write-back lease.
+  const pipeline = { agent, retryOptions: { maxTries: 1 } };
+  const client = new sdk.ContainerClient(url.href, credential, pipeline);
+  const store = new Container({ client, agent, root: prefix, warn }, { attributes });
+  return new ObjectFileSystem(uri, store, maxHoleBytes(options, refuse));
+}
+
+function addressError({ account = "", endpoint }: Options): string | undefined {
+  if (!/^[a-z0-9]{3,24}$/.test(account)) {
+    return "account is missing or invalid, expected the name of a storage account";
+  }
+  if (endpoint === undefined) return undefined;
+  return /^https?:\/\/[^?#@]+$/.test(endpoint) && URL.canParse(endpoint)
+    ? undefined
+    : 'the endpoint is not a URL such as "http://127.0.0.1:10000/devstoreaccount1"';
+}
+
+function credentialsError(options: Options): string | undefined {
+  const sources = ["accountKey", "sasToken"].filter((name) => options[name] !== undefined);
+  if (options["anonymous"] === "true") sources.push("anonymous=true");
+  if (sources.length > 1) return `${sources.join(" and ")} are given, expected only one of them`;
+  return sources.length === 0 && options["endpoint"]?.startsWith("http:") === true
+    ? "Entra ID needs TLS, expected an https endpoint, accountKey, sasToken or anonymous=true"
+    : undefined;
+}

@@ -1,0 +1,302 @@
+/**
+ * Requests to one Azure Blob Storage container. Unlike S3, Azure gives a blob a new ETag with every
+ * copy or change of metadata; object-store/previous-fingerprints.ts keeps the old ones valid.
+ *
+ * Invariant: uploads and copies are conditional on the version that was seen just before, so a
+ * request that arrives late cannot replace a newer blob.
+ */
+import { randomUUID } from "node:crypto";
+import type { Agent } from "node:http";
+import { isDeepStrictEqual } from "node:util";
+import type { BlobRequestConditions, BlockBlobClient, ContainerClient } from "@azure/storage-blob";
+import { sleep } from "../../lib/clock.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
+import { unsafeInAzure } from "../../lib/escaped-names.ts";
+import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { requireExpected } from "../conditions.ts";
+import { ignoreCodes, refuseIfAborted, requirePermit } from "../errors.ts";
+import { below } from "../object-store/keys.ts";
+import type { StoreOptions } from "../object-store/options.ts";
+import { sendParts, sendWhole, smallestPartBytes, withGrace } from "../object-store/parts.ts";
+import type { ObjectProperties } from "../object-store/properties.ts";
+import {
+  fingerprintOf,
+  type Head,
+  type ListedPage,
+  objectFingerprint,
+  statOf,
+  withMtime,
+} from "../object-store/responses.ts";
+import {
+  type Download,
+  type KeyRange,
+  ObjectStore,
+  type PutOptions,
+} from "../object-store/store.ts";
+import type { Conditional, ReadOptions, Warn } from "../types.ts";
+import { BlobLister } from "./listing.ts";
+import { BlobProperties, creationOptions, headersOf, headOf } from "./properties.ts";
+import { azureError, blobAt, ignoreServiceCodes, request } from "./requests.ts";
+
+/** Limits retries when clients outside Weir keep writing the same blob. */
+const maxAttempts = 5;
+const copyPollMs = 500;
+
+interface Connection {
+  readonly client: ContainerClient;
+  readonly agent: Agent;
+  readonly root: string;
+  readonly warn: Warn;
+}
+
+type ConditionalRequest<T> = (options: {
+  abortSignal: AbortSignal;
+  conditions: BlobRequestConditions;
+}) => Promise<T>;
+
+export class Container extends ObjectStore {
+  readonly root: string;
+  readonly options: StoreOptions;
+  readonly properties: BlobProperties;
+  readonly hasBatchDelete = false;
+  readonly toError = azureError;
+  override readonly unsafeNames = unsafeInAzure;
+  readonly #client: ContainerClient;
+  readonly #agent: Agent;
+  readonly #lister: BlobLister;
+
+  constructor({ client, agent, root, warn }: Connection, options: StoreOptions) {
+    super();
+    this.root = root;
+    this.options = options;
+    this.properties = new BlobProperties(client, warn);
+    this.#client = client;
+    this.#agent = agent;
+    this.#lister = new BlobLister(client);
+  }
+
+  async checkWritable(operation: string): Promise<void> {
+    const account = await request(operation, undefined, (options) =>
+      this.#client.getAccountInfo(options),
+    ).catch(ignoreCodes("PermissionDenied"));
+    if (account?.isHierarchicalNamespaceEnabled === true) {
+      const reason = "accounts with a hierarchical namespace (Data Lake Storage) are not supported";
+      throw new WeirError("NotSupported", `${operation}: ${reason}`);
+    }
+    const key = `${below(this.root)}${temporaryPrefix}probe`;
+    await this.putEmpty(key, {}, operation);
+    await this.delete(key, operation);
+  }
+
+  close(): void {
+    this.#agent.destroy();
+  }
+
+  async head(key: string, operation: string, signal?: AbortSignal): Promise<Head | undefined> {
+    const found = await this.#find(key, operation, signal);
+    // An unfinished copy has its metadata but no content. It must not pass for a retained version.
+    if (key.includes(temporaryPrefix) && (found?.copyStatus ?? "success") !== "success") return;
+    return found && headOf(found);
+  }
+
+  #find(key: string, operation: string, signal: AbortSignal | undefined) {
+    const blob = blobAt(this.#client, key, operation);
+    return request(operation, signal, (options) =>
+      blob.getProperties(options).catch(ignoreServiceCodes("BlobNotFound")),
+    );
+  }
+
+  async get(key: string, wanted: ReadOptions): Promise<Download | undefined> {
+    const { offset, length, fingerprint, signal } = wanted;
+    const operation = `Cannot read "${key}" in az://${this.#client.containerName}`;
+    const blob = blobAt(this.#client, key, operation);
+    // The caller resumes an interrupted download.
+    const settings = { conditions: ifMatch(fingerprint), maxRetryRequests: 0 };
+    const response = await request(operation, signal, (options) =>
+      blob
+        .download(offset, length, { ...options, ...settings })
+        .catch(ignoreServiceCodes("InvalidRange")),
+    ).catch(async (thrown: unknown) => {
+      // A missing blob fails the condition too.
+      if (!hasCode(thrown, "Stale") || (await this.#find(key, operation, signal))) throw thrown;
+      throw new WeirError("NotFound", `${operation}: there is no such blob`);
+    });
+    if (response === undefined) return undefined;
+    const head = headOf(response);
+    wanted.onAttributes?.(statOf(head, this.options.attributes));
+    const chunks = chunksOf(response.readableStreamBody!, operation, signal);
+    return { chunks, length: head.ContentLength ?? 0, fingerprint: objectFingerprint(head) };
+  }
+
+  list(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {
+    return this.#lister.list(range, operation, signal);
+  }
+
+  async put(
+    key: string,
+    source: AsyncIterable<Uint8Array>,
+    upload: PutOptions,
+    operation: string,
+  ): Promise<string> {
+    const blob = blobAt(this.#client, key, operation);
+    const settings = creationOptions(upload.properties);
+    const parts = { ...upload, memory: this.memory, operation };
+    const commit = async (send: ConditionalRequest<{ etag?: string }>) =>
+      fingerprintOf((await this.#replace(key, upload, operation, send)).etag!);
+    try {
+      if (upload.size <= smallestPartBytes) {
+        return await sendWhole(source, parts, (body) =>
+          commit((options) => blob.upload(body, body.length, { ...options, ...settings })),
+        );
+      }
+      // Concurrent uploads share one set of staged blocks, whose ids must all have the same length.
+      // The SDK's own ids have 48 bytes too. Azure discards uncommitted blocks after a week.
+      const uploadId = randomUUID();
+      const ids = await sendParts(source, parts, async (body, partNumber) => {
+        const id = btoa(uploadId + String(partNumber).padStart(12, "0"));
+        await request(operation, upload.signal, (options) =>
+          blob.stageBlock(id, body, body.length, options),
+        );
+        return id;
+      });
+      return await commit((options) => blob.commitBlockList(ids, { ...options, ...settings }));
+    } catch (thrown) {
+      throw azureError(thrown, operation, upload.signal);
+    }
+  }
+
+  async putEmpty(key: string, Metadata: Record<string, string>, operation: string): Promise<void> {
+    const blob = blobAt(this.#client, key, operation);
+    const settings = creationOptions({ Metadata });
+    await request(operation, undefined, (options) =>
+      blob.upload("", 0, { ...options, ...settings }),
+    );
+  }
+
+  async copy(
+    source: string,
+    target: string,
+    head: Head,
+    operation: string,
+    given?: ObjectProperties,
+    control: Conditional = {},
+  ): Promise<string | undefined> {
+    const own = given ?? (await this.properties.of({ key: source, head }, operation));
+    const Metadata = this.options.attributes ? withMtime(head, own.Metadata) : own.Metadata;
+    const settings = creationOptions({ ...own, Metadata });
+    const blob = blobAt(this.#client, target, operation);
+    if (source === target) {
+      const unchanged = { ...control, expected: objectFingerprint(head) };
+      const { etag } = await this.#replace(target, unchanged, operation, (options) =>
+        blob.setMetadata(settings.metadata, options),
+      );
+      return fingerprintOf(etag!);
+    }
+    const { url } = blobAt(this.#client, source, operation);
+    const sourceConditions = ifMatch(objectFingerprint(head));
+    const started = await this.#replace(target, control, operation, async (options) => {
+      const poller = await blob.beginCopyFromURL(url, {
+        ...options,
+        ...settings,
+        sourceConditions,
+      });
+      return poller.getOperationState() as { readonly copyId?: string };
+    });
+    const copied = await finishedCopy(blob, started.copyId, operation, control.signal);
+    // A copy always gets the headers of its source, so other headers take a second request.
+    const headers = { ...headersOf(head), ...settings.blobHTTPHeaders };
+    if (isDeepStrictEqual(headers, headersOf(head))) return fingerprintOf(copied.etag!);
+    if (copied.contentMD5 !== undefined) headers.blobContentMD5 = copied.contentMD5;
+    const unchanged = { ...control, expected: fingerprintOf(copied.etag!) };
+    const { etag } = await this.#replace(target, unchanged, operation, (options) =>
+      blob.setHTTPHeaders(headers, options),
+    );
+    return fingerprintOf(etag!);
+  }
+
+  async delete(key: string, operation: string, fingerprint?: string): Promise<void> {
+    const blob = blobAt(this.#client, key, operation);
+    await request(operation, undefined, (options) =>
+      blob
+        .delete({ ...options, conditions: ifMatch(fingerprint) })
+        .catch(ignoreServiceCodes("BlobNotFound", "ConditionNotMet")),
+    );
+  }
+
+  /**
+   * Sends a request that creates or changes the blob at `key`.
+   * @throws WeirError `Conflict` unless it has the expected version, `Stale` if the source of a
+   *   copy has changed
+   */
+  async #replace<T>(
+    key: string,
+    control: Conditional,
+    operation: string,
+    send: ConditionalRequest<T>,
+  ): Promise<T> {
+    const look = async () => {
+      const found = await this.#find(key, operation, control.signal);
+      const fingerprint = found && fingerprintOf(found.etag!);
+      requireExpected(control.expected, fingerprint, operation);
+      return fingerprint;
+    };
+    let seen = await look();
+    for (let attempt = 1; attempt <= maxAttempts; attempt++) {
+      const conditions = seen === undefined ? { ifNoneMatch: "*" } : ifMatch(seen);
+      try {
+        return await withGrace(control.signal, ({ abortSignal }) =>
+          request(operation, abortSignal, (options) => {
+            requirePermit(control, operation);
+            return send({ ...options, conditions });
+          }),
+        );
+      } catch (thrown) {
+        if (!hasCode(thrown, "Stale", "NotFound")) throw thrown;
+        const now = await look();
+        if (now === seen) throw thrown;
+        seen = now;
+      }
+    }
+    throw new WeirError("Busy", `${operation}: other clients keep overwriting the blob`);
+  }
+}
+
+function ifMatch(fingerprint: string | undefined): BlobRequestConditions {
+  return fingerprint === undefined ? {} : { ifMatch: `"${fingerprint}"` };
+}
+
+/**
+ * Waits for a copy, which the service may run in the background, and describes the result.
+ * @throws WeirError `Busy` if the copy has failed or another client has replaced it
+ */
+async function finishedCopy(
+  blob: BlockBlobClient,
+  copyId: string | undefined,
+  operation: string,
+  signal: AbortSignal | undefined,
+) {
+  for (;;) {
+    const found = await request(operation, signal, (options) => blob.getProperties(options));
+    const status = found.copyId === copyId ? found.copyStatus : "replaced";
+    if (status === "success") return found;
+    if (status !== "pending")
+      throw new WeirError("Busy", `${operation}: the copy ended as "${status}"`, {
+        outcome: "unknown",
+      });
+    await sleep(copyPollMs);
+  }
+}
+
+/** Yields a response body. The SDK reports a lost connection without an error code. */
+async function* chunksOf(
+  body: NodeJS.ReadableStream,
+  operation: string,
+  signal: AbortSignal | undefined,
+): AsyncIterable<Uint8Array> {
+  try {
+    yield* body as AsyncIterable<Buffer>;
+  } catch {
+    refuseIfAborted(signal, operation);
+    throw new WeirError("Unavailable", `${operation}: the download was interrupted`);
+  }
+}

@@ -1,0 +1,111 @@
+/** Addressing, timeouts, retries and error conversion for calls to the Azure SDK. */
+import type { BlockBlobClient, ContainerClient } from "@azure/storage-blob";
+import { sleep } from "../../lib/clock.ts";
+import { type ErrorCode, WeirError } from "../../lib/errors.ts";
+import { codeOfStatus, connectionError, refuseIfAborted } from "../errors.ts";
+import { Retries } from "../retries.ts";
+
+/** Limits the wait for a response. The SDK has no timeout of its own. */
+const responseTimeoutMs = 60_000;
+const retries = new Retries();
+
+/** The error codes of the Blob service whose HTTP status would be misleading. */
+const serviceCodes: Readonly<Record<string, ErrorCode>> = {
+  BlobAlreadyExists: "Stale",
+  BlobArchived: "NotSupported",
+  BlobImmutableDueToLegalHold: "PermissionDenied",
+  BlobImmutableDueToPolicy: "PermissionDenied",
+  BlobUsesCustomerSpecifiedEncryption: "PermissionDenied",
+  InvalidAuthenticationInfo: "PermissionDenied",
+  InvalidBlobType: "NotSupported",
+  // Another client has written the blob, which discards the blocks that were staged for it.
+  InvalidBlockList: "Busy",
+  InvalidResourceName: "InvalidArgument",
+  InvalidUri: "InvalidArgument",
+  LeaseIdMissing: "Busy",
+  MetadataTooLarge: "TooLarge",
+  PublicAccessNotPermitted: "PermissionDenied",
+  ServerBusy: "Busy",
+  SnapshotsPresent: "NotSupported",
+};
+
+interface SdkFailure {
+  readonly name?: string;
+  readonly message?: string;
+  readonly code?: string;
+  readonly statusCode?: number;
+  readonly details?: { readonly errorCode?: string };
+}
+
+/**
+ * Returns the client of one blob. URL parsers and the service resolve `..`, drop trailing dots and
+ * read backslashes as slashes, so such a key could reach a blob outside the mount.
+ * @throws WeirError `InvalidArgument` for such a key
+ */
+export function blobAt(client: ContainerClient, key: string, operation: string): BlockBlobClient {
+  if (!/\\|\.(\/|$)/.test(key)) return client.getBlockBlobClient(key);
+  throw new WeirError("InvalidArgument", `${operation}: Azure cannot address a blob of this name`);
+}
+
+/** Sends an idempotent request, and retries transient failures. @throws WeirError */
+export async function request<T>(
+  operation: string,
+  signal: AbortSignal | undefined,
+  send: (options: { abortSignal: AbortSignal }) => Promise<T>,
+): Promise<T> {
+  let token = await retries.acquireInitialRetryToken();
+  for (;;) {
+    refuseIfAborted(signal, operation);
+    const timeout = new AbortController();
+    const expire = () => timeout.abort(new DOMException("No response", "TimeoutError"));
+    const timer = setTimeout(expire, responseTimeoutMs);
+    const abortSignal = signal ? AbortSignal.any([signal, timeout.signal]) : timeout.signal;
+    try {
+      return await send({ abortSignal });
+    } catch (thrown) {
+      const error = azureError(thrown, operation, abortSignal);
+      const isThrottled = (thrown as SdkFailure).statusCode === 503;
+      if (!isThrottled && error.code !== "Unavailable") throw error;
+      const errorType = isThrottled ? "THROTTLING" : "TRANSIENT";
+      token = await retries.refreshRetryTokenForRetry(token, { errorType }).catch(() => {
+        throw error;
+      });
+    } finally {
+      clearTimeout(timer);
+    }
+    await sleep(token.getRetryDelay(), signal).catch(() => undefined);
+  }
+}
+
+/** Returns a handler that turns the SDK's errors with these service codes into undefined. */
+export function ignoreServiceCodes(...codes: string[]): (thrown: unknown) => undefined {
+  return (thrown) => {
+    if (!codes.includes(serviceCodeOf(thrown as SdkFailure))) throw thrown;
+  };
+}
+
+/** Converts an error of the SDK. It is not kept as the cause, because it holds the signed URL. */
+export function azureError(thrown: unknown, operation: string, signal?: AbortSignal): WeirError {
+  if (thrown instanceof WeirError) return thrown;
+  const { name = "", message = "", code, statusCode } = thrown as SdkFailure;
+  const [summary] = message.split("\n");
+  if (/Authentication|CredentialUnavailable/.test(name) && signal?.aborted !== true) {
+    const hint =
+      "set the option accountKey or sasToken, give the workers an Entra ID identity, " +
+      "or use anonymous=true for a public container";
+    return new WeirError("PermissionDenied", `${operation}: cannot sign in (${summary}); ${hint}`);
+  }
+  // An error without an error status means that the response is missing or incomplete.
+  if (statusCode === undefined || statusCode < 300) {
+    const cause = { code: code === "PARSE_ERROR" ? "ECONNRESET" : code };
+    return connectionError(Object.assign(new Error(summary), cause), operation, signal);
+  }
+  const serviceCode = serviceCodeOf(thrown as SdkFailure);
+  const meaning = serviceCodes[serviceCode] ?? codeOfStatus(statusCode) ?? "ProtocolError";
+  const detail = summary || `the server returned ${statusCode}`;
+  return new WeirError(meaning, `${operation}: ${detail} (${serviceCode})`, { outcome: "unknown" });
+}
+
+function serviceCodeOf({ details, code }: SdkFailure): string {
+  return details?.errorCode ?? code ?? "no error code";
+}

@@ -1,0 +1,455 @@
+/**
+ * A UFS on an object store: an S3 bucket, an Azure container, or a prefix of one.
+ *
+ * Invariants
+ * 1. A fingerprint is the ETag. Reads are conditional on it, so they never mix two versions. If a
+ *    server has no usable ETags, size and modification time are added (responses.ts). Renamed and
+ *    retained objects stay accessible by their earlier fingerprints (previous-fingerprints.ts).
+ * 2. At most two upload parts of an object are in memory.
+ * 3. Credentials never appear in messages or URIs.
+ */
+import { Readable } from "node:stream";
+import pMap from "p-map";
+import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
+import { requireExpected } from "../conditions.ts";
+import { refuseIfAborted, requireComplete, requirePermit } from "../errors.ts";
+import { requireHolesWithinLimit } from "../holes.ts";
+import {
+  cannot,
+  cannotRename,
+  componentsOf,
+  quoteUfsPath,
+  rejectExchangePath,
+  requireBelowRoot,
+  requireTargetOutsideSource,
+} from "../paths.ts";
+import { requestConcurrency } from "../retries.ts";
+import {
+  type Conditional,
+  defaultDirectory,
+  type FileDeleteResult,
+  type FileToRemove,
+  type LinkOptions,
+  type ListOptions,
+  type Move,
+  type OperationControl,
+  type PortableProperties,
+  type ReadOptions,
+  type Removal,
+  type RetainOptions,
+  type UfsAttributes,
+  type UfsPage,
+  type UfsStat,
+  type UnderFileSystem,
+  type WriteOptions,
+} from "../types.ts";
+import { setObjectAttributes } from "./attributes.ts";
+import { type ObjectToRemove, removeObjects } from "./batch-delete.ts";
+import {
+  below,
+  fromMetadata,
+  linkBytes,
+  linkContent,
+  linkMetadata,
+  replacedKey,
+  timestampOf,
+  toMetadata,
+} from "./keys.ts";
+import { listBelow } from "./listing.ts";
+import { type KeyLocation, locateKey } from "./locations.ts";
+import { findKnown, previousFingerprints, retainHiddenCopy } from "./previous-fingerprints.ts";
+import {
+  contentTypeOf,
+  fromPortable,
+  type ObjectProperties,
+  toPortable,
+  userMetadataOf,
+} from "./properties.ts";
+import { removeEmpty, removeObject } from "./removal.ts";
+import { renameBelow, renameObject } from "./rename.ts";
+import { objectFingerprint, statOf } from "./responses.ts";
+import type { ObjectStore } from "./store.ts";
+
+/** Maximum attempts to resume an interrupted download without receiving any data. */
+const bodyAttempts = 4;
+
+export class ObjectFileSystem implements UnderFileSystem {
+  readonly uri: string;
+  readonly readOnly = false;
+  readonly #store: ObjectStore;
+  readonly #maxHoleBytes: number;
+
+  constructor(uri: string, store: ObjectStore, holeLimit: number) {
+    this.uri = uri;
+    this.#store = store;
+    this.#maxHoleBytes = holeLimit;
+  }
+
+  async list(path: string, options: ListOptions): Promise<UfsPage> {
+    const operation = cannot(this, "list", path);
+    const { key } = await this.#locate(path, operation);
+    const page = await listBelow(this.#store, key, options, operation);
+    if (page !== undefined) return page;
+    if (path !== "" && (await this.stat(path))?.kind !== "directory") {
+      throw new WeirError("NotFound", `${operation}: there is no such directory`);
+    }
+    return { entries: [], last: true };
+  }
+
+  async stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined> {
+    const operation = cannot(this, "stat", path);
+    const { key, isObject } = await this.#locate(path, operation);
+    if (isObject) return this.#statObject(key, operation);
+    const listed = path === "" ? undefined : await this.#statAs(listedAs, key, operation);
+    if (listed !== undefined) return listed;
+    const [object, hasBelow] = await Promise.all([
+      path === "" ? undefined : this.#statObject(key, operation),
+      path === "" ? true : this.#store.hasBelow(key, operation),
+    ]);
+    // If a key is both an object and a prefix, the directory takes precedence.
+    if (!hasBelow) return object;
+    return this.#statDirectory(key, operation);
+  }
+
+  /** Takes one round trip. Returns undefined if the key is not of that kind. */
+  async #statAs(
+    kind: UfsStat["kind"] | undefined,
+    key: string,
+    operation: string,
+  ): Promise<UfsStat | undefined> {
+    if (kind !== "directory") return kind && this.#statObject(key, operation);
+    const [directory, exists] = await Promise.all([
+      this.#statDirectory(key, operation),
+      this.#store.hasBelow(key, operation),
+    ]);
+    return exists ? directory : undefined;
+  }
+
+  async #statDirectory(key: string, operation: string): Promise<UfsStat> {
+    if (key === "" || !this.#store.options.attributes) return defaultDirectory;
+    const marker = await this.#store.describe(below(key), operation);
+    const attributes = fromMetadata(marker?.Metadata ?? {});
+    return {
+      ...defaultDirectory,
+      mode: attributes.mode ?? defaultDirectory.mode,
+      uid: attributes.uid ?? defaultDirectory.uid,
+      gid: attributes.gid ?? defaultDirectory.gid,
+      mtime: attributes.mtime ?? timestampOf(marker?.LastModified),
+    };
+  }
+
+  async #statObject(key: string, operation: string): Promise<UfsStat | undefined> {
+    const head = await this.#store.describe(key, operation);
+    return head && statOf(head, this.#store.options.attributes);
+  }
+
+  async propertiesOf(path: string): Promise<PortableProperties | undefined> {
+    const operation = cannot(this, "stat", path);
+    const { key } = await this.#locate(path, operation);
+    const properties = await this.#propertiesAt(key, operation);
+    return properties && toPortable(properties);
+  }
+
+  async #propertiesAt(
+    key: string,
+    operation: string,
+    signal?: AbortSignal,
+  ): Promise<ObjectProperties | undefined> {
+    const head = await this.#store.head(key, operation, signal);
+    return head && this.#store.properties.of({ key, head }, operation);
+  }
+
+  /**
+   * Returns the properties (content type, storage class, metadata) for an upload. They are
+   * copied from the object being replaced, with the file's new mode, owner and mtime.
+   */
+  async #propertiesFor(
+    key: string,
+    options: WriteOptions,
+    operation: string,
+  ): Promise<ObjectProperties> {
+    const old =
+      options.properties === undefined
+        ? ((await this.#propertiesAt(key, operation, options.signal)) ?? {})
+        : fromPortable(options.properties);
+    const { attributes, storageClass } = this.#store.options;
+    // With the mount option attributes=false, keep the mode and owner stored on the old object,
+    // because other mounts of the bucket may use them.
+    const { mode, uid, gid } = fromMetadata(attributes ? {} : (old.Metadata ?? {}));
+    // Temporary copies of block files use the default storage class, because other classes charge
+    // for a minimum storage duration.
+    const isStaging = isStagingPath(key.slice(below(this.#store.root).length));
+    return {
+      ...old,
+      ContentType: old.ContentType ?? contentTypeOf(key),
+      StorageClass: isStaging ? undefined : (storageClass ?? old.StorageClass),
+      Metadata: {
+        ...userMetadataOf(old),
+        ...toMetadata(options.attributes ?? {}),
+        ...toMetadata({ mode, uid, gid }),
+      },
+    };
+  }
+
+  async previousFingerprints(path: string, fingerprint: string): Promise<readonly string[]> {
+    const operation = cannot(this, "stat", path);
+    const { key } = await this.#locate(path, operation);
+    const head = await this.#store.head(key, operation);
+    if (head === undefined || objectFingerprint(head) !== fingerprint) return [];
+    return previousFingerprints(this.#store, { key, head }, operation);
+  }
+
+  async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
+    const operation = cannot(this, "read", path);
+    let { key } = await this.#locate(path, operation);
+    const replaced = replacedKey(key);
+    const { signal } = options;
+    let { offset, length, fingerprint } = options;
+    let failures = 0;
+    while (length > 0) {
+      refuseIfAborted(signal, operation);
+      let received = 0;
+      try {
+        // Report attributes only when reading the original object. A copy left by a rename or
+        // overwrite has the same content, but may have different attributes.
+        const isOriginal = key !== replaced && fingerprint === options.fingerprint;
+        const onAttributes = isOriginal ? options.onAttributes : undefined;
+        const wanted = { offset, length, fingerprint, signal, onAttributes };
+        const body = await this.#store.get(key, wanted);
+        if (body === undefined) return;
+        // Pin the version, so that a resumed download reads the same content.
+        fingerprint = body.fingerprint;
+        length = Math.min(length, body.length);
+        for await (const chunk of body.chunks) {
+          received += chunk.length;
+          offset += chunk.length;
+          length -= chunk.length;
+          yield chunk;
+        }
+        requireComplete(length, operation);
+      } catch (thrown) {
+        const error = this.#store.toError(thrown, operation, signal);
+        const isOther = hasCode(error, "Stale", "NotFound") && received === 0;
+        const copy = isOther
+          ? await this.#copyOf({ key, replaced, fingerprint }, operation)
+          : undefined;
+        if (copy !== undefined) {
+          ({ key, fingerprint } = copy);
+          continue;
+        }
+        failures = received > 0 ? 1 : failures + 1;
+        if (error.code !== "Unavailable" || failures >= bodyAttempts) throw error;
+      }
+    }
+  }
+
+  /**
+   * Locates the requested version of an object after a read failed to find it. A rename may have
+   * given it a new ETag, or an overwrite may have kept it under a hidden key.
+   */
+  async #copyOf(
+    version: { key: string; replaced: string | undefined; fingerprint: string | undefined },
+    operation: string,
+  ): Promise<{ key: string; fingerprint: string } | undefined> {
+    for (const key of new Set([version.key, version.replaced])) {
+      const found = await findKnown(this.#store, key, version.fingerprint, operation);
+      if (found === undefined) continue;
+      const fingerprint = objectFingerprint(found.head);
+      if (key !== version.key || fingerprint !== version.fingerprint)
+        return { key: found.key, fingerprint };
+    }
+    return undefined;
+  }
+
+  async write(
+    path: string,
+    source: AsyncIterable<Uint8Array>,
+    options: WriteOptions,
+  ): Promise<string> {
+    const operation = cannot(this, "write", path);
+    rejectExchangePath(path, operation);
+    const { key } = await this.#target(path, operation);
+    await requireHolesWithinLimit(options, this.#maxHoleBytes, operation);
+    const { keeps } = options;
+    const replaced = replacedKey(key);
+    if (keeps !== undefined && replaced !== undefined) {
+      const found = await findKnown(this.#store, key, keeps, operation);
+      if (found !== undefined)
+        await retainHiddenCopy(this.#store, found, replaced, options, operation);
+    }
+    const properties = await this.#propertiesFor(key, options, operation);
+    return this.#store.put(key, source, { ...options, properties }, operation);
+  }
+
+  async forgetReplaced(path: string, fingerprint: string): Promise<void> {
+    const operation = cannot(this, "delete the previous version of", path);
+    const key = replacedKey((await this.#target(path, operation)).key);
+    const retained = await findKnown(this.#store, key, fingerprint, operation);
+    if (retained !== undefined) await this.#store.delete(retained.key, operation);
+  }
+
+  async delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult> {
+    const operation = cannot(this, "delete", path);
+    const { key } = await this.#locateForDelete(path, operation);
+    if (options.of === "file") {
+      const aside = await this.#asideOf(options.aside, operation);
+      return removeObject(this.#store, key, { ...options, aside }, operation);
+    }
+    await removeEmpty(this.#store, key, options, operation);
+    return { aside: false };
+  }
+
+  async deleteFiles(
+    files: readonly FileToRemove[],
+    control: OperationControl,
+  ): Promise<readonly FileDeleteResult[]> {
+    const found = await pMap(
+      files,
+      (file) =>
+        this.#objectOf(file).catch((thrown: unknown) =>
+          toWeirError(thrown, cannot(this, "delete", file.path)),
+        ),
+      requestConcurrency,
+    );
+    const objects = found.filter((each) => "key" in each);
+    const operation = cannot(this, "delete files under", "");
+    const results = await removeObjects(this.#store, objects, control, operation);
+    let index = 0;
+    return found.map((each) =>
+      each instanceof WeirError ? { aside: false, error: each } : results[index++]!,
+    );
+  }
+
+  async #objectOf({ path, fingerprint, aside }: FileToRemove): Promise<ObjectToRemove> {
+    const operation = cannot(this, "delete", path);
+    const { key } = await this.#locateForDelete(path, operation);
+    return { key, fingerprint, aside: await this.#asideOf(aside, operation), operation };
+  }
+
+  /**
+   * Resolves a path that is to be deleted. Unlike `#target`, accepts the hidden path at which a
+   * deleted file is kept while it is still open.
+   */
+  #locateForDelete(path: string, operation: string): Promise<KeyLocation> {
+    return isUnlinkedPath(path) ? this.#locate(path, operation) : this.#target(path, operation);
+  }
+
+  async #asideOf(aside: RetainOptions | undefined, operation: string) {
+    return aside && { key: (await this.#locate(aside.path, operation)).key, must: aside.must };
+  }
+
+  async rename(
+    from: string,
+    to: string,
+    options: Move & OperationControl,
+  ): Promise<{ aside: boolean }> {
+    const operation = cannotRename(this, from, to);
+    const { key: source } = await this.#target(from, operation);
+    const { key: target } = await this.#target(to, operation);
+    requireTargetOutsideSource(from, to, operation);
+    if (from === to) return { aside: false };
+    const aside =
+      options.aside?.must === true
+        ? (await this.#locate(options.aside.path, operation)).key
+        : undefined;
+    const moved =
+      options.of === "file"
+        ? await renameObject(this.#store, { source, target, aside }, options, operation)
+        : {
+            aside: false,
+            wasThere: await renameBelow(this.#store, { source, target }, options, operation),
+          };
+    // A missing source is fine only if an earlier attempt completed the rename.
+    if (!moved.wasThere && (await this.stat(to)) === undefined) {
+      throw new WeirError("NotFound", `${operation}: there is no ${quoteUfsPath(from)}`);
+    }
+    return { aside: moved.aside };
+  }
+
+  async mkdir(
+    path: string,
+    attributes?: UfsAttributes,
+    control: OperationControl = {},
+  ): Promise<void> {
+    const operation = cannot(this, "make directory", path);
+    rejectExchangePath(path, operation);
+    const { key, isObject } = await this.#target(path, operation);
+    if (isObject)
+      throw new WeirError(
+        "InvalidArgument",
+        `${operation}: this escaped name refers to an object, so it cannot name a directory`,
+      );
+    if ((await this.#store.head(key, operation)) !== undefined) {
+      throw new WeirError("AlreadyExists", `${operation}: the path exists and is not a directory`);
+    }
+    await this.#putMarker(below(key), attributes ?? {}, control, operation);
+  }
+
+  /** Creates the marker of a directory, or changes the attributes of the existing one. */
+  async #putMarker(
+    key: string,
+    attributes: UfsAttributes,
+    control: OperationControl,
+    operation: string,
+  ): Promise<void> {
+    const head = await this.#store.head(key, operation);
+    requirePermit(control, operation);
+    if (head === undefined) await this.#store.putEmpty(key, toMetadata(attributes), operation);
+    else await setObjectAttributes(this.#store, { key, head }, attributes, control, operation);
+  }
+
+  async symlink(path: string, target: string, control: LinkOptions = {}): Promise<void> {
+    const operation = cannot(this, "make symbolic link", path);
+    rejectExchangePath(path, operation);
+    requirePermit(control, operation);
+    const { key } = await this.#target(path, operation);
+    const Metadata = {
+      ...toMetadata(control.attributes ?? {}),
+      ...linkMetadata(target, operation),
+    };
+    const object = { ...control, size: linkBytes, properties: { Metadata } };
+    await this.#store.put(key, Readable.from([linkContent(Metadata)]), object, operation);
+  }
+
+  async setAttributes(
+    path: string,
+    attributes: UfsAttributes,
+    control: Conditional = {},
+  ): Promise<string | undefined> {
+    const operation = cannot(this, "change attributes of", path);
+    const { key, isObject } = await this.#locate(path, operation);
+    // The root of a bucket has no object that could store attributes.
+    if (key === "" || !this.#store.options.attributes) return;
+    if (path === "" || (!isObject && (await this.#store.hasBelow(key, operation)))) {
+      await this.#putMarker(below(key), attributes, control, operation);
+      return;
+    }
+    const head = await this.#store.head(key, operation);
+    requireExpected(control.expected, head && objectFingerprint(head), operation);
+    // A missing path is not an error here. It may be a directory without a marker object, which
+    // disappears when its last object is deleted.
+    if (head === undefined) return;
+    return setObjectAttributes(this.#store, { key, head }, attributes, control, operation);
+  }
+
+  checkWritable(): Promise<void> {
+    return this.#store.checkWritable(`Cannot write to ${this.uri}`);
+  }
+
+  close(): Promise<void> {
+    this.#store.close();
+    return Promise.resolve();
+  }
+
+  /** Resolves a path that is to be modified. Rejects the root and reserved names. */
+  async #target(path: string, operation: string): Promise<KeyLocation> {
+    requireBelowRoot(path, operation);
+    componentsOf(path, operation);
+    return this.#locate(path, operation);
+  }
+
+  #locate(path: string, operation: string): Promise<KeyLocation> {
+    return locateKey(this.#store, this.#store.root, path, operation);
+  }
+}

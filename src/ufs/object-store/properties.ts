@@ -1,0 +1,157 @@
+/** The properties of an object that edits and renames preserve, such as headers and tags. */
+import { posix } from "node:path";
+import { isDeepStrictEqual } from "node:util";
+import type { PutObjectCommandInput } from "@aws-sdk/client-s3";
+import { lookup } from "mime-types";
+import type { PortableProperties } from "../types.ts";
+import type { Head, ObjectHead } from "./responses.ts";
+
+export const headerFields = [
+  "CacheControl",
+  "ContentDisposition",
+  "ContentEncoding",
+  "ContentLanguage",
+  "ContentType",
+  "WebsiteRedirectLocation",
+] as const;
+export const grantFieldOf = {
+  FULL_CONTROL: "GrantFullControl",
+  READ: "GrantRead",
+  READ_ACP: "GrantReadACP",
+  WRITE_ACP: "GrantWriteACP",
+} as const;
+export const grantFields = Object.values(grantFieldOf);
+const storageFields = ["ServerSideEncryption", "SSEKMSKeyId", "BucketKeyEnabled"] as const;
+
+/**
+ * An object's properties, under the field names that PutObject, CopyObject and
+ * CreateMultipartUpload use.
+ */
+export type ObjectProperties = Pick<
+  PutObjectCommandInput,
+  | (typeof headerFields | typeof grantFields | typeof storageFields)[number]
+  | "Expires"
+  | "Metadata"
+  | "StorageClass"
+  | "Tagging"
+> & {
+  /** The object may have tags that the credentials cannot read. */
+  readonly tagsUnknown?: boolean;
+};
+
+const unknownType = "application/octet-stream";
+
+/** Returns the Content-Type for the extension of a key. */
+export function contentTypeOf(key: string): string {
+  return lookup(posix.extname(key)) || unknownType;
+}
+
+/** Returns the metadata that Weir did not write. */
+export function userMetadataOf({ Metadata = {} }: ObjectProperties): Record<string, string> {
+  return Object.fromEntries(Object.entries(Metadata).filter(([name]) => !name.startsWith("weir-")));
+}
+
+/**
+ * Returns an object's server-side encryption settings. Weir's internal copies must use them too.
+ */
+export function encryptionOf(head: Head): ObjectProperties {
+  return pick(head, storageFields);
+}
+
+/** Returns the properties that remain meaningful in another UFS. */
+export function toPortable(properties: ObjectProperties): PortableProperties {
+  return {
+    headers: {
+      ...pick(properties, [...headerFields, "Tagging"] as const),
+      Expires: properties.Expires?.toUTCString(),
+    },
+    metadata: userMetadataOf(properties),
+    grants: pick(properties, grantFields),
+  };
+}
+
+export function fromPortable(portable: PortableProperties): ObjectProperties {
+  const { headers = {}, metadata, grants = {} } = portable;
+  return {
+    ...pick(headers, [...headerFields, "Tagging"]),
+    ...pick(grants, grantFields),
+    Expires: expiryOf(headers["Expires"]),
+    Metadata: metadata,
+  };
+}
+
+/** Returns whether an object has only the default properties that Weir gives a new object. */
+function isPlain(key: string, properties: ObjectProperties): boolean {
+  const { ContentType, GrantFullControl, ...others } = pick(properties, [
+    ...headerFields,
+    ...grantFields,
+    "Tagging",
+    "Expires",
+  ]);
+  return (
+    ContentType === contentTypeOf(key) &&
+    GrantFullControl?.includes(",") !== true &&
+    Object.keys({ ...others, ...userMetadataOf(properties) }).length === 0
+  );
+}
+
+export interface PropertyReader {
+  /** Returns all properties of an object, including those that need further requests. */
+  of(object: ObjectHead, operation: string): Promise<ObjectProperties>;
+}
+
+/** Whether two objects have the same headers, user metadata, tags and grants. */
+export async function haveSameProperties(
+  reader: PropertyReader,
+  one: ObjectHead,
+  other: ObjectHead,
+  operation: string,
+): Promise<boolean> {
+  const [a, b] = await Promise.all([reader.of(one, operation), reader.of(other, operation)]);
+  return isDeepStrictEqual(toPortable(a), toPortable(b));
+}
+
+/**
+ * Returns the properties that an object should have after a rename. Editors, `sed -i` and rsync
+ * save a file by renaming a temporary one over it. An object with only default properties
+ * therefore inherits those of the object it replaces. If it replaces nothing and its Content-Type
+ * is unknown, the type is derived from the new name.
+ */
+export async function propertiesAfterRename(
+  reader: PropertyReader,
+  source: ObjectHead,
+  target: {
+    readonly key: string;
+    readonly head: Head | undefined;
+    readonly properties: PortableProperties | undefined;
+  },
+  operation: string,
+): Promise<ObjectProperties> {
+  const own = await reader.of(source, operation);
+  if (!isPlain(source.key, own)) return own;
+  const { key, head, properties } = target;
+  const replaced = properties
+    ? fromPortable(properties)
+    : head && (await reader.of({ key, head }, operation));
+  if (replaced === undefined) {
+    return own.ContentType === unknownType ? { ...own, ContentType: contentTypeOf(key) } : own;
+  }
+  return {
+    ...{ ...own, ...replaced },
+    ...(own.SSEKMSKeyId === undefined ? {} : encryptionOf(source.head)),
+    Metadata: { ...userMetadataOf(replaced), ...own.Metadata },
+  };
+}
+
+/**
+ * Parses an Expires header. An invalid date means "already expired" (RFC 9111, 5.3), so it becomes
+ * the epoch.
+ */
+export function expiryOf(text: string | undefined): Date | undefined {
+  return text === undefined ? undefined : new Date(Date.parse(text) || 0);
+}
+
+function pick<T, K extends keyof T>(from: T, fields: readonly K[]): Pick<T, K> {
+  const present = fields.filter((field) => from[field] !== undefined);
+  return Object.fromEntries(present.map((field) => [field, from[field]])) as Pick<T, K>;
+}

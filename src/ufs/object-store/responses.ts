@@ -1,0 +1,142 @@
+/** Converts the responses of an object store to UFS types and fingerprints. */
+import type { HeadObjectCommandOutput } from "@aws-sdk/client-s3";
+import type { UfsListEntry, UfsStat } from "../types.ts";
+import { defaultFileMode, fromMetadata, targetOf, timestampOf, toMetadata } from "./keys.ts";
+
+/** The description of an object. Other stores translate theirs to S3's field names. */
+export type Head = Omit<HeadObjectCommandOutput, "$metadata">;
+
+export interface ListedObject {
+  readonly key: string;
+  readonly size: number;
+  readonly etag: string;
+  readonly modified: Date | undefined;
+}
+
+/** An object's key and its HEAD response. */
+export interface ObjectHead {
+  readonly key: string;
+  readonly head: Head;
+}
+
+export interface ListedPage {
+  readonly keys: readonly ListedObject[];
+  /** Common prefixes, each ending with the delimiter. */
+  readonly prefixes: readonly string[];
+  /** The greatest key or prefix in byte order; "" for an empty page. */
+  readonly lastKey: string;
+  /** Continuation token; undefined on the last page. */
+  readonly token: string | undefined;
+}
+
+/** Normalizes an ETag by removing quotes and the weak prefix `W/`. */
+export function fingerprintOf(etag: string): string {
+  return etag.replace(/^W\//, "").replaceAll('"', "");
+}
+
+/** Matches the empty or all-zero ETags that some file-backed servers return for every object. */
+const placeholderEtag = /^(0+(-\d+)?)?$/;
+
+/** Returns whether an ETag identifies the content, rather than being a placeholder. */
+export function isUsableEtag(etag: string | undefined): boolean {
+  return !placeholderEtag.test(fingerprintOf(etag ?? ""));
+}
+
+/**
+ * When an object is copied to a hidden key to keep it readable, this metadata key records the
+ * original's fingerprint.
+ */
+const originKey = "weir-copy-of";
+
+/**
+ * Returns an object's fingerprint, which is normally its ETag. If the server sends dummy ETags,
+ * size and modification time are appended. The time is in whole seconds, as in HEAD responses.
+ */
+export function objectFingerprint(
+  object: Pick<Head, "ETag" | "ContentLength" | "LastModified" | "Metadata"> | undefined,
+): string {
+  const etag = fingerprintOf(object?.ETag ?? "");
+  if (object === undefined || isUsableEtag(etag)) return etag;
+  const origin = object.Metadata?.[originKey];
+  if (origin !== undefined) return origin;
+  return `${etag}-${object.ContentLength ?? 0}-${timestampOf(object.LastModified).sec}`;
+}
+
+/**
+ * Returns how long to wait before overwriting an object. On servers with dummy ETags, two versions
+ * written in the same second could get the same fingerprint, so wait for the next second. Returns 0
+ * if the wait would exceed two seconds, which indicates clock skew.
+ */
+export function overwriteDelayMs(
+  { ETag, LastModified }: Pick<Head, "ETag" | "LastModified">,
+  nowMs: number,
+): number {
+  if (isUsableEtag(ETag) || LastModified === undefined) return 0;
+  const secondOverMs = 1000 * (timestampOf(LastModified).sec + 1);
+  const leftMs = secondOverMs - nowMs;
+  return leftMs > 0 && leftMs <= 2000 ? leftMs : 0;
+}
+
+/** Returns the fingerprint of a listed object. */
+export function listedFingerprint({
+  etag,
+  size,
+  modified,
+}: Pick<ListedObject, "size" | "etag" | "modified">): string {
+  return objectFingerprint({ ETag: etag, ContentLength: size, LastModified: modified });
+}
+
+/** Returns whether an object's fingerprint matches `fingerprint`, which may be a bare ETag. */
+export function objectMatchesFingerprint(print: string, fingerprint: string): boolean {
+  return (
+    print === fingerprint || (!isUsableEtag(fingerprint) && print.startsWith(`${fingerprint}-`))
+  );
+}
+
+/** Returns the If-Match value for a fingerprint, or undefined if it is based on a dummy ETag. */
+export function conditionOf(fingerprint: string | undefined): string | undefined {
+  const isWeak = fingerprint === undefined || /^(0+(-\d+)?)?(-\d+-\d+)?$/.test(fingerprint);
+  return isWeak ? undefined : fingerprint;
+}
+
+/**
+ * Returns the metadata for copying an object to a hidden key. With dummy ETags, the fingerprint
+ * depends on the modification time, which copying changes, so the original fingerprint is saved in
+ * the metadata. Returns undefined if the object has a real ETag.
+ */
+export function hiddenCopyMetadata(head: Head): Record<string, string> | undefined {
+  return isUsableEtag(head.ETag)
+    ? undefined
+    : { ...head.Metadata, [originKey]: objectFingerprint(head) };
+}
+
+/**
+ * Returns metadata that preserves an object's mtime in a copy. If the object's metadata has no
+ * mtime, its LastModified time is stored there.
+ */
+export function withMtime(head: Head, metadata = head.Metadata): Record<string, string> {
+  return { ...toMetadata({ mtime: timestampOf(head.LastModified) }), ...metadata };
+}
+
+/** Converts a HEAD response. If `attributes` is false, ignores the stored mode and owner. */
+export function statOf(head: Head, attributes = true): UfsStat {
+  const metadata = head.Metadata ?? {};
+  const target = targetOf(metadata);
+  const { mtime } = fromMetadata(metadata);
+  const { mode, uid, gid } = fromMetadata(attributes ? metadata : {});
+  return {
+    kind: target === undefined ? "file" : "symlink",
+    size: target === undefined ? (head.ContentLength ?? 0) : target.length,
+    mode: target === undefined ? (mode ?? defaultFileMode) : 0o777,
+    uid: uid ?? 0,
+    gid: gid ?? 0,
+    mtime: mtime ?? timestampOf(head.LastModified),
+    fingerprint: objectFingerprint(head),
+    target,
+  };
+}
+
+export function fileEntry(name: string, object: ListedObject): UfsListEntry {
+  const { etag: ETag, size: ContentLength, modified: LastModified } = object;
+  return { name, ...statOf({ ETag, ContentLength, LastModified }) };
+}

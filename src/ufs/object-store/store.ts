@@ -1,0 +1,160 @@
+/**
+ * The requests that an object store must provide to serve as a UFS. Failures are thrown as
+ * WeirErrors whose message starts with the `operation` argument.
+ */
+import pMap from "p-map";
+import type { WeirError } from "../../lib/errors.ts";
+import { requirePermit } from "../errors.ts";
+import { requestConcurrency } from "../retries.ts";
+import type { Conditional, OperationControl, ReadOptions, WriteOptions } from "../types.ts";
+import { below } from "./keys.ts";
+import type { StoreOptions } from "./options.ts";
+import type { ObjectProperties, PropertyReader } from "./properties.ts";
+import { type Head, type ListedObject, type ListedPage, objectFingerprint } from "./responses.ts";
+import { UploadMemory } from "./upload-memory.ts";
+
+/** Maximum number of keys per list or delete request. */
+export const pageLimit = 1000;
+/** Upload memory budget shared by all buckets. */
+const uploadMemory = new UploadMemory();
+
+export interface KeyRange {
+  readonly prefix: string;
+  readonly delimiter?: string;
+  readonly startAfter?: string | undefined;
+  readonly token?: string | undefined;
+  readonly limit: number;
+}
+
+export interface Download {
+  readonly chunks: AsyncIterable<Uint8Array>;
+  readonly length: number;
+  readonly fingerprint: string;
+}
+
+export interface PutOptions extends Conditional, Pick<WriteOptions, "size" | "aside"> {
+  readonly properties: ObjectProperties;
+}
+
+export abstract class ObjectStore {
+  /** The key of the mount's root. */
+  abstract readonly root: string;
+  abstract readonly options: StoreOptions;
+  abstract readonly properties: PropertyReader;
+  /** Whether a listing and `deleteMany` are cheaper than checking and deleting each object. */
+  abstract readonly hasBatchDelete: boolean;
+  /** Matches the valid UTF-8 file names (in latin1) that the store would reject or alter. */
+  readonly unsafeNames: RegExp | undefined;
+  protected readonly memory = uploadMemory.ofBucket();
+
+  /** Returns undefined if the object does not exist. */
+  abstract head(key: string, operation: string, signal?: AbortSignal): Promise<Head | undefined>;
+  /** Starts a ranged read, or returns undefined past the end. Pass its failures to `toError`. */
+  abstract get(key: string, options: ReadOptions): Promise<Download | undefined>;
+  abstract toError(thrown: unknown, operation: string, signal?: AbortSignal): WeirError;
+  /** Lists keys in byte order. A page may be shorter or longer than `range.limit`. */
+  abstract list(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage>;
+  /** Uploads a stream as one object and returns its fingerprint. */
+  abstract put(
+    key: string,
+    source: AsyncIterable<Uint8Array>,
+    options: PutOptions,
+    operation: string,
+  ): Promise<string>;
+  abstract putEmpty(
+    key: string,
+    metadata: Record<string, string>,
+    operation: string,
+  ): Promise<void>;
+  /**
+   * Copies the object version described by `head` within the bucket. `given` overrides its
+   * properties. Returns the copy's fingerprint, or undefined if the server reported none and the
+   * target has already been replaced.
+   */
+  abstract copy(
+    source: string,
+    target: string,
+    head: Head,
+    operation: string,
+    given?: ObjectProperties,
+    options?: Conditional,
+  ): Promise<string | undefined>;
+  /** Deletes an object, conditionally on `fingerprint` if the server supports that. */
+  abstract delete(key: string, operation: string, fingerprint?: string): Promise<void>;
+  abstract checkWritable(operation: string): Promise<void>;
+  abstract close(): void;
+
+  /** Like `head`, but may return a partial description of an object that cannot be read. */
+  describe(key: string, operation: string): Promise<Head | undefined> {
+    return this.head(key, operation);
+  }
+
+  /** Like `delete`, but checks the fingerprint first in case the server ignores conditions. */
+  async deleteUnchanged(
+    key: string,
+    fingerprint: string,
+    control: OperationControl,
+    operation: string,
+  ): Promise<void> {
+    const head = await this.head(key, operation);
+    requirePermit(control, operation);
+    if (head !== undefined && objectFingerprint(head) === fingerprint)
+      await this.delete(key, operation, fingerprint);
+  }
+
+  /** Deletes all objects under a directory key, page by page. */
+  async deleteBelow(key: string, control: OperationControl, operation: string): Promise<void> {
+    for await (const page of this.pagesBelow(key, operation)) {
+      const [failure] = await this.deleteMany(page, control, operation);
+      if (failure !== undefined) throw failure.error;
+    }
+  }
+
+  /** Deletes up to `pageLimit` objects as `delete` does, and returns the per-key errors. */
+  async deleteMany(
+    objects: readonly { readonly key: string; readonly fingerprint?: string | undefined }[],
+    control: OperationControl,
+    operation: string,
+  ): Promise<readonly { readonly key: string; readonly error: WeirError }[]> {
+    const failures = await pMap(
+      objects,
+      ({ key, fingerprint }) => {
+        requirePermit(control, operation);
+        return this.delete(key, operation, fingerprint).then(
+          () => [],
+          (thrown: unknown) => [{ key, error: this.toError(thrown, operation) }],
+        );
+      },
+      requestConcurrency,
+    );
+    return failures.flat();
+  }
+
+  async hasPrefix(prefix: string, operation: string, signal?: AbortSignal): Promise<boolean> {
+    const page = await this.list({ prefix, limit: 1 }, operation, signal);
+    return page.keys.length > 0;
+  }
+
+  /** Returns whether any object exists under the directory key. */
+  hasBelow(key: string, operation: string, signal?: AbortSignal): Promise<boolean> {
+    return this.hasPrefix(below(key), operation, signal);
+  }
+
+  /** Yields all objects under a directory key, page by page. */
+  async *pagesBelow(key: string, operation: string): AsyncIterable<readonly ListedObject[]> {
+    let startAfter: string | undefined;
+    do {
+      const page = await this.list({ prefix: below(key), startAfter, limit: pageLimit }, operation);
+      if (page.keys.length > 0) yield page.keys;
+      startAfter = page.token === undefined ? undefined : page.lastKey;
+    } while (startAfter !== undefined);
+  }
+
+  /** Reads the whole object version described by `head`. */
+  async *contentOf(key: string, head: Head): AsyncIterable<Uint8Array> {
+    const length = head.ContentLength ?? 0;
+    if (length === 0) return;
+    yield* (await this.get(key, { offset: 0, length, fingerprint: objectFingerprint(head) }))
+      ?.chunks ?? [];
+  }
+}

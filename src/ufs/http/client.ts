@@ -2,8 +2,10 @@
  * HTTP client for web server and WebHDFS mounts. It uses undici, and retries failed requests with
  * the same policy as the S3 client.
  */
-import type { IncomingHttpHeaders } from "node:http";
+import { type IncomingHttpHeaders, type IncomingMessage, request as plainRequest } from "node:http";
+import { request as secureRequest } from "node:https";
 import { Readable } from "node:stream";
+import { finished } from "node:stream/promises";
 import { setTimeout as pause } from "node:timers/promises";
 import type { Dispatcher } from "undici";
 import { WeirError } from "../../lib/errors.ts";
@@ -14,7 +16,6 @@ export interface HttpRequest {
   readonly method: "GET" | "HEAD" | "PUT" | "POST" | "DELETE";
   readonly url: URL;
   readonly headers?: Readonly<Record<string, string>>;
-  readonly body?: AsyncIterable<Uint8Array> | undefined;
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -22,7 +23,7 @@ export interface HttpRequest {
 export interface HttpResponse {
   readonly status: number;
   readonly headers: IncomingHttpHeaders;
-  readonly body: Dispatcher.ResponseData["body"];
+  readonly body: Dispatcher.ResponseData["body"] | IncomingMessage;
 }
 
 /** An Authorization header, and the only origin that may receive it. */
@@ -37,9 +38,15 @@ const maxRedirects = 5;
 export class HttpClient {
   readonly #agent: Dispatcher;
   readonly #credentials: Credentials | undefined;
+  readonly #ca: string[] | undefined;
   readonly #retries = new Retries();
 
-  private constructor(agent: Dispatcher, credentials: Credentials | undefined) {
+  private constructor(
+    agent: Dispatcher,
+    credentials: Credentials | undefined,
+    ca: string[] | undefined,
+  ) {
+    this.#ca = ca;
     this.#agent = agent;
     this.#credentials = credentials;
   }
@@ -49,7 +56,7 @@ export class HttpClient {
     const { Agent } = await import("undici");
     const timeouts = { headersTimeout: idleTimeoutMs, bodyTimeout: idleTimeoutMs };
     const connect = { ca, timeout: idleTimeoutMs };
-    return new HttpClient(new Agent({ connections: 64, connect, ...timeouts }), credentials);
+    return new HttpClient(new Agent({ connections: 64, connect, ...timeouts }), credentials, ca);
   }
 
   close(): void {
@@ -68,7 +75,6 @@ export class HttpClient {
       const { statusCode, headers, body } = await this.#agent.request({
         ...{ method, signal, origin: url.origin, path: url.pathname + url.search },
         headers: { authorization: credentials?.authorization, ...request.headers },
-        body: request.body ? Readable.from(request.body, { objectMode: false }) : null,
         // Keep the connection open. By default undici closes it after a HEAD request, and a listing
         // sends one such request per file.
         reset: false,
@@ -85,7 +91,40 @@ export class HttpClient {
     }
   }
 
-  /** Retries transient failures. The request must be idempotent and have no body. */
+  /**
+   * Sends a PUT once, on its own connection and without credentials. It uses Node's client, because
+   * undici rejects the `100 Continue` that HDFS datanodes send unasked.
+   * @throws WeirError if the connection or the source fails
+   */
+  async upload(
+    { url, headers, signal }: Omit<HttpRequest, "method">,
+    source: AsyncIterable<Uint8Array>,
+    operation: string,
+  ): Promise<HttpResponse> {
+    const send = url.protocol === "https:" ? secureRequest : plainRequest;
+    const request = send(url, { method: "PUT", headers, signal, ca: this.#ca, agent: false });
+    const expire = () =>
+      request.destroy(new WeirError("Unavailable", `${operation}: the server did not respond`));
+    request.on("finish", () => request.setTimeout(idleTimeoutMs, expire));
+    const content = Readable.from(source, { objectMode: false });
+    try {
+      const body = await new Promise<IncomingMessage>((resolve, reject) => {
+        request.on("response", resolve).on("error", reject);
+        content.on("error", reject).pipe(request);
+      });
+      const status = body.statusCode!;
+      // The source can still fail after its last byte, for example because it is too long.
+      if (status < 300) await finished(content.unpipe().resume());
+      return { status, headers: body.headers, body };
+    } catch (thrown) {
+      request.destroy();
+      throw connectionError(thrown, operation, signal);
+    } finally {
+      content.destroy();
+    }
+  }
+
+  /** Retries transient failures. The request must be idempotent. */
   async sendWithRetries(request: HttpRequest, operation: string): Promise<HttpResponse> {
     let token = await this.#retries.acquireInitialRetryToken();
     for (;;) {
@@ -132,7 +171,8 @@ export function redirectOf({ status, headers }: HttpResponse, from: URL): URL | 
 
 /** Drains a short body in the background, or closes the connection of a long one. */
 export function discard({ body }: HttpResponse): void {
-  body.dump().catch(() => undefined);
+  if ("dump" in body) body.dump().catch(() => undefined);
+  else body.destroy();
 }
 
 /** Reads a whole body. @throws WeirError `TooLarge`, or `Unavailable` if it is truncated */

@@ -13,7 +13,7 @@ import {
   redirectOf,
 } from "../http/client.ts";
 import { escapedName } from "../http/names.ts";
-import { latin1Of } from "../paths.ts";
+import { latin1Of, splitPath } from "../paths.ts";
 
 export interface FileStatus {
   /** The entry's name in a listing; "" for the requested path itself. */
@@ -26,6 +26,8 @@ export interface FileStatus {
   readonly group: string;
   /** Milliseconds since the epoch. */
   readonly modificationTime: number;
+  /** Milliseconds since the epoch of the creation or of a recent read. */
+  readonly accessTime?: number;
   /** Unique id that is never reused. Some gateways omit it. */
   readonly fileId?: number;
 }
@@ -77,11 +79,15 @@ export class WebHdfs {
       return (response as { FileStatus: FileStatus }).FileStatus;
     } catch (thrown) {
       if (hasCode(thrown, "NotFound", "NotDirectory")) return undefined;
-      throw thrown;
+      // For ordinary users, the namenode reports a path below a file as a denied access.
+      const { parent } = splitPath(path);
+      if (!hasCode(thrown, "PermissionDenied") || parent === "") throw thrown;
+      if ((await this.status(parent, operation))?.type === "DIRECTORY") throw thrown;
+      return undefined;
     }
   }
 
-  /** Returns a page of entries after `after` in byte order, and the number remaining. */
+  /** Returns a page of entries after `after` in signed byte order, and the number remaining. */
   async list(
     path: string,
     after: string,
@@ -121,7 +127,9 @@ export class WebHdfs {
   ): Promise<void> {
     const url = this.#urlOf(path, { op: "CREATE", overwrite: "true" });
     const response = await this.#http.sendWithRetries({ method: "PUT", url, signal }, operation);
-    discard(await requireSuccess(response, operation));
+    // Here a plain IOException, which has the status 403, means that no datanode is available.
+    const codes = { ...codeOfException, IOException: "Unavailable" } as const;
+    discard(await requireSuccess(response, operation, codes));
     const datanode = redirectOf(response, url);
     if (datanode === undefined) {
       throw new WeirError(
@@ -130,8 +138,8 @@ export class WebHdfs {
       );
     }
     const headers = { "content-type": "application/octet-stream", "content-length": String(size) };
-    const request = { method: "PUT", url: datanode, headers, body, signal } as const;
-    discard(await requireSuccess(await this.#http.send(request, operation), operation));
+    const stored = await this.#http.upload({ url: datanode, headers, signal }, body, operation);
+    discard(await requireSuccess(stored, operation, codes));
   }
 
   async makeDirectory(path: string, operation: string): Promise<void> {
@@ -197,12 +205,16 @@ export class WebHdfs {
 }
 
 /** Returns a successful response. @throws WeirError converted from an error response */
-async function requireSuccess(response: HttpResponse, operation: string): Promise<HttpResponse> {
+async function requireSuccess(
+  response: HttpResponse,
+  operation: string,
+  codes = codeOfException,
+): Promise<HttpResponse> {
   const { status } = response;
   if (status < 400) return response;
   const refusal = await jsonOf(response, operation).catch(() => undefined);
   const { exception, message } = (refusal?.["RemoteException"] ?? {}) as Record<string, string>;
-  const code = codeOfException[exception ?? ""] ?? codeOfStatus(status) ?? "ProtocolError";
+  const code = codes[exception ?? ""] ?? codeOfStatus(status) ?? "ProtocolError";
   const detail = message?.split("\n")[0] ?? `the server returned ${status}`;
   const hint =
     status === 401 || exception === "InvalidToken"

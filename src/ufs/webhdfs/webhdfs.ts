@@ -41,7 +41,6 @@ import {
   quoteUfsPath,
   splitPath,
   latin1Of,
-  textOf,
 } from "../paths.ts";
 import type {
   Conditional,
@@ -53,13 +52,13 @@ import type {
   ReadOptions,
   Removal,
   UfsAttributes,
-  UfsListEntry,
   UfsPage,
   UfsStat,
   UnderFileSystem,
   WriteOptions,
 } from "../types.ts";
 import { type FileStatus, WebHdfs } from "./client.ts";
+import { entriesAfter } from "./listing.ts";
 import { nameOf, partOf } from "./names.ts";
 
 const writePrefix = `${temporaryPrefix}write-`;
@@ -127,21 +126,19 @@ class WebHdfsFileSystem implements UnderFileSystem {
       if ((await this.#hdfs.status(place, operation))?.type !== "DIRECTORY") throw missing();
       return { entries: [], last: false };
     }
-    const entries: UfsListEntry[] = [];
-    for (let from = after; ; onProgress?.()) {
-      const { statuses, left } = await this.#hdfs.list(place, textOf(from), operation, signal);
-      for (const [index, status] of statuses.entries()) {
-        // An empty name means that the path is a file, not a directory: WebHDFS then lists the file
-        // itself.
-        if (status.pathSuffix === "") throw missing();
-        from = latin1Of(status.pathSuffix);
-        if (from.startsWith(temporaryPrefix)) this.#sweep(place, status, operation);
-        else entries.push({ name: nameOf(status.pathSuffix), ...this.#statOf(status) });
-        const isLast = left === 0 && index === statuses.length - 1;
-        if (entries.length === limit && !isLast) return { entries, last: false, after: from };
-      }
-      if (left === 0 || statuses.length === 0) return { entries, last: true };
-    }
+    const listBatch = async (from: string) => {
+      const batch = await this.#hdfs.list(place, from, operation, signal);
+      // An empty name means that the path is a file: WebHDFS then lists the file itself.
+      if (batch.statuses[0]?.pathSuffix === "") throw missing();
+      for (const status of batch.statuses) this.#sweep(place, status, operation);
+      onProgress?.();
+      return batch;
+    };
+    const found = await entriesAfter(listBatch, after, limit + 1);
+    const page = found.slice(0, limit);
+    const entries = page.map((each) => ({ name: nameOf(each.pathSuffix), ...this.#statOf(each) }));
+    if (found.length <= limit) return { entries, last: true };
+    return { entries, last: false, after: latin1Of(page.at(-1)!.pathSuffix) };
   }
 
   async stat(path: string): Promise<UfsStat | undefined> {
@@ -343,7 +340,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     return Promise.resolve();
   }
 
-  /** Sets the owner, then the mode (chown may clear bits) and mtime. Returns the new status. */
+  /** Sets the owner, the mtime and then the mode (chown may clear bits). Returns the new status. */
   async #change(place: string, attributes: UfsAttributes, operation: string): Promise<FileStatus> {
     const status = await this.#requireStatus(place, operation);
     const { uid, gid, mode, mtime } = attributes;
@@ -361,13 +358,23 @@ class WebHdfsFileSystem implements UnderFileSystem {
       // write.
       await change.catch(ignoreCodes("PermissionDenied"));
     }
-    if (mode !== undefined) {
-      const permission = (mode & 0o1777).toString(8);
-      await this.#hdfs.change(place, { op: "SETPERMISSION", permission }, operation);
-    }
-    if (mtime !== undefined) {
-      const modificationtime = mtime.sec * 1000 + Math.floor(mtime.nsec / 1_000_000);
-      await this.#hdfs.change(place, { op: "SETTIMES", modificationtime }, operation);
+    const setMode = (bits: number) =>
+      this.#hdfs.change(
+        place,
+        { op: "SETPERMISSION", permission: (bits & 0o1777).toString(8) },
+        operation,
+      );
+    const oldMode = Number.parseInt(status.permission, 8);
+    // Even the owner needs write permission to set the mtime.
+    const needsWriteBit = mtime !== undefined && (oldMode & 0o200) === 0;
+    if (needsWriteBit) await setMode(oldMode | 0o200);
+    try {
+      if (mtime !== undefined) {
+        const modificationtime = mtime.sec * 1000 + Math.floor(mtime.nsec / 1_000_000);
+        await this.#hdfs.change(place, { op: "SETTIMES", modificationtime }, operation);
+      }
+    } finally {
+      if (mode !== undefined || needsWriteBit) await setMode(mode ?? oldMode);
     }
     return this.#requireStatus(place, operation);
   }
@@ -437,8 +444,10 @@ class WebHdfsFileSystem implements UnderFileSystem {
     await this.#hdfs.remove(place, operation).catch(ignoreCodes("NotEmpty"));
   }
 
-  #sweep(directory: string, { pathSuffix, modificationTime }: FileStatus, operation: string): void {
-    const isOld = Date.now() - modificationTime > abandonedMs;
+  #sweep(directory: string, status: FileStatus, operation: string): void {
+    const { pathSuffix, modificationTime, accessTime = 0 } = status;
+    // A running write may already have given its file an old mtime.
+    const isOld = Date.now() - Math.max(modificationTime, accessTime) > abandonedMs;
     if (!this.#sweeps || !isOld || !pathSuffix.startsWith(writePrefix)) return;
     this.#hdfs.remove(`${directory}/${pathSuffix}`, operation).catch(() => undefined);
   }

@@ -1,16 +1,15 @@
 /** Tests mounting reachable and unreachable UFSs on real processes. */
 import assert from "node:assert/strict";
-import { mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { text } from "node:stream/consumers";
 import { WeirClient } from "../../../src/client/client.ts";
 import { type ErrorCode, WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { eventually } from "../../support/eventually.ts";
 import { freePorts } from "../../support/free-ports.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { serveDirectory } from "../../support/servers/static-server.ts";
-import { WebHdfsServer } from "../../support/servers/webhdfs-server.ts";
 
 describe("Mounting a UFS", function () {
   this.timeout(120_000);
@@ -63,33 +62,20 @@ describe("Mounting a UFS", function () {
     assert.equal((await client.stat("/m")).mountPoint, true);
   });
 
-  it("works read-only for a web server and read-write for HDFS", async () => {
-    const [pages, hdfs] = [join(directory, "pages"), join(directory, "hdfs")];
-    await Promise.all([mkdir(pages), mkdir(join(hdfs, "data"), { recursive: true })]);
+  it("works read-only for a web server", async () => {
+    const pages = join(directory, "pages");
+    await mkdir(pages);
     await writeFile(join(pages, "a b.txt"), "from the web");
-    const [server, namenode] = [await serveDirectory(pages), await WebHdfsServer.start(hdfs)];
+    const server = await serveDirectory(pages);
     try {
       await assert.rejects(client.mounts.add("/web", server.url), /only be read.*--read-only/);
       await client.mounts.add("/web", server.url, { readOnly: true });
       const { uri } = (await client.mounts.all()).find(({ path }) => path === "/web")!;
       assert.equal(uri, server.url);
       await assert.rejects(client.mounts.update("/web", { readOnly: false }), /only be read/);
-      await client.mounts.add("/hdfs", `webhdfs://${namenode.host}/data`, {
-        options: { user: "hdfs" },
-      });
-      const found = client.readFile("/web/a b.txt");
-      await client.writeFile("/hdfs/copy", found, { writeType: "CACHE_THROUGH" });
-      assert.equal(await readFile(join(hdfs, "data/copy"), "utf8"), "from the web");
-      await client.mkdir("/hdfs/d");
-      await client.rename("/hdfs/copy", "/hdfs/d/moved");
-      await client.replicas.persist("/hdfs");
-      await eventually("the store to have it moved", async () => {
-        const [mount] = (await client.mounts.all()).filter(({ path }) => path === "/hdfs");
-        return mount?.pendingOps === 0;
-      });
-      assert.equal(await readFile(join(hdfs, "data/d/moved"), "utf8"), "from the web");
+      assert.equal(await text(client.readFile("/web/a b.txt")), "from the web");
     } finally {
-      await Promise.all([server.close(), namenode.close()]);
+      await server.close();
     }
   });
 });

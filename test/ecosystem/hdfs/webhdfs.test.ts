@@ -1,0 +1,166 @@
+import assert from "node:assert/strict";
+import { randomBytes, randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { createServer, type ServerResponse } from "node:http";
+import type { AddressInfo } from "node:net";
+import { openUfs } from "../../../src/ufs/open.ts";
+import type { UnderFileSystem } from "../../../src/ufs/types.ts";
+import { describeMountContract } from "../../contract/mounted-ufs.ts";
+import { chunksOf, describeUfsContract, put, readWhole } from "../../contract/ufs.ts";
+import { eventually } from "../../support/eventually.ts";
+import type { AnnouncingServer } from "../../support/servers/announcing-server.ts";
+import { startHdfs } from "./mini-hdfs.ts";
+
+describe("An HDFS directory as UFS [needs: maven]", function () {
+  this.timeout(600_000);
+  let hdfs: AnnouncingServer;
+  let root: string;
+  let ufs: UnderFileSystem;
+  const opened: { close(): unknown }[] = [];
+
+  before(async () => {
+    hdfs = await startHdfs(1);
+  });
+  after(() => hdfs?.close());
+  beforeEach(async () => {
+    root = randomUUID();
+    await call("PUT", "", "MKDIRS&permission=777");
+    ufs = await open();
+  });
+  afterEach(async () => {
+    for (const each of opened.splice(0)) await each.close();
+  });
+
+  /** Sends a request as the superuser, bypassing Weir. Returns the body. */
+  async function call(method: string, path: string, query: string): Promise<string> {
+    const url = `http://${hdfs.address}/webhdfs/v1/${root}/${path}?user.name=hdfs&op=${query}`;
+    const response = await fetch(url, { method });
+    const body = await response.text();
+    assert.ok(response.ok, `${response.status} ${body}`);
+    return body;
+  }
+
+  async function open({ user = "weir", address = hdfs.address, readOnly = false } = {}) {
+    const one = await openUfs({ uri: `webhdfs://${address}/${root}`, readOnly, options: { user } });
+    opened.push(one);
+    return one;
+  }
+
+  /** Starts a proxy that follows redirects. If `before` returns "cut", it sends half the body. */
+  async function proxy(before: (url: string) => unknown): Promise<string> {
+    const relay = async (method: string, url: string, to: ServerResponse) => {
+      const fault = await before(url);
+      const response = await fetch(`http://${hdfs.address}${url}`, { method });
+      const body = Buffer.from(await response.arrayBuffer());
+      to.writeHead(response.status, { "content-length": body.length });
+      if (fault === "cut") to.write(body.subarray(0, body.length / 2), () => to.destroy());
+      else to.end(body);
+    };
+    const server = createServer(({ method, url }, to) => {
+      relay(method!, url!, to).catch(() => to.destroy());
+    }).listen(0, "127.0.0.1");
+    opened.push(server);
+    await once(server, "listening");
+    return `127.0.0.1:${(server.address() as AddressInfo).port}`;
+  }
+
+  describe("UFS contract", () => {
+    describeUfsContract({ open, makesLinks: false });
+  });
+
+  describeMountContract(() => ({
+    uri: `webhdfs://${hdfs.address}/${root}`,
+    options: { user: "weir" },
+  }));
+
+  it("resumes a read of several blocks after a disconnect", async () => {
+    const content = randomBytes(9 * 1024 ** 2);
+    const fingerprint = await ufs.write("f", chunksOf(content), { size: content.length });
+    let reads = 0;
+    const address = await proxy((url) => url.includes("op=OPEN") && ++reads <= 2 && "cut");
+    assert.ok(content.equals(await readWhole(await open({ address }), "f", { fingerprint })));
+    assert.equal(reads, 3);
+  });
+
+  it("detects a file that is replaced while being opened", async () => {
+    const fingerprint = await put(ufs, "f", "first");
+    const address = await proxy((url) => url.includes("op=OPEN") && put(ufs, "f", "other"));
+    await assert.rejects(readWhole(await open({ address }), "f", { fingerprint }), {
+      code: "Stale",
+    });
+  });
+
+  it("preserves directory names that are special in URLs", async () => {
+    const names = ["a b", "a%2Fb", "a%b", "a+b", "a;b=c", "{a}"];
+    for (const name of names) {
+      await put(ufs, `${name}/${name}`, name);
+      assert.equal(String(await readWhole(ufs, `${name}/${name}`)), name);
+    }
+    const { entries } = await ufs.list("", { limit: 99 });
+    assert.deepEqual(
+      entries.map(({ name }) => name),
+      names,
+    );
+  });
+
+  it("has the permissions of the configured user", async () => {
+    await ufs.mkdir("d", { mode: 0o755 });
+    await ufs.write("d/f", chunksOf("x"), { size: 1, attributes: { mode: 0o600 } });
+    const other = await open({ user: "ann" });
+    await assert.rejects(readWhole(other, "d/f"), { code: "PermissionDenied" });
+    await assert.rejects(put(other, "d/g", "x"), { code: "PermissionDenied" });
+  });
+
+  it("writes read-only files, and changes their mtime", async () => {
+    const attributes = { mode: 0o444, mtime: { sec: 1000, nsec: 0 } };
+    await ufs.write("f", chunksOf("x"), { size: 1, attributes });
+    await ufs.setAttributes("f", { mtime: { sec: 2000, nsec: 0 } });
+    const { mode, mtime } = (await ufs.stat("f"))!;
+    assert.deepEqual([mode, mtime.sec], [0o444, 2000]);
+  });
+
+  it("finds nothing below a file", async () => {
+    await put(ufs, "f", "x");
+    assert.equal(await ufs.stat("f/below/deeper"), undefined);
+  });
+
+  it("reports an exceeded quota", async () => {
+    await call("PUT", "", "SETQUOTA&storagespacequota=1");
+    await assert.rejects(put(ufs, "f", "data"), { code: "NoSpace" });
+  });
+
+  it("reports a cluster without datanodes as unavailable", async () => {
+    const empty = await startHdfs(0);
+    opened.push(empty);
+    const writer = await open({ user: "hdfs", address: empty.address });
+    await assert.rejects(put(writer, "f", "x"), { code: "Unavailable" });
+  });
+
+  it("sets file owners as the superuser, and still writes files otherwise", async () => {
+    for (const [user, uid] of Object.entries({ hdfs: 1, ann: 65_534 })) {
+      const writer = await open({ user });
+      await writer.write(user, chunksOf("x"), { size: 1, attributes: { uid: 1, gid: 1 } });
+      assert.equal((await ufs.stat(user))?.uid, uid);
+    }
+  });
+
+  it("removes a killed writer's files after a day, unless read-only", async () => {
+    const old = Date.now() - 25 * 3_600_000;
+    for (const name of ["fresh", "left"]) {
+      await put(ufs, name, "part");
+      await call("PUT", name, `RENAME&destination=/${root}/.weir-tmp-write-${name}`);
+      // A running write also sets its file's mtime, which may be long ago.
+      await call("PUT", `.weir-tmp-write-${name}`, `SETTIMES&modificationtime=${old}`);
+    }
+    await call("PUT", ".weir-tmp-write-left", `SETTIMES&accesstime=${old}`);
+    const urls: string[] = [];
+    const reader = await open({ address: await proxy((url) => urls.push(url)), readOnly: true });
+    for (const each of [reader, ufs]) {
+      assert.deepEqual((await each.list("", { limit: 9 })).entries, []);
+    }
+    const listing = () => call("GET", "", "LISTSTATUS");
+    await eventually("the old one is gone", async () => !(await listing()).includes("write-left"));
+    assert.match(await listing(), /write-fresh/);
+    assert.equal(urls.length, 1);
+  });
+});

@@ -3,7 +3,6 @@ import { isUtf8 } from "node:buffer";
 import { XMLParser } from "fast-xml-parser";
 import type { ZodType } from "zod";
 import { S3Error } from "./errors.ts";
-import type { S3Request } from "./request.ts";
 
 /** An array repeats its element, and `undefined` omits it. Dates are written in ISO 8601. */
 export type XmlValue =
@@ -68,7 +67,7 @@ function escapeCharacter(character: string): string {
  * @throws S3Error `MalformedXML`; `MaxMessageLengthExceeded`; any error of the body
  */
 export async function readXml<T>(
-  request: Pick<S3Request, "body">,
+  request: { body(): AsyncIterable<Buffer> },
   schema: ZodType<T>,
   arrays: readonly string[] = [],
 ): Promise<T> {

@@ -14,7 +14,7 @@ const mask = "[redacted]";
  */
 const minSecretLength = 6;
 const secretWord =
-  "(?:secret|passw(?:or)?d|token|jwt|signature|authorization|(?:secret|access|api|private|customer)[_-]?key(?:_?id)?)";
+  "(?:secret|passw(?:or)?d|token|jwt|signature|\\bsig|authorization|(?:secret|access|api|private|customer|account|storage|azure)[_-]?key(?:_?id)?)";
 const secretName = new RegExp(`${secretWord}$`, "i");
 
 /** Each pattern's first group is kept, and the rest of the match is masked. */

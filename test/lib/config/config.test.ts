@@ -17,6 +17,10 @@ describe("config", () => {
     assert.equal(worker.blockLeaseMs, 200);
   });
 
+  it("accepts an Azure container as the root UFS", () => {
+    assert.equal(load("master: { rootUri: az://data/weir }").master.rootUri, "az://data/weir");
+  });
+
   it("names an unknown key", () => {
     assert.throws(() => load("masterz: []"), /"masterz" is not a configuration key/);
     assert.throws(() => load("master: { tikMs: 1 }"), /"master.tikMs" is not a configuration key/);

@@ -253,6 +253,21 @@ describe("the files API", () => {
     const { inode } = await parts.admin.writeFile("/closed/a", [], { mode: 0o666 });
     const { token } = (await configOfUser(parts.cluster, { uid: 4321 })).security;
     await assertProblem(appendAt(inode, "0", "x", token), 403, "PermissionDenied");
+    const unreadable = await parts.admin.writeFile("/unreadable", [], { mode: 0o600 });
+    for (const each of [inode, unreadable.inode]) {
+      await assertProblem(
+        send(`/content?path=/a&inode=${each}`, { token }),
+        403,
+        "PermissionDenied",
+      );
+    }
+  });
+
+  it("reads a renamed file by its inode number", async () => {
+    await put("/rotated", "old");
+    const { inode } = await stat("/rotated");
+    await parts.admin.rename("/rotated", "/rotated.1");
+    assert.equal(await textOf(`/rotated&inode=${inode}`), "old");
   });
 
   it("pages through hostile names, and addresses each by its listed path", async () => {

@@ -8,6 +8,7 @@ import contentDisposition from "content-disposition";
 import type { FastifyReply } from "fastify";
 import type { FileHandle } from "../../../client/file-system.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
+import type { InodeId } from "../../../lib/ids.ts";
 import type { Logger } from "../../../lib/logger.ts";
 import type { Gateway } from "../../context.ts";
 import { sendRange } from "../../send-range.ts";
@@ -15,8 +16,14 @@ import type { Api } from "../api.ts";
 import { isExpected, isUnmodified, lastModifiedOf, rangeOf, withEtag } from "../conditions.ts";
 import { fromApiPath } from "../paths.ts";
 import { sendProblem } from "../problem.ts";
-import { noContent, pathQuery } from "../schemas/common.ts";
-import { downloadForm, fileBytes, readHeaders } from "../schemas/files.ts";
+import { noContent } from "../schemas/common.ts";
+import {
+  downloadForm,
+  fileBytes,
+  readHeaders,
+  type ReadQuery,
+  readQuery,
+} from "../schemas/files.ts";
 
 /**
  * Downloads always use this content type, so that browsers never render or execute a user's file.
@@ -25,11 +32,12 @@ const binaryType = "application/octet-stream";
 const formType = "application/x-www-form-urlencoded";
 /** How often to start again if the file is replaced before its first byte is read. */
 const maxAttempts = 5;
+const snapshotOptions = { read: true, write: false, snapshot: true, named: true };
 
 const content = { [binaryType]: { schema: fileBytes } };
 const common = {
   tags: ["files"],
-  querystring: pathQuery,
+  querystring: readQuery,
   response: {
     200: { description: "The whole file", content },
     206: { description: "The requested range", content },
@@ -47,7 +55,7 @@ export function downloadRoutes(api: Api, { logger }: Gateway): void {
       url: "/files/content",
       config: { asksMasters: true },
       schema: { ...common, operationId: "readFile", summary, headers: readHeaders },
-      handler: ({ query }, reply) => download(reply, query.path, logger),
+      handler: ({ query }, reply) => download(reply, query, logger),
     });
   }
 
@@ -65,14 +73,19 @@ export function downloadRoutes(api: Api, { logger }: Gateway): void {
       consumes: [formType],
       body: downloadForm,
     },
-    handler: ({ query }, reply) => download(reply, query.path, logger),
+    handler: ({ query }, reply) => download(reply, query, logger),
   });
 }
 
-async function download(reply: FastifyReply, path: string, logger: Logger): Promise<void> {
+async function download(reply: FastifyReply, query: ReadQuery, logger: Logger): Promise<void> {
+  const { path, inode } = query;
+  const { client } = reply.request;
   const lazy = reply.request.method === "HEAD";
   for (let attempt = 1; !reply.sent; attempt++) {
-    const file = await reply.request.client.openSnapshot(fromApiPath(path), { lazy });
+    const file =
+      inode === undefined
+        ? await client.openSnapshot(fromApiPath(path), { lazy })
+        : await client.inodes.open(inode as InodeId, snapshotOptions);
     try {
       await respond(reply, file, posix.basename(path));
       return;

@@ -6,6 +6,7 @@ const mode = z
   .string()
   .regex(/^[0-7]{3,4}$/, 'expected octal digits, such as "644"')
   .describe("Permission bits in octal");
+const inode = z.coerce.number().int().min(1);
 const userId = z.int().min(0).max(0xffff_fffe);
 const timeMs = z.number().min(-8.64e15).max(8.64e15);
 const writeType = z.enum(["MUST_CACHE", "ASYNC_THROUGH", "CACHE_THROUGH", "THROUGH"]);
@@ -75,7 +76,7 @@ export const writeQuery = pathQuery.extend({
 
 /** Query parameters of `POST /files/append-at`. */
 export const appendAtQuery = z.strictObject({
-  inode: z.coerce.number().int().min(1).describe("Identifies the file even after a rename"),
+  inode: inode.describe("Identifies the file even after a rename"),
   offset: z.coerce.number().int().min(0).describe("The size that the file must have"),
   resume: queryFlag.describe("Skip the bytes that an earlier attempt of this request has stored"),
   durability: z
@@ -90,6 +91,12 @@ export const writeHeaders = z.looseObject({
   "if-none-match": z.string().optional(),
   "if-unmodified-since": z.string().optional(),
 });
+
+/** Query parameters of the routes that return a file's content. */
+export const readQuery = pathQuery.extend({
+  inode: inode.optional().describe("Read this inode, which may have been renamed from `path`"),
+});
+export type ReadQuery = z.infer<typeof readQuery>;
 
 /** Request headers of `GET /files/content` and `HEAD /files/content`. */
 export const readHeaders = writeHeaders.extend({

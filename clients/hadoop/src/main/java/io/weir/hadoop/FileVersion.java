@@ -1,8 +1,10 @@
 package io.weir.hadoop;
 
+import java.io.FileNotFoundException;
 import java.io.IOException;
 import java.util.List;
 import org.apache.hadoop.fs.BlockLocation;
+import org.apache.http.client.methods.CloseableHttpResponse;
 
 /** One version of a file, whose ranges are requested from the nearest gateway. Thread-safe. */
 final class FileVersion {
@@ -30,7 +32,7 @@ final class FileVersion {
             .header("If-Match", status.getEtag())
             .via(locality.gatewaysNear(block.getHosts()));
     try {
-      return new Download(client.open(request), from, end);
+      return new Download(open(request), from, end);
     } catch (WeirException e) {
       if (e.code.equals("VersionConflict")) {
         String message = status.getPath() + " has changed since it was opened; open it again";
@@ -40,6 +42,27 @@ final class FileVersion {
     }
   }
 
+  /** Tries the path first, because its errors tell a replaced file from a deleted one. */
+  private CloseableHttpResponse open(Request request) throws IOException {
+    try {
+      return client.open(request);
+    } catch (IOException e) {
+      if (!mayHaveMoved(e)) {
+        throw e;
+      }
+      try {
+        return client.open(request.query("inode", status.inode));
+      } catch (FileNotFoundException unlinked) {
+        throw e;
+      }
+    }
+  }
+
+  private static boolean mayHaveMoved(IOException error) {
+    return error instanceof FileNotFoundException
+        || WeirException.hasCode(error, "VersionConflict");
+  }
+
   Backoff newBackoff() {
     return new Backoff(client.settings.retryTimeoutMs);
   }
@@ -47,7 +70,12 @@ final class FileVersion {
   private synchronized BlockLocation blockAt(long offset) throws IOException {
     if (blocks == null) {
       boolean isWorthwhile = status.getLen() >= MIN_LOCATED_BYTES && locality.hasRemoteGateways();
-      blocks = isWorthwhile ? locality.locate(status.getPath(), 0, status.getLen()) : List.of();
+      try {
+        blocks = isWorthwhile ? locality.locate(status.getPath(), 0, status.getLen()) : List.of();
+      } catch (FileNotFoundException renamed) {
+        // Locations are only a hint: any gateway can serve the file.
+        blocks = List.of();
+      }
     }
     return blocks.stream()
         .filter(block -> offset < block.getOffset() + block.getLength())

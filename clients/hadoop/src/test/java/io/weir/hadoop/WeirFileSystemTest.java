@@ -115,6 +115,18 @@ public class WeirFileSystemTest {
   }
 
   @Test
+  public void keepsReadingARenamedFile() throws IOException {
+    write(file, data);
+    try (var in = fs.open(file)) {
+      assertTrue(fs.rename(file, other));
+      assertArrayEquals(data, in.readAllBytes());
+      write(file, new byte[] {1});
+      in.seek(0);
+      assertArrayEquals(data, in.readAllBytes());
+    }
+  }
+
+  @Test
   public void locatesEveryByteOfACachedFile() throws IOException {
     write(file, data);
     long end = 0;

@@ -147,10 +147,13 @@ export class Jobs {
       if (before.includes(undefined) || signal?.aborted === true) return undefined;
       if (job.reasons.length > 0 || job.parents.some((parent) => stale.has(parent))) stale.add(job);
       try {
-        if (job.own && job.record) await this.#context.versions.configure(job.record, job.wanted);
         const step = stale.has(job)
           ? await this.#refresh(job, options)
           : ({ ...summaryOf(job), result: "unchanged" } as const);
+        // A version that is being replaced keeps its settings, because recovery may rerun it.
+        if (job.own && job.record && step.result === "unchanged" && step.id === job.record.id) {
+          await this.#context.versions.configure(job.record, job.wanted);
+        }
         onStep?.(step, jobs.length);
         return step;
       } catch (error) {

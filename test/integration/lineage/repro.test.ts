@@ -160,6 +160,21 @@ describe("Incremental runs", function () {
     await api.fails("404 NotFound", "GET /lineage/jobs/before");
   });
 
+  it("keep the settings of the published version when its update fails", async () => {
+    const { jobs, lineages } = api.client;
+    await submit({ name: "slow", argv: ["echo 1"], outputs: ["/slow"] });
+    await jobs.repro({ path: "/slow" });
+    const { id, job } = await lineages.get(await jobs.resolve("slow"));
+    const update = (change: object) =>
+      jobs.repro({ definitions: [{ inputs: [], outputs: ["/slow"], job: { ...job, ...change } }] });
+    await update({ timeoutMs: 99_000 });
+    await assert.rejects(update({ argv: ["false"], timeoutMs: 50_000, attempts: 1 }), {
+      code: "JobFailed",
+    });
+    assert.equal((await lineages.get(id)).job.timeoutMs, 99_000);
+    await lineages.delete(await jobs.resolve("slow"));
+  });
+
   it("take code from REST requests, never from the gateway's disk", async () => {
     const code = (content: string) => [{ path: local("sort.sh"), content: btoa(content) }];
     const job = {

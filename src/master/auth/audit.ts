@@ -9,7 +9,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import { redactUri } from "../../lib/redact-uri.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Caller } from "../../rpc/protocol/namespace.ts";
+import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { CallOutcome } from "../../rpc/transport/server.ts";
 import { type AuditCategory, type AuditLog, isDenial } from "../../security/audit-log.ts";
 import type { PointReader } from "../metastore/types.ts";
@@ -62,7 +62,11 @@ export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome)
     const user = principal && ordinaryUserOf(principal);
     const details = () => ({
       uid: (user ?? request.caller)?.uid,
-      target: { ...targetOf(reader, fields), id: tokenIdOf(operation, fields, response, result) },
+      target: {
+        ...targetOf(reader, fields),
+        ...(fields["forReading"] === true && openedFileOf(reader, response)),
+        id: tokenIdOf(operation, fields, response, result),
+      },
       uncertain: error?.outcome === "unknown" || undefined,
     });
     log.record(category, { principal, peer, operation, result, details });
@@ -97,6 +101,12 @@ function tokenIdOf(operation: string, fields: Fields, response: unknown, result:
   if (operation === "createToken") return (response as Fields)["id"];
   if (operation === "createS3Key") return (response as Fields)["accessKeyId"];
   return operation === "revokeToken" ? fields["id"] : undefined;
+}
+
+/** Distinguishes an open by path from a stat, and names the file behind any symbolic links. */
+function openedFileOf(reader: PointReader, response: unknown): Fields {
+  const { status } = response as { status?: FileStatus };
+  return { ...(status && targetOf(reader, { inode: status.inode })), forReading: true };
 }
 
 function targetOf(reader: PointReader, fields: Fields): Fields {

@@ -120,6 +120,13 @@ describe("A secure cluster on its host", () => {
     assert(!records.includes(config.security.token!));
   });
 
+  it("audits a download through a symbolic link as a read of its target", async () => {
+    await admin.writeFile("/payroll", Buffer.from("1"));
+    await admin.symlink("/payroll", "/harmless");
+    await (await admin.openSnapshot("/harmless")).close();
+    await audited("master-1/audit/files.log", /"resolve".*"\/payroll".*"forReading":true/);
+  });
+
   it("audits the denials of a worker", async () => {
     const within = { deadlineMs: 5000, idempotent: true };
     const { workers } = await admin.masters.call(

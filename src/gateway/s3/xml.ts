@@ -23,6 +23,12 @@ export const xmlDeclaration = '<?xml version="1.0" encoding="UTF-8"?>\n';
 const namespace = ' xmlns="http://s3.amazonaws.com/doc/2006-03-01/"';
 /** Room for 10,000 parts with checksums, or for 1,000 keys of the greatest length. */
 const maxDocumentBytes = 4 * 1024 * 1024;
+/** The parser blocks all other requests, and needs far more memory for markup than for text. */
+const maxTags = 200_000;
+/** Matches the start of a tag that is very long or does not end. */
+const overlongTag = /<(?!(?:[^<>"']|"[^<"]{0,256}"|'[^<']{0,256}'){0,256}>)/;
+/** Matches CDATA, which it captures, a comment, or a processing instruction. */
+const section = /<!\[CDATA\[([^]*?)(?:\]\]>|$)|<!--[^]*?(?:-->|$)|<\?[^]*?(?:\?>|$)/g;
 const entities = new Map([
   ["&amp;", "&"],
   ["&lt;", "<"],
@@ -71,17 +77,19 @@ export async function readXml<T>(
   schema: ZodType<T>,
   arrays: readonly string[] = [],
 ): Promise<T> {
-  const chunks: Buffer[] = [];
+  // Copy the chunks, because a client can make each a single byte of a much larger buffer.
+  let bytes = Buffer.alloc(0);
   let size = 0;
   for await (const chunk of request.body()) {
-    chunks.push(chunk);
     size += chunk.length;
     if (size > maxDocumentBytes) {
       const message = `Cannot read the XML body: expected at most ${maxDocumentBytes} bytes`;
       throw new S3Error("MaxMessageLengthExceeded", message);
     }
+    if (size > bytes.length) bytes = Buffer.concat([bytes], Math.min(2 * size, maxDocumentBytes));
+    bytes.set(chunk, size - chunk.length);
   }
-  const result = schema.safeParse(size === 0 ? {} : parseXml(Buffer.concat(chunks), arrays));
+  const result = schema.safeParse(size === 0 ? {} : parseXml(bytes.subarray(0, size), arrays));
   if (result.success) return result.data;
   const { path, message } = result.error.issues[0]!;
   throw malformed(`${path.join(".")}: ${message}`);
@@ -91,17 +99,19 @@ export async function readXml<T>(
 export function parseXml(bytes: Buffer, arrays: readonly string[] = []): unknown {
   if (!isUtf8(bytes)) throw malformed("expected UTF-8");
   // Turn CDATA into ordinary text first, because the parser would decode references inside it.
-  const text = bytes
-    .toString()
-    .replace(/<!\[CDATA\[([^]*?)(?:\]\]>|$)/g, (_section, data: string) => content(data));
-  if (/<!(?!--)/.test(text)) throw malformed("a DOCTYPE is not allowed");
+  const text = bytes.toString().replace(section, (_all, data?: string) => content(data ?? ""));
+  if (/<[!?]/.test(text)) throw malformed("a DOCTYPE is not allowed");
+  if (text.length > maxDocumentBytes || text.split("<", maxTags).length === maxTags) {
+    throw malformed("it has too much markup");
+  }
+  if (overlongTag.test(text)) throw malformed("a tag is too long or does not end");
   const parser = new XMLParser({
     processEntities: false,
     parseTagValue: false,
     trimValues: false,
     removeNSPrefix: true,
-    ignoreDeclaration: true,
-    ignorePiTags: true,
+    // Building the path of each element as a string takes quadratic time.
+    jPath: false,
     isArray: (name) => arrays.includes(name),
     tagValueProcessor: (_name, value) => value.replace(/&[^&;]*;/g, decodeReference),
   });

@@ -18,6 +18,20 @@ describe("S3 XML", () => {
     assert.deepEqual(parse("<a>&#x41;<![CDATA[&amp;<!b>]]></a>"), { a: "A&amp;<!b>" });
   });
 
+  it("ignores the declaration, attributes and comments", () => {
+    const text = `<?xml version="1.0"?>\n<a xmlns="b">x<!-- it's no <![CDATA[ -->y</a>\n`;
+    assert.deepEqual(parse(text), { a: "xy" });
+  });
+
+  it("refuses markup that is expensive to parse", () => {
+    const attributes = Array.from({ length: 100 }, (_, index) => ` b${index}=">"`).join("");
+    const cdata = `<![CDATA[${'"'.repeat(700_000)}]]>`;
+    const many = "<b/>".repeat(200_000);
+    for (const inner of [`<${"b".repeat(300)}/>`, `<b${attributes}/>`, many, cdata]) {
+      assert.throws(() => parse(`<a>${inner}</a>`), { code: "MalformedXML" });
+    }
+  });
+
   it("refuses entities and malformed documents", () => {
     const external = '<!DOCTYPE a [<!ENTITY e SYSTEM "file:///etc/passwd">]><a>&e;</a>';
     const deep = "<a>".repeat(1000) + "</a>".repeat(1000);

@@ -17,8 +17,9 @@ import { userOwnerPrefix } from "../state/sessions/commands.ts";
  */
 export function sessionOwnerOf(principal: Principal): string {
   if (principal.kind !== "token") return principal.role;
-  const user = `${userOwnerPrefix}${principal.name}:${principal.uid}`;
-  return isAccessKey(principal) ? `${user}:s3` : user;
+  // The uid must come last: `isVisible` and `visibleChanges` recognize a user's sessions by it.
+  const scope = isAccessKey(principal) ? ":s3" : "";
+  return `${userOwnerPrefix}${principal.name}${scope}:${principal.uid}`;
 }
 
 /**

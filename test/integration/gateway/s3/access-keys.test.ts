@@ -64,6 +64,15 @@ describe("S3 access keys", () => {
     await assertS3Error(get(forged, "home/a"), 403, "SignatureDoesNotMatch");
   });
 
+  it("can upload to a directory whose policy gives new files to another user", async () => {
+    const dora = await s3KeyOf(parts.cluster, { name: "dora", uid: 1505 });
+    await parts.admin.mkdir("/keys/given", { mode: 0o777 });
+    const owner = { uid: 1506, gid: undefined, mode: undefined, umask: undefined };
+    await parts.admin.policies.set("/keys/given", { owner });
+    await put(dora, "given/a");
+    assert.equal((await parts.admin.stat("/keys/given/a")).uid, 1506);
+  });
+
   it("expire, and do not return with a new user of the same name", async () => {
     const { users } = parts.admin;
     const old = await s3KeyOf(parts.cluster, { name: "carl", uid: 1503 });

@@ -12,7 +12,7 @@ import { listParts, listUploads } from "./listings.ts";
 import { uploadPart, uploadPartCopy } from "./parts.ts";
 import {
   formatUploadId,
-  requireOpenUpload,
+  requireUpload,
   rethrowEnded,
   targetOf,
   type UploadSettings,
@@ -111,7 +111,7 @@ async function createUpload(request: S3Request): Promise<S3Reply> {
 }
 
 async function abortUpload(request: S3Request): Promise<S3Reply> {
-  const { id } = await requireOpenUpload(request);
+  const { id } = await requireUpload(request);
   await request.client.multipart.abort(id).catch(rethrowEnded);
   return { status: 204 };
 }

@@ -68,7 +68,8 @@ export async function resultOf(request: S3Request): Promise<Digest | undefined> 
   return result === undefined ? undefined : digest.parse(JSON.parse(result));
 }
 
-async function requireUpload(request: S3Request, page?: PartPage) {
+/** Returns an open or completed upload without parsing its attributes. Throws as above. */
+export async function requireUpload(request: S3Request, page?: PartPage) {
   const id = parseUploadId(request.query.get("uploadId")!);
   const [bucket, upload] = await Promise.all([
     requireBucket(request),

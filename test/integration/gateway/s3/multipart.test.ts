@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { createHash, randomBytes } from "node:crypto";
 import * as sdk from "@aws-sdk/client-s3";
+import { formatUploadId } from "../../../../src/gateway/s3/multipart/upload.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { startGateway } from "../../../support/gateway.ts";
 import { assertS3Error, s3ClientOf, s3KeyOf } from "../../../support/s3-api.ts";
@@ -47,6 +48,18 @@ describe("S3 multipart uploads", function () {
     return Buffer.concat(chunks);
   };
   before(() => world.admin.mkdir("/shared", { mode: 0o777 }));
+
+  it("can be aborted even if a modified client stored malformed attributes", async () => {
+    const { admin, gateway, key } = world;
+    const { inode: directory } = await admin.stat("/shared");
+    const id = await admin.multipart.start(
+      { path: "/shared/malformed", beneath: "/shared" },
+      { directory, initiator: { uid: 7, name: "eve" }, attributes: "{" },
+    );
+    const upload = { Bucket: "shared", Key: "malformed", UploadId: formatUploadId(id) };
+    await s3ClientOf(gateway, key).send(new sdk.AbortMultipartUploadCommand(upload));
+    assert.equal(await admin.multipart.get(id), undefined);
+  });
 
   it("continue on another gateway, and are invisible until complete", async () => {
     const { cluster, admin } = world;

@@ -1,5 +1,6 @@
 /** Addresses a path whose directories may be missing, or may be removed at any moment. */
 import { hasCode, WeirError } from "../../lib/errors.ts";
+import type { InodeId } from "../../lib/ids.ts";
 import { type DeepPlace, splitPath } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
 
@@ -18,6 +19,7 @@ export async function atDeepPlace<T>(
 ): Promise<T> {
   const names = splitPath(path);
   const minDepth = splitPath(beneath).length;
+  let deniedIn: InodeId | undefined;
   for (let depth = names.length - 1, attempt = 1; ; ) {
     const above = `/${names.slice(0, depth).join("/")}`;
     const found = await paths.resolve(above, { noSymlinks: true }).catch((error: unknown) => {
@@ -37,8 +39,12 @@ export async function atDeepPlace<T>(
       return await work({ parent, name: names[depth]!, below: names.slice(depth + 1) });
     } catch (error) {
       if (!hasCode(error, "NotFound", "Stale", "PermissionDenied")) throw error;
-      // A removed directory that awaits garbage collection is hidden from other users.
-      if (hasCode(error, "PermissionDenied") && attempt > 1) throw error;
+      // A removed directory that awaits garbage collection is hidden from other users, so a denial
+      // is final only if the path has led to the same directory again.
+      if (hasCode(error, "PermissionDenied")) {
+        if (parent === deniedIn) throw error;
+        deniedIn = parent;
+      }
       if (attempt++ === maxAttempts) {
         const message = `Cannot write "${path}": its directories keep changing`;
         throw new WeirError("Busy", message, { cause: error });

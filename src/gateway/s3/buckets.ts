@@ -3,7 +3,7 @@ import { z } from "zod";
 import type { WeirClient } from "../../client/client.ts";
 import { fromText, type PathPlace, toText } from "../../client/path-names.ts";
 import { hasCode, undefinedOn } from "../../lib/errors.ts";
-import { rootInodeId } from "../../lib/ids.ts";
+import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/posix/access.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { S3Error } from "./errors.ts";
@@ -186,5 +186,16 @@ async function deleteBucket(request: S3Request): Promise<S3Reply> {
     await requireBucket(request);
     throw notEmpty("its content is changing");
   }
+  await abortUploads(client, top.inode);
   return { status: 204 };
+}
+
+/** No request can reach the uploads of a deleted bucket, and their parts would occupy the cache. */
+async function abortUploads({ multipart }: WeirClient, bucket: InodeId): Promise<void> {
+  for (;;) {
+    const page = multipart.list(bucket, { key: "", id: 0 });
+    const uploads = (await page.catch(undefinedOn("PermissionDenied"))) ?? [];
+    if (uploads.length === 0) return;
+    await Promise.all(uploads.map(({ id }) => multipart.abort(id).catch(undefinedOn("Conflict"))));
+  }
 }

@@ -14,13 +14,14 @@ export interface Entry {
   readonly xattr?: Uint8Array | undefined;
 }
 
+interface Page {
+  readonly entries: readonly Entry[];
+  readonly more: boolean;
+}
+
 export interface Directories {
   /** Returns up to `limit` entries in name order. @throws WeirError as `masterApi.list` */
-  page(
-    directory: FileStatus,
-    after: string | undefined,
-    limit: number,
-  ): Promise<{ readonly entries: readonly Entry[]; readonly more: boolean }>;
+  page(directory: FileStatus, after: string | undefined, limit: number): Promise<Page>;
   /** Finds an entry by its path within the bucket. The empty path is the bucket. */
   find(path: string): Promise<Omit<Entry, "name"> | undefined>;
 }
@@ -42,7 +43,7 @@ export class DirectoryCursor {
   /** Whether the directory exists and had no entries at the last read. */
   isEmpty = false;
   readonly #directories: Directories;
-  readonly #status: FileStatus;
+  #status: FileStatus;
   readonly #namePrefix: string;
   /** Subdirectories that are held back. Each name is a prefix of the next, and sorts after it. */
   #held: Entry[] | undefined;
@@ -86,7 +87,7 @@ export class DirectoryCursor {
   }
 
   /** Returns undefined if the directory has been removed. */
-  async #read(limit: number) {
+  async #read(limit: number): Promise<Page | undefined> {
     try {
       return await this.#directories.page(this.#status, this.#after, limit);
     } catch (error) {
@@ -94,7 +95,10 @@ export class DirectoryCursor {
       if (!hasCode(error, "NotFound", "PermissionDenied")) throw error;
       const current = await this.#directories.find(this.base.slice(0, -1));
       if (current?.status.inode === this.#status.inode) throw error;
-      return undefined;
+      if (current?.status.kind !== "directory") return undefined;
+      // A job replaces its output directory in one step, so the keys never ceased to exist.
+      this.#status = current.status;
+      return this.#read(limit);
     }
   }
 

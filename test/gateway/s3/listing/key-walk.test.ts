@@ -117,6 +117,17 @@ describe("S3 key walk", () => {
     }
   });
 
+  it("continues in a directory that has replaced the one being listed", async () => {
+    const tree = new Tree(["a/x", "b/x"]);
+    tree.denied.add(tree.byPath.get("a")!.status);
+    tree.byPath.set("a", tree.byPath.get("b")!);
+    const { keys } = await listKeys(tree, everything);
+    assert.deepEqual(
+      keys.map(({ key }) => key),
+      ["a/x", "b/x"],
+    );
+  });
+
   it("fails on an unreadable directory, unless it has been removed", async () => {
     const tree = new Tree(["a/x", "b/x"]);
     tree.denied.add(tree.byPath.get("a")!.status);

@@ -148,6 +148,13 @@ describe("S3 multipart uploads", function () {
     await assert.rejects(upload.complete([part]), missing);
   });
 
+  it("end when their bucket is deleted", async () => {
+    const { inode } = await world.admin.mkdir("/deleted");
+    await (await begin(world.s3, "/deleted/key")).part(1, "unreachable");
+    await world.s3.send(new sdk.DeleteBucketCommand({ Bucket: "deleted" }));
+    assert.deepEqual(await world.admin.multipart.list(inode, { key: "", id: 0 }), []);
+  });
+
   it("are listed in pages, by key and then by age", async () => {
     await world.admin.mkdir("/listed");
     const ids = [];

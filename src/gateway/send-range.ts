@@ -4,11 +4,13 @@
  */
 import type { ServerResponse } from "node:http";
 import type { FileHandle, ReadRange } from "../client/file-system.ts";
+import { untilFree } from "../lib/os/guarded-file.ts";
 
-const largeChunkBytes = 1024 * 1024;
+/** Every chunk from a disk tier costs a round trip to the thread pool. */
+const largeChunkBytes = 2 * 1024 * 1024;
 /** Responses beyond the first `maxLargeResponses` use smaller buffers, which bounds memory. */
 const smallChunkBytes = 128 * 1024;
-const maxLargeResponses = 16;
+const maxLargeResponses = 8;
 let largeResponses = 0;
 /** Buffers of finished responses. New ones cost page faults and trigger garbage collections. */
 const spareBuffers: Buffer[] = [];
@@ -54,9 +56,12 @@ async function sendChunks(
     const done = index * chunkBytes;
     const size = Math.max(0, Math.min(chunkBytes, length - done));
     if (size === 0) return Buffer.alloc(0);
-    const buffer = (buffers[index % 2] ??= spareBuffers.pop() ?? Buffer.allocUnsafeSlow(size));
+    const buffer = (buffers[index % 2] ??= allocate(size));
     const target = buffer.subarray(0, size);
-    return target.subarray(0, await file.readInto(target, offset + done));
+    const count = await file.readInto(target, offset + done);
+    // A disk read that timed out may still fill the buffer, so it must never hold other data.
+    if (untilFree(buffer) !== undefined) buffers[index % 2] = allocate(size);
+    return target.subarray(0, count);
   };
   let chunk = await read(0);
   if (!writeHead()) return;
@@ -71,6 +76,11 @@ async function sendChunks(
       buffer.length === largeChunkBytes && spareBuffers.length < 2 * maxLargeResponses;
     if (isWanted) spareBuffers.push(buffer);
   }
+}
+
+/** A small chunk takes no spare buffer, which a large response would then have to replace. */
+function allocate(size: number): Buffer {
+  return (size > smallChunkBytes ? spareBuffers.pop() : undefined) ?? Buffer.allocUnsafeSlow(size);
 }
 
 /**

@@ -2,11 +2,16 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { WeirError } from "../lib/errors.ts";
 import type { QuorumWatch } from "./quorum-watch.ts";
+import { countGarbage } from "./young-garbage.ts";
 
 /** Yields the body, and throws if the connection ends before the body does. */
 export async function* bodyOf(request: IncomingMessage): AsyncGenerator<Buffer> {
   try {
-    yield* request.iterator({ destroyOnReturn: false });
+    const chunks: AsyncIterable<Buffer> = request.iterator({ destroyOnReturn: false });
+    for await (const chunk of chunks) {
+      countGarbage(chunk.length);
+      yield chunk;
+    }
   } catch (cause) {
     throw new WeirError("Cancelled", "Cannot read the body: the connection ended", { cause });
   } finally {

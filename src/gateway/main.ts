@@ -1,5 +1,6 @@
 /** Runs one gateway as a process: `node … main.js --config weir.yaml`. SIGTERM stops it. */
 import { parseArgs } from "node:util";
+import { setFlagsFromString } from "node:v8";
 import { createLogger } from "../lib/logger.ts";
 import { configOfProcess, die, reportReady, stopOnSignals } from "../lib/os/process.ts";
 import { startGateway } from "./server.ts";
@@ -10,6 +11,9 @@ const dieAsGateway = (thrown: unknown) => die(thrown, operation);
 const asNumber = (text?: string) => (/^\d+$/.test(text ?? "") ? Number(text) : text);
 
 async function main(): Promise<void> {
+  // Network buffers count against the heap limit. V8 would keep that limit close to the small live
+  // heap, and run a full collection for about every 50 MiB uploaded.
+  setFlagsFromString("--heap-growing-percent=300");
   const { values } = parseArgs({
     options: {
       config: { type: "string" },

@@ -1,0 +1,23 @@
+/**
+ * Frees the buffers of request bodies early. Node allocates one for every 64 KiB that it receives.
+ * They barely fill V8's young generation, so tens of MiB would pile up between collections.
+ */
+import { setFlagsFromString } from "node:v8";
+import { runInNewContext } from "node:vm";
+
+const intervalBytes = 8 * 1024 * 1024;
+let pendingBytes = 0;
+let collect: NodeJS.GCFunction | undefined;
+
+/** Counts a short-lived buffer, and collects the young generation every `intervalBytes`. */
+export function countGarbage(bytes: number): void {
+  pendingBytes += bytes;
+  if (pendingBytes < intervalBytes) return;
+  pendingBytes = 0;
+  if (collect === undefined) {
+    // The flag affects only contexts that are created afterwards.
+    setFlagsFromString("--expose-gc");
+    collect = runInNewContext("gc") as NodeJS.GCFunction;
+  }
+  collect({ type: "minor" });
+}

@@ -19,6 +19,7 @@ describe("MasterConnection", () => {
   let connection: MasterConnection;
   let calls: number[];
   let leader: number | undefined;
+  let skippedMs = 0;
   let behave: ((place: number) => Promise<{ name: string }>) | undefined;
 
   beforeEach(async () => {
@@ -41,7 +42,7 @@ describe("MasterConnection", () => {
     connection = new MasterConnection({
       masters: servers.map(({ port }) => ({ host: "127.0.0.1", port })),
       logger: silentLogger,
-      clock: systemClock,
+      clock: { ...systemClock, monotonicMs: () => systemClock.monotonicMs() + skippedMs },
     });
   });
 
@@ -115,10 +116,12 @@ describe("MasterConnection", () => {
       "0",
     );
     behave = async () => {
+      // A real deadline could pass during a call, whose outcome would then be unknown.
+      skippedMs += 40_000;
       throw new WeirError("Busy", "the quota is exceeded");
     };
     await assert.rejects(
-      connection.call(who, {}, { deadlineMs: 100, idempotent: false }),
+      connection.call(who, {}, { deadlineMs: 60_000, idempotent: false }),
       (error) => {
         assert(hasCode(error, "Busy"));
         assert.equal(error.outcome, "notApplied");

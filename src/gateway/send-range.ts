@@ -10,7 +10,7 @@ import { untilFree } from "../lib/os/guarded-file.ts";
 const largeChunkBytes = 2 * 1024 * 1024;
 /** Responses beyond the first `maxLargeResponses` use smaller buffers, which bounds memory. */
 const smallChunkBytes = 128 * 1024;
-const maxLargeResponses = 8;
+const maxLargeResponses = 6;
 let largeResponses = 0;
 /** Buffers of finished responses. New ones cost page faults and trigger garbage collections. */
 const spareBuffers: Buffer[] = [];

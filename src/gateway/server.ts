@@ -58,7 +58,8 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
     quorum.state === "lost" || !quorum.hasSeenLeader ? "no leader answers" : undefined;
   const tokens = new TokenVerifier(masters, quorum, config);
   const buffers = {
-    reads: new ReadBudget(config.client.readAheadBytes),
+    // The other half is left for the buffers of responses, which also read ahead.
+    reads: new ReadBudget(config.client.readAheadBytes / 2),
     writes: new WriteMemory(writeLimits),
   };
   const clients = new ClientPool({

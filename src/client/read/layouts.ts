@@ -139,7 +139,7 @@ export class Layouts {
       } catch (error) {
         // Recomputing a lost file may take longer than one request. After a timeout, ask again
         // until the overall deadline; the new request waits for the same recovery. Each new
-        // leader starts the wait anew, so a few elections in a row can use up an RPC deadline.
+        // leader restarts the wait, so a few elections in a row can use up an RPC deadline.
         const mayRetry =
           hasCode(error, "DeadlineExceeded") || (isRecovering && hasCode(error, "Unavailable"));
         if (!mayRetry || clock.monotonicMs() >= endMs) throw error;

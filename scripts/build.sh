@@ -9,6 +9,15 @@ cd "$(dirname "$0")/.."
 is_stale() {
   [ ! -e "$1" ] || [ -n "$(find src dashboard scripts/build.sh scripts/launcher.js package.json tsconfig.json tsconfig.build.json -newer "$1" -print | head -n 1)" ]
 }
+bundle() {
+  # Native packages and the cloud SDKs, which are loaded on demand, are not bundled.
+  node_modules/.bin/esbuild "$@" \
+    --bundle --platform=node --target=node20 --format=cjs --out-extension:.js=.cjs --sourcemap \
+    --external:classic-level --external:msgpackr-extract --external:@node-rs/crc32 --external:koffi --external:fuse-native \
+    --external:@aws-sdk/client-s3 --external:@azure/storage-blob --external:@azure/identity \
+    '--banner:js=const fileUrl = require("node:url").pathToFileURL(__filename).href;' --define:import.meta.url=fileUrl \
+    --outbase=src --outdir=dist/programs --supported:dynamic-import=false --log-override:empty-import-meta=silent --log-level=warning
+}
 
 stamp=dist/.programs-built
 if is_stale "$stamp"; then
@@ -17,14 +26,10 @@ if is_stale "$stamp"; then
   touch dist/.building # sources that change meanwhile are newer than this
   rm -rf dist/programs
   programs="cli/main master/main worker/main gateway/main fuse/main fuse/serve master/metastore/snapshot/reader master/metastore/snapshot/database-checker worker/storage/sidecar-reader ufs/local/batch-steps"
-  # Native packages and the cloud SDKs, which are loaded on demand, are not bundled.
-  node_modules/.bin/esbuild $(printf 'src/%s.ts ' $programs) \
-    --bundle --platform=node --target=node20 --format=cjs --out-extension:.js=.cjs --sourcemap \
-    --external:classic-level --external:msgpackr-extract --external:@node-rs/crc32 --external:koffi --external:fuse-native \
-    --external:@aws-sdk/client-s3 --external:@azure/storage-blob --external:@azure/identity \
-    '--banner:js=const fileUrl = require("node:url").pathToFileURL(__filename).href;' --define:import.meta.url=fileUrl \
-    --outbase=src --outdir=dist/programs --supported:dynamic-import=false --log-override:empty-import-meta=silent --log-level=warning
-  for program in $programs; do
+  # A worker loads the Kubernetes client only if it runs jobs there.
+  bundle $(printf 'src/%s.ts ' $programs) --external:@kubernetes/client-node
+  bundle src/kubernetes/main.ts '--external:@grpc/*'
+  for program in $programs kubernetes/main; do
     cp scripts/launcher.js "dist/programs/$program.js"
     # Ignore the result: the program only has to be loaded.
     WEIR_KEEP_COMPILED=1 node "dist/programs/$program.js" --help >/dev/null 2>&1 || :

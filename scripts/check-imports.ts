@@ -18,10 +18,11 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
   ufs: ["lib"],
   blocks: ["lib", "security"],
   worker: ["lib", "security", "metrics", "diagnostics", "rpc", "blocks", "ufs", "lineage"],
-  lineage: ["lib", "rpc"],
+  lineage: ["lib", "rpc", "kubernetes/client.ts"],
   client: ["lib", "security", "metrics", "rpc", "blocks"],
   gateway: ["lib", "security", "metrics", "diagnostics", "client", "rpc"],
   fuse: ["lib", "security", "metrics", "diagnostics", "client", "rpc"],
+  kubernetes: ["lib", "security", "metrics", "client", "rpc"],
   // Backups and stopped masters' files are the masters' own: the offline tools for them live there.
   // `weir start` opens the root UFS to check it before any worker runs.
   cli: [

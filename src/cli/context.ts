@@ -23,7 +23,10 @@ export interface CliContext {
   interruption(signals?: readonly NodeJS.Signals[]): AbortSignal;
   connect(config: Config): Promise<WeirClient>;
   /** Runs a server or FUSE mount in this process, with the given command-line arguments. */
-  runPart(part: "master" | "worker" | "gateway" | "fuse", args: readonly string[]): Promise<void>;
+  runPart(
+    part: "master" | "worker" | "gateway" | "fuse" | "kubernetes",
+    args: readonly string[],
+  ): Promise<void>;
   /** Sets the exit status used if the command does not throw. */
   setExitCode(code: number): void;
 }

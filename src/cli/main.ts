@@ -50,10 +50,10 @@ const context: CliContext = {
     process.argv = [process.execPath, programFile(`${part}/main`), ...args];
     if (part === "master") await import("../master/main.ts");
     else if (part === "worker") await import("../worker/main.ts");
-    // The gateway is bundled separately, because loading its HTTP framework would slow down the
-    // start of every other command.
-    else if (part === "gateway") await import(process.argv[1]!.replace(/\.js$/, ".cjs"));
-    else await import("../fuse/main.ts");
+    else if (part === "fuse") await import("../fuse/main.ts");
+    // The others are bundled separately, because loading an HTTP framework or the Kubernetes client
+    // would slow down the start of every command.
+    else await import(process.argv[1]!.replace(/\.js$/, ".cjs"));
   },
   setExitCode: () => undefined,
 };

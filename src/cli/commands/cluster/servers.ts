@@ -45,4 +45,15 @@ export function registerServers(program: Command, context: CliContext): void {
         ...(s3Port === undefined ? [] : [`--s3-port=${s3Port}`]),
       ]),
     );
+  program
+    .command("kubernetes")
+    .description("Run a Kubernetes component; the Helm chart starts these")
+    .argument("<component>", "One of credentials, csi and operator")
+    .argument("[options...]", "Options of the component")
+    .option("--json", "Has no effect: the log is always JSON lines")
+    .passThroughOptions()
+    .addHelpText("after", "\nExamples:\n  $ weir kubernetes operator")
+    .action((component: string, options: string[]) =>
+      context.runPart("kubernetes", [component, ...options]),
+    );
 }

@@ -8,7 +8,9 @@ import { die } from "../lib/os/process.ts";
 /** A component parses its own options. The process ends when it has nothing left to wait for. */
 type Component = () => Promise<{ run(args: string[]): Promise<void> }>;
 
-const components: Readonly<Record<string, Component>> = {};
+const components: Readonly<Record<string, Component>> = {
+  operator: () => import("./operator/run.ts"),
+};
 
 const [name = "", ...args] = process.argv.slice(2);
 const operation = `Cannot run "weir kubernetes ${name}"`;

@@ -1,0 +1,113 @@
+/**
+ * The reconciliation loop. It polls instead of watching: most of the state that matters, such as
+ * Raft membership and cached bytes, is inside Weir, where no Kubernetes watch would see it change.
+ *
+ * 1. A resource has at most one pass at a time, which sees the status that the previous one saved.
+ * 2. A slow or failing resource does not delay the others.
+ */
+import { backoffMs } from "../../lib/backoff.ts";
+import { sleepOn, systemClock } from "../../lib/clock.ts";
+import { kubernetesError } from "../client.ts";
+import { finalizer, type OperatorContext, Pass, type Resource, weirApi } from "./resource.ts";
+
+export const pollMs = 2000;
+const maxBackoffMs = 30_000;
+
+/** If a method throws, the error becomes a false `Ready` condition and an event, and is retried. */
+export interface Controller<Spec, Status> {
+  readonly plural: string;
+  /** Takes a bounded step towards the spec. Returns the delay in milliseconds until the next. */
+  reconcile(pass: Pass<Spec, Status>): Promise<number>;
+  /** Runs repeatedly after deletion was requested. Returns true once the resource may go. */
+  finalize?(pass: Pass<Spec, Status>): Promise<boolean>;
+}
+
+/** Lists the resources of one kind in the watched namespaces. */
+export async function listResources<Spec, Status>(
+  { kubernetes, namespaces }: OperatorContext,
+  plural: string,
+): Promise<Resource<Spec, Status>[]> {
+  const api = kubernetes.custom;
+  const kind = { ...weirApi, plural };
+  const lists = (await Promise.all(
+    namespaces.length === 0
+      ? [api.listClusterCustomObject(kind)]
+      : namespaces.map((namespace) => api.listNamespacedCustomObject({ ...kind, namespace })),
+  )) as { items: Resource<Spec, Status>[] }[];
+  return lists.flatMap(({ items }) => items);
+}
+
+interface Schedule {
+  /** The parts of the resource whose change starts a pass at once. */
+  trigger: string;
+  dueMs: number;
+  /** When the last pass ended. Infinite while one runs. */
+  endedMs: number;
+  failures: number;
+}
+
+/** Reconciles all resources of one kind until `context.signal` fires. */
+export async function runController<Spec, Status>(
+  context: OperatorContext,
+  controller: Controller<Spec, Status>,
+): Promise<void> {
+  const { plural } = controller;
+  const schedules = new Map<string, Schedule>();
+  for (; !context.signal.aborted; await sleepOn(systemClock, pollMs, context.signal)) {
+    const listedMs = performance.now();
+    const resources = await listResources<Spec, Status>(context, plural).catch((err: unknown) =>
+      context.logger.warn({ err, plural }, "cannot list resources"),
+    );
+    if (resources === undefined) continue;
+    const uids = new Set(resources.map(({ metadata }) => metadata.uid));
+    for (const uid of schedules.keys()) if (!uids.has(uid)) schedules.delete(uid);
+    for (const resource of resources) {
+      const { uid, generation, deletionTimestamp, annotations } = resource.metadata;
+      const trigger = JSON.stringify([generation, deletionTimestamp, annotations]);
+      const schedule = schedules.get(uid) ?? { trigger, dueMs: 0, endedMs: 0, failures: 0 };
+      schedules.set(uid, schedule);
+      if (schedule.endedMs > listedMs) continue;
+      if (schedule.trigger === trigger && schedule.dueMs > listedMs + pollMs) continue;
+      schedule.trigger = trigger;
+      schedule.endedMs = Infinity;
+      void runPass(controller, new Pass(context, plural, resource)).then((delayMs) => {
+        schedule.failures = delayMs === undefined ? schedule.failures + 1 : 0;
+        schedule.endedMs = performance.now();
+        schedule.dueMs =
+          schedule.endedMs + (delayMs ?? backoffMs(schedule.failures - 1, pollMs, maxBackoffMs));
+      });
+    }
+  }
+}
+
+/** Returns the delay until the next pass, or undefined if this one failed. Never rejects. */
+async function runPass<Spec, Status>(
+  controller: Controller<Spec, Status>,
+  pass: Pass<Spec, Status>,
+): Promise<number | undefined> {
+  const { name, deletionTimestamp, finalizers = [] } = pass.resource.metadata;
+  const isHeld = finalizers.includes(finalizer);
+  try {
+    if (deletionTimestamp === undefined) {
+      if (controller.finalize !== undefined && !isHeld) await pass.setFinalizer(true);
+      const delayMs = await controller.reconcile(pass);
+      await pass.save();
+      return delayMs;
+    }
+    if (!isHeld) return maxBackoffMs;
+    const isDone = (await controller.finalize?.(pass)) ?? true;
+    await (isDone ? pass.setFinalizer(false) : pass.save());
+    return pollMs;
+  } catch (thrown) {
+    const { code, message } = kubernetesError(thrown, `Cannot reconcile "${name}"`);
+    const old = pass.resource.status?.conditions?.find(({ type }) => type === "Ready");
+    pass.condition("Ready", false, code, message);
+    if (old?.reason !== code || old.observedGeneration !== pass.resource.metadata.generation) {
+      await pass.event("Warning", code, message);
+    }
+    await pass
+      .save()
+      .catch((err: unknown) => pass.context.logger.warn({ err, name }, "cannot save a status"));
+    return undefined;
+  }
+}

@@ -1,0 +1,16 @@
+/** `weir kubernetes operator`: runs the controllers of Weir's custom resources. */
+import { createLogger } from "../../lib/logger.ts";
+import { connectKubernetes } from "../client.ts";
+import type { OperatorContext } from "./resource.ts";
+
+const loops: readonly ((context: OperatorContext) => Promise<void>)[] = [];
+
+export async function run(): Promise<void> {
+  const stop = new AbortController();
+  for (const signal of ["SIGTERM", "SIGINT"]) process.once(signal, () => stop.abort());
+  const namespaces = (process.env["OPERATOR_NAMESPACES"] ?? "").split(",").filter(Boolean);
+  const logger = createLogger("operator");
+  const context = { kubernetes: connectKubernetes(), logger, namespaces, signal: stop.signal };
+  logger.info({ namespaces }, "operator started");
+  await Promise.all(loops.map((loop) => loop(context)));
+}

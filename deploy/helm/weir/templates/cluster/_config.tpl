@@ -1,0 +1,64 @@
+{{/* The settings that the chart derives from its values. `config` may not set them. */}}
+{{- define "weir.managedConfig" -}}
+masters:
+  {{- range include "weir.hosts" (list . "master") | splitList "," }}
+  - { name: {{ splitList "." . | first }}, host: {{ . }}, rpcPort: 19998, raftPort: 19200 }
+  {{- end }}
+nats:
+  urls:
+    {{- range include "weir.hosts" (list . "nats") | splitList "," }}
+    - nats://{{ . }}:4222
+    {{- end }}
+{{- /* Data is one level below each mount point, which belongs to root and may have lost+found. */}}
+master:
+  dataDir: /var/lib/weir/master/data
+  rootUri: {{ .Values.root.uri | default "file:///var/lib/weir/root" | toJson }}
+  rootOptions: {{ toJson .Values.root.options }}
+worker:
+  port: 29999
+  scratchDir: /var/tmp/weir
+  tiers:
+    {{- if .Values.worker.memory.enabled }}
+    - medium: MEM
+      directories: [/var/lib/weir/tiers/memory/blocks]
+      quotaBytes: {{ include "weir.bytes" .Values.worker.memory.size }}
+    {{- end }}
+    {{- range include "weir.diskTiers" . | fromYamlArray }}
+    - medium: {{ .medium }}
+      directories: [/var/lib/weir/tiers/{{ .name }}/blocks]
+      quotaBytes: {{ include "weir.bytes" .size | mulf 0.8 | int64 }}
+    {{- end }}
+gateway: { port: 19999, s3Port: 19990 }
+metrics: { masterPort: 19300, workerPort: 19310, tokenFile: /etc/weir/metrics/token }
+security: { insecure: false, certsDir: /etc/weir/certs }
+{{- end }}
+
+{{/* The settings that `config` may override. */}}
+{{- define "weir.defaultConfig" -}}
+clusterName: {{ include "weir.clusterName" . | quote }}
+gateway:
+  publicUrl: https://{{ include "weir.domain" (list . "gateway") }}:19999
+  s3PublicUrl: https://{{ include "weir.domain" (list . "gateway") }}:19990
+  shutdownTimeoutMs: 30000
+{{- end }}
+
+{{/* The text of weir.yaml. */}}
+{{- define "weir.config" -}}
+{{- $defaults := include "weir.defaultConfig" . | fromYaml }}
+{{- $managed := include "weir.managedConfig" . | fromYaml }}
+{{- mergeOverwrite $defaults (deepCopy .Values.config) $managed | toYaml }}
+{{- end }}
+
+{{/* The list of a worker's disk tiers, each with the `name` of its volume. */}}
+{{- define "weir.diskTiers" -}}
+- {{ merge (dict "name" "data") .Values.worker.storage | toJson }}
+{{- range $index, $tier := .Values.worker.extraTiers }}
+- {{ merge (dict "name" (printf "data%d" (add $index 2))) $tier | toJson }}
+{{- end }}
+{{- end }}
+
+{{/* The memory that a worker needs, in MiB. Deleted files take space until they are compacted. */}}
+{{- define "weir.workerMemoryMiB" -}}
+{{- $tier := .Values.worker.memory.enabled | ternary .Values.worker.memory.size "0" }}
+{{- divf (include "weir.bytes" $tier) 0x1p20 | mulf 1.25 | ceil | add 512 }}
+{{- end }}

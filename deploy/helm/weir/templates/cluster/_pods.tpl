@@ -1,0 +1,135 @@
+{{/* Parts that the cluster's workloads share. Unless noted, they take `(list $ COMPONENT)`. */}}
+
+{{/* The checksum restarts the pods when weir.yaml changes. NATS does not read that file. */}}
+{{- define "weir.podMetadata" -}}
+{{- $ := first . }}
+{{- $own := get $.Values (last .) }}
+{{- $labels := include "weir.selectorLabels" . | fromYaml }}
+{{- $annotations := dict "kubectl.kubernetes.io/default-container" (last .) }}
+{{- if ne (last .) "nats" }}
+{{- $_ := set $annotations "weir.io/config-checksum" (include "weir.config" $ | sha256sum) }}
+{{- end -}}
+labels:
+  {{- merge $labels ($own.podLabels | default dict) | toYaml | nindent 2 }}
+annotations:
+  {{- merge $annotations ($own.podAnnotations | default dict) | toYaml | nindent 2 }}
+{{- end }}
+
+{{- define "weir.podSpec" -}}
+{{- $own := get (first .).Values (last .) -}}
+serviceAccountName: {{ include "weir.name" . }}
+{{ include "weir.restrictedPod" (first .) }}
+{{- with pick $own "nodeSelector" "tolerations" "topologySpreadConstraints" "priorityClassName" }}
+{{ toYaml . }}
+{{- end }}
+{{- $affinity := deepCopy ($own.affinity | default dict) }}
+{{- if $own.antiAffinity }}
+{{- $affinity = merge $affinity (include "weir.antiAffinity" . | fromYaml) }}
+{{- end }}
+{{- with $affinity }}
+affinity:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{- define "weir.antiAffinity" -}}
+{{- $peers := dict "matchLabels" (include "weir.selectorLabels" . | fromYaml) | toJson -}}
+podAntiAffinity:
+  preferredDuringSchedulingIgnoredDuringExecution:
+    - weight: 100
+      podAffinityTerm: { topologyKey: kubernetes.io/hostname, labelSelector: {{ $peers }} }
+    - weight: 50
+      podAffinityTerm: { topologyKey: topology.kubernetes.io/zone, labelSelector: {{ $peers }} }
+  {{- if eq (get (first .).Values (last .)).antiAffinity "required" }}
+  requiredDuringSchedulingIgnoredDuringExecution:
+    - { topologyKey: kubernetes.io/hostname, labelSelector: {{ $peers }} }
+  {{- end }}
+{{- end }}
+
+{{/* Ends with the list `env`, which the caller may continue. */}}
+{{- define "weir.environment" -}}
+{{- $own := get (first .).Values (last .) }}
+{{- with $own.envFrom -}}
+envFrom:
+  {{- toYaml . | nindent 2 }}
+{{ end -}}
+env:
+  - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+  - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
+  - { name: HOME, value: /tmp }
+  - { name: WEIR_CONFIG, value: /etc/weir/config/weir.yaml }
+  {{- with $own.env }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+{{- end }}
+
+{{/* Whether a component serves /metrics with a token: "true" or "". */}}
+{{- define "weir.isScraped" -}}
+{{- has (last .) (list "master" "worker" "gateway") | ternary "true" "" }}
+{{- end }}
+
+{{- define "weir.volumeMounts" -}}
+- { name: config, mountPath: /etc/weir/config, readOnly: true }
+- { name: certs, mountPath: /etc/weir/certs, readOnly: true }
+- { name: tmp, mountPath: /tmp }
+{{- if include "weir.isScraped" . }}
+- { name: metrics, mountPath: /etc/weir/metrics, readOnly: true }
+{{- end }}
+{{- with (get (first .).Values (last .)).extraVolumeMounts }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{/* Mode 288 is 0440. YAML parsers disagree about octal numbers. */}}
+{{- define "weir.volumes" -}}
+{{- $ := first . }}
+{{- $role := eq (last .) "cli" | ternary "admin" (last .) -}}
+- name: config
+  configMap: { name: {{ include "weir.name" (list $ "config") }} }
+- name: certs
+  secret: { secretName: {{ include "weir.name" (list $ $role) }}, defaultMode: 288 }
+- name: tmp
+  emptyDir: {}
+{{- if include "weir.isScraped" . }}
+- name: metrics
+  secret: { secretName: {{ include "weir.name" (list $ "metrics") }}, defaultMode: 288 }
+{{- end }}
+{{- with (get $.Values (last .)).extraVolumes }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the name of the port. Liveness is lenient, because a restart does not cure overload. */}}
+{{- define "weir.probes" -}}
+readinessProbe:
+  httpGet: { scheme: HTTPS, port: {{ . }}, path: /readyz }
+  periodSeconds: 3
+  timeoutSeconds: 5
+livenessProbe:
+  httpGet: { scheme: HTTPS, port: {{ . }}, path: /livez }
+  periodSeconds: 20
+  timeoutSeconds: 10
+  failureThreshold: 6
+{{- end }}
+
+{{/* Pods start together, since no master is ready without a quorum. Updates are still serial. */}}
+{{- define "weir.statefulSetSpec" -}}
+{{- $ := first . -}}
+serviceName: {{ include "weir.name" . }}
+replicas: {{ (get $.Values (last .)).replicas }}
+podManagementPolicy: Parallel
+updateStrategy: { type: {{ $.Values.cluster.updateStrategy }} }
+minReadySeconds: {{ $.Values.cluster.minReadySeconds }}
+selector:
+  matchLabels:
+    {{- include "weir.selectorLabels" . | nindent 4 }}
+{{- end }}
+
+{{/* The spec of a PersistentVolumeClaim. Takes an object with `size` and `storageClass`. */}}
+{{- define "weir.claimSpec" -}}
+accessModes: [{{ .accessMode | default "ReadWriteOnce" }}]
+resources: { requests: { storage: {{ .size }} } }
+{{- with .storageClass }}
+storageClassName: {{ quote . }}
+{{- end }}
+{{- end }}

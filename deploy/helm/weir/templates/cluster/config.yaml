@@ -1,0 +1,9 @@
+{{- if .Values.cluster.enabled }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "weir.metadata" (list . "config") | nindent 2 }}
+data:
+  weir.yaml: |
+    {{- include "weir.config" . | nindent 4 }}
+{{- end }}

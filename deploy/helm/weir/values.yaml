@@ -1,0 +1,130 @@
+# docs/operations/kubernetes.md explains how to install and operate this chart.
+
+image:
+  repository: weir
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets with registry credentials.
+  pullSecrets: []
+
+# The DNS domain of the Kubernetes cluster.
+clusterDomain: cluster.local
+
+# Any ids work, but keep them after the first install: the uid owns the files on the volumes.
+# They are ignored on OpenShift, which assigns its own.
+podSecurityContext:
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+
+cluster:
+  # Installs masters, workers, NATS servers and gateways.
+  enabled: true
+  # With OnDelete, an upgrade replaces no master, worker or NATS pod until you delete it.
+  updateStrategy: RollingUpdate
+  # The pause between two pods of an upgrade. A replaced pod has a new IP address, so this must
+  # cover the time for which DNS answers are cached.
+  minReadySeconds: 30
+
+# The UFS that a new cluster mounts at "/". It cannot be changed later.
+root:
+  # For example s3://bucket/prefix. If empty, the root is `volume`.
+  uri: ""
+  # Mount options that are not secret, such as endpoint and region.
+  options: {}
+  # Instead of `options`: a Secret whose key `options` has all options as a JSON object.
+  optionsSecret: ""
+  # A volume that all workers share. Uninstalling keeps it.
+  volume:
+    existingClaim: ""
+    size: 100Gi
+    # Here and below, "" selects the default class.
+    storageClass: ""
+    # ReadWriteOnce is enough if all workers run on one node.
+    accessMode: ReadWriteMany
+
+# Additional weir.yaml settings; see docs/reference/configuration.md.
+config: {}
+
+# master, worker, nats, gateway and cli also accept nodeSelector, tolerations, affinity,
+# topologySpreadConstraints, priorityClassName, podLabels, podAnnotations, env, envFrom,
+# extraVolumes and extraVolumeMounts.
+master:
+  replicas: 3
+  # Confirms a change of `replicas`, which needs manual steps.
+  allowResize: false
+  # Keeps the pods on different nodes: `preferred` or `required`.
+  antiAffinity: preferred
+  storage:
+    size: 20Gi
+    storageClass: ""
+  resources:
+    requests: { cpu: 100m, memory: 512Mi }
+
+worker:
+  replicas: 2
+  # Confirms that the workers which a lower `replicas` removes have been drained.
+  allowScaleDown: false
+  antiAffinity: preferred
+  # The capacity of the memory tier, which counts as the pod's memory.
+  memory:
+    enabled: true
+    size: 1Gi
+  # The disk tier. Four fifths of the volume hold cached data.
+  storage:
+    size: 50Gi
+    storageClass: ""
+    medium: SSD
+  # Slower disk tiers, each with the same keys as `storage`.
+  extraTiers: []
+  # The memory request defaults to 1.25 × memory.size + 512Mi.
+  resources:
+    requests: { cpu: 100m }
+  # Time to move dirty data from memory to disk, in addition to config.worker.shutdownTimeoutMs.
+  shutdownGraceSeconds: 120
+  serviceAccount:
+    # For a cloud's workload identity, such as eks.amazonaws.com/role-arn.
+    annotations: {}
+
+nats:
+  replicas: 3
+  antiAffinity: preferred
+  resources:
+    requests: { cpu: 50m, memory: 128Mi }
+
+gateway:
+  # 0 turns off the REST API, the S3 API and the dashboard.
+  replicas: 2
+  antiAffinity: preferred
+  service:
+    type: ClusterIP
+    annotations: {}
+  # A kubernetes.io/tls Secret to serve instead of the certificate from the cluster's CA.
+  tlsSecret: ""
+  resources:
+    requests: { cpu: 50m, memory: 256Mi }
+
+# An idle pod with the admin's credentials: kubectl exec deploy/RELEASE-cli -- weir status
+cli:
+  enabled: true
+  resources:
+    requests: { cpu: 10m, memory: 64Mi }
+
+networkPolicy:
+  # Closes the Raft and NATS route ports to all but their peers.
+  enabled: true
+  # NetworkPolicy peers that may reach the other ports, besides this release. Default: everyone.
+  # Include the namespace of the CSI driver and the operator.
+  clients: []
+
+csi:
+  # Installs the CSI driver. A Kubernetes cluster needs only one.
+  enabled: false
+  driverName: csi.weir.io
+
+# The operator manages WeirCluster and Dataset resources.
+operator:
+  enabled: false
+  # The namespaces to watch. Default: all.
+  namespaces: []

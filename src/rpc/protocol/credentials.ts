@@ -26,6 +26,8 @@ const shownOptions: ReadonlySet<string> = new Set([
   "sseKmsKeyId",
   "storageClass",
   "attributes",
+  "uid",
+  "gid",
   syncIntervalOption,
 ]);
 

@@ -5,7 +5,7 @@ import { mountRefusal } from "../errors.ts";
 import { maxHoleBytes } from "../holes.ts";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
 import { ObjectFileSystem } from "../object-store/file-system.ts";
-import { flagReader } from "../object-store/options.ts";
+import { defaultOwnerOf, flagReader } from "../object-store/options.ts";
 import type { UnderFileSystem, Warn } from "../types.ts";
 import { Container } from "./container.ts";
 
@@ -21,6 +21,7 @@ export async function openAzure(
   const refuse = mountRefusal(uri);
   const flag = flagReader(options, refuse);
   const [anonymous, attributes] = [flag("anonymous", false), flag("attributes", true)];
+  const owner = defaultOwnerOf(options, refuse);
   const error = addressError(options) ?? credentialsError(options);
   if (error !== undefined) throw refuse(error);
   const { account = "", accountKey, sasToken } = options;
@@ -42,7 +43,7 @@ export async function openAzure(
   // requests.ts retries instead of the SDK, so that every attempt checks the write-back lease.
   const pipeline = { agent, retryOptions: { maxTries: 1 } };
   const client = new sdk.ContainerClient(url.href, credential, pipeline);
-  const store = new Container({ client, agent, root: prefix, warn }, { attributes });
+  const store = new Container({ client, agent, root: prefix, warn }, { attributes, owner });
   return new ObjectFileSystem(uri, store, maxHoleBytes(options, refuse));
 }
 

@@ -123,7 +123,7 @@ export class Container extends ObjectStore {
     });
     if (response === undefined) return undefined;
     const head = headOf(response);
-    wanted.onAttributes?.(statOf(head, this.options.attributes));
+    wanted.onAttributes?.(statOf(head, this.options));
     const chunks = chunksOf(response.readableStreamBody!, operation, signal);
     return { chunks, length: head.ContentLength ?? 0, fingerprint: objectFingerprint(head) };
   }

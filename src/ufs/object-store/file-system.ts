@@ -127,21 +127,22 @@ export class ObjectFileSystem implements UnderFileSystem {
   }
 
   async #statDirectory(key: string, operation: string): Promise<UfsStat> {
-    if (key === "" || !this.#store.options.attributes) return defaultDirectory;
+    const { owner } = this.#store.options;
+    if (key === "" || !this.#store.options.attributes) return { ...defaultDirectory, ...owner };
     const marker = await this.#store.describe(below(key), operation);
     const attributes = fromMetadata(marker?.Metadata ?? {});
     return {
       ...defaultDirectory,
       mode: attributes.mode ?? defaultDirectory.mode,
-      uid: attributes.uid ?? defaultDirectory.uid,
-      gid: attributes.gid ?? defaultDirectory.gid,
+      uid: attributes.uid ?? owner.uid,
+      gid: attributes.gid ?? owner.gid,
       mtime: attributes.mtime ?? timestampOf(marker?.LastModified),
     };
   }
 
   async #statObject(key: string, operation: string): Promise<UfsStat | undefined> {
     const head = await this.#store.describe(key, operation);
-    return head && statOf(head, this.#store.options.attributes);
+    return head && statOf(head, this.#store.options);
   }
 
   async propertiesOf(path: string): Promise<PortableProperties | undefined> {

@@ -101,7 +101,8 @@ export function fromMetadata(metadata: Readonly<Record<string, string>>): UfsAtt
   };
 }
 
-function idOf(text: string | undefined): number | undefined {
+/** Parses a uid or gid. Returns undefined if it is missing or invalid. */
+export function idOf(text: string | undefined): number | undefined {
   return /^\d{1,10}$/.test(text ?? "") && Number(text) < 2 ** 32 - 1 ? Number(text) : undefined;
 }
 

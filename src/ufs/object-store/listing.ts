@@ -38,7 +38,7 @@ export async function listBelow(
   const parts = [...new Set([...objects.keys(), ...directories])].sort();
   const page = parts.slice(0, limit + (parts[0] === "" ? 1 : 0));
   const entries = await pMap(
-    entriesOf(page, found, store.unsafeNames),
+    entriesOf(page, found, store),
     async ({ entry, object }) => {
       const listed = store.options.attributes ? { ...entry, attributesPending: true } : entry;
       return object === undefined ? listed : withTarget(store, listed, object, operation);
@@ -111,7 +111,7 @@ async function partsBelow(
 function entriesOf(
   parts: readonly string[],
   { objects, directories }: Parts,
-  unsafe: RegExp | undefined,
+  { unsafeNames: unsafe, options }: ObjectStore,
 ): { entry: UfsListEntry; object: ListedObject | undefined }[] {
   return parts.flatMap((part) => {
     const object = objects.get(part);
@@ -119,10 +119,13 @@ function entriesOf(
     const text = textOf(part);
     const shown: { entry: UfsListEntry; object: ListedObject | undefined }[] = [];
     if (isDirectory)
-      shown.push({ entry: { name: nameOf(text, unsafe), ...defaultDirectory }, object: undefined });
+      shown.push({
+        entry: { name: nameOf(text, unsafe), ...defaultDirectory, ...options.owner },
+        object: undefined,
+      });
     if (object !== undefined) {
       const name = isDirectory || part === "" ? objectNameOf(text) : nameOf(text, unsafe);
-      shown.push({ entry: fileEntry(name, object), object });
+      shown.push({ entry: fileEntry(name, object, options), object });
     }
     return shown;
   });
@@ -140,7 +143,5 @@ async function withTarget(
 ): Promise<UfsListEntry> {
   if (size !== linkBytes) return entry;
   const head = await store.head(key, operation);
-  return head === undefined
-    ? entry
-    : { name: entry.name, ...statOf(head, store.options.attributes) };
+  return head === undefined ? entry : { name: entry.name, ...statOf(head, store.options) };
 }

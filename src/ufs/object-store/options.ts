@@ -1,12 +1,26 @@
 /** Mount options that all object stores share. */
 import type { WeirError } from "../../lib/errors.ts";
+import { idOf } from "./keys.ts";
 import type { ObjectProperties } from "./properties.ts";
+import type { AttributeOptions } from "./responses.ts";
 
-export interface StoreOptions {
-  /** If false, objects have default modes and owners, and changes to them are not persisted. */
-  readonly attributes: boolean;
+export interface StoreOptions extends AttributeOptions {
   readonly sse?: ObjectProperties["ServerSideEncryption"];
   readonly storageClass?: ObjectProperties["StorageClass"];
+}
+
+/** Parses the options `uid` and `gid`, which default to root. Throws the error of `refuse`. */
+export function defaultOwnerOf(
+  options: Readonly<Record<string, string>>,
+  refuse: (reason: string) => WeirError,
+): StoreOptions["owner"] {
+  const read = (name: string) => {
+    const text = options[name] ?? "0";
+    const id = idOf(text);
+    if (id === undefined) throw refuse(`${name} is "${text}", expected a numeric id`);
+    return id;
+  };
+  return { uid: read("uid"), gid: read("gid") };
 }
 
 /** Returns a function that parses a boolean option, and throws the error of `refuse`. */

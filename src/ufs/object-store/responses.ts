@@ -6,6 +6,14 @@ import { defaultFileMode, fromMetadata, targetOf, timestampOf, toMetadata } from
 /** The description of an object. Other stores translate theirs to S3's field names. */
 export type Head = Omit<HeadObjectCommandOutput, "$metadata">;
 
+/** The mount options that determine an object's mode and owner. */
+export interface AttributeOptions {
+  /** If false, objects have default modes and owners, and changes to them are not persisted. */
+  readonly attributes: boolean;
+  /** The owner of objects and prefixes that record none. */
+  readonly owner: { readonly uid: number; readonly gid: number };
+}
+
 export interface ListedObject {
   readonly key: string;
   readonly size: number;
@@ -119,7 +127,7 @@ export function withMtime(head: Head, metadata = head.Metadata): Record<string, 
 }
 
 /** Converts a HEAD response. If `attributes` is false, ignores the stored mode and owner. */
-export function statOf(head: Head, attributes = true): UfsStat {
+export function statOf(head: Head, { attributes, owner }: AttributeOptions): UfsStat {
   const metadata = head.Metadata ?? {};
   const target = targetOf(metadata);
   const { mtime } = fromMetadata(metadata);
@@ -128,15 +136,19 @@ export function statOf(head: Head, attributes = true): UfsStat {
     kind: target === undefined ? "file" : "symlink",
     size: target === undefined ? (head.ContentLength ?? 0) : target.length,
     mode: target === undefined ? (mode ?? defaultFileMode) : 0o777,
-    uid: uid ?? 0,
-    gid: gid ?? 0,
+    uid: uid ?? owner.uid,
+    gid: gid ?? owner.gid,
     mtime: mtime ?? timestampOf(head.LastModified),
     fingerprint: objectFingerprint(head),
     target,
   };
 }
 
-export function fileEntry(name: string, object: ListedObject): UfsListEntry {
+export function fileEntry(
+  name: string,
+  object: ListedObject,
+  options: AttributeOptions,
+): UfsListEntry {
   const { etag: ETag, size: ContentLength, modified: LastModified } = object;
-  return { name, ...statOf({ ETag, ContentLength, LastModified }) };
+  return { name, ...statOf({ ETag, ContentLength, LastModified }, options) };
 }

@@ -133,7 +133,7 @@ export class Bucket extends ObjectStore {
         ? await (this.#quick ??= new QuickGet(this.#client)).get({ key, range, ifMatch }, signal)
         : undefined;
       if (found !== undefined) {
-        onAttributes?.(statOf(headOf(found.body.headers), this.options.attributes));
+        onAttributes?.(statOf(headOf(found.body.headers), this.options));
         return { chunks: found.body, length: found.length, fingerprint: fingerprintOf(found.etag) };
       }
       const response = await this.#client.send(
@@ -155,7 +155,7 @@ export class Bucket extends ObjectStore {
           `Cannot read "${key}": it has fingerprint ${print}, expected ${fingerprint}`,
         );
       }
-      onAttributes?.(statOf(response, this.options.attributes));
+      onAttributes?.(statOf(response, this.options));
       return { chunks: body, length: response.ContentLength ?? 0, fingerprint: print };
     } catch (thrown) {
       if (httpStatusOf(thrown) === 416) return undefined;

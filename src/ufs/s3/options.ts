@@ -1,7 +1,7 @@
 /** Validation of the S3 mount options that select credentials and say how objects are stored. */
 import type { StorageClass } from "@aws-sdk/client-s3";
 import { mountRefusal } from "../errors.ts";
-import { flagReader, type StoreOptions } from "../object-store/options.ts";
+import { defaultOwnerOf, flagReader, type StoreOptions } from "../object-store/options.ts";
 
 export interface BucketOptions extends StoreOptions {
   /** Send requests unsigned. */
@@ -36,6 +36,7 @@ export function bucketOptionsOf(
   if (error !== undefined) throw refuse(error);
   return {
     ...{ anonymous, requesterPays, attributes: flag("attributes", true), sseKmsKeyId },
+    owner: defaultOwnerOf(options, refuse),
     sse: encryptions.find((each) => each === sse),
     storageClass: storageClass as StorageClass | undefined,
   };

@@ -306,6 +306,8 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
         { anonymous: "true", ...guest },
         { requesterPays: "true", anonymous: "true" },
         { attributes: "" },
+        { uid: "ann" },
+        { gid: "4294967295" },
         { sse: "kms" },
         { sseKmsKeyId: "k", sse: "AES256" },
         { sseKmsKeyId: "" },
@@ -475,5 +477,16 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
         hasCode(error, "Stale"),
       );
     });
+  });
+
+  it("gives objects and prefixes without an owner to the mount's uid and gid", async () => {
+    await s3.putObject({ Bucket, Key: "d/plain", Body: "x" });
+    await s3.putObject({ Bucket, Key: "owned", Body: "x", Metadata: { "weir-uid": "0" } });
+    const ownerOf = (stat?: { uid: number; gid: number }) => `${stat?.uid}:${stat?.gid}`;
+    const ufs = await open({ ...owner, uid: "7", gid: "8" });
+    const stats = await Promise.all(["d", "d/plain", "owned"].map((path) => ufs.stat(path)));
+    assert.deepEqual(stats.map(ownerOf), ["7:8", "7:8", "0:8"]);
+    const uniform = await open({ ...owner, uid: "7", gid: "8", attributes: "false" });
+    assert.deepEqual((await uniform.list("", { limit: 9 })).entries.map(ownerOf), ["7:8", "7:8"]);
   });
 });

@@ -73,6 +73,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
 
   problems: viewers,
   cacheStates: viewers,
+  cacheUsage: admins,
   underReplicatedPaths: viewers,
   unpersistedOn: viewers,
   ttlClock: viewers,

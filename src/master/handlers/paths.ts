@@ -16,7 +16,7 @@ import {
   writebackErrorOf,
   treeOf,
 } from "../state/core/queries.ts";
-import { cacheStatesOf } from "../reads/cache-states.ts";
+import { cacheStatesOf, cacheUsageOf } from "../reads/cache-states.ts";
 import { policiesPage } from "../reads/listings.ts";
 import { withReadBarrier, type MasterParts, readBarrier, existingInode } from "./context.ts";
 import { requireReachable, requireSuperuser } from "../auth/read-permissions.ts";
@@ -78,6 +78,10 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
     const { layouts } = await parts.leader(signal);
     return { states: await cacheStatesOf(metastore, layouts, inodes) };
   });
+
+  server.handle(masterApi.cacheUsage, async (page, { signal }) =>
+    cacheUsageOf(metastore, (await parts.leader(signal)).layouts, page),
+  );
 
   server.handle(masterApi.pinned, ({ inodes }) => {
     checkBatchSize(inodes.length);

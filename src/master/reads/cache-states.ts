@@ -1,9 +1,14 @@
-/** Reports how much of each file is cached, for file browsers. */
+/** Reports how much of a file or directory is cached. */
+import type { Infer } from "../../lib/codec/schema.ts";
 import { undefinedOn } from "../../lib/errors.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { CacheState, FileLayout } from "../../rpc/protocol/namespace.ts";
-import type { PointReader } from "../metastore/types.ts";
+import type { PointReader, StateReader } from "../metastore/types.ts";
 import type { Layouts } from "./layouts.ts";
+import { namesBelow } from "./listings.ts";
+import { inodeKey } from "../state/core/keys.ts";
+import { saturatingAdd } from "../state/tree-ops/progress.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import { nearestValue } from "../state/policies/path-policies.ts";
 
@@ -12,6 +17,7 @@ import { nearestValue } from "../state/policies/path-policies.ts";
  * file does not use passes to the rest.
  */
 const extentsPerRequest = 16_384;
+const namesPerPage = 500;
 
 /**
  * Returns how many bytes of each inode are cached and whether it is pinned. Skips missing inodes.
@@ -36,6 +42,43 @@ export async function cacheStatesOf(
     states.push({ inode, pinned, cachedBytes: layout && cachedBytesOf(layout) });
   }
   return states;
+}
+
+/** Implements `masterApi.cacheUsage`. A page ends early once it has used up its extents. */
+export async function cacheUsageOf(
+  reader: StateReader,
+  layouts: Layouts,
+  { directory, after }: Infer<typeof masterApi.cacheUsage.request>,
+): Promise<Infer<typeof masterApi.cacheUsage.response>> {
+  const page = await namesBelow(reader, directory, namesPerPage, after);
+  const keys = page.map(({ child }) => inodeKey(child));
+  await reader.readAhead(keys);
+  const sum = { bytes: 0, cachedBytes: 0 };
+  const byWorker = new Map<WorkerId, number>();
+  const subdirectories: InodeId[] = [];
+  let next = page[namesPerPage - 1]?.name;
+  let extentsLeft = extentsPerRequest;
+  for (const { name, child, kind } of page) {
+    if (kind === "directory") subdirectories.push(child);
+    if (kind !== "file") continue;
+    const layout = await layouts
+      .layoutOf(child, 0, undefined, extentsPerRequest)
+      .catch(undefinedOn("NotFound"));
+    if (layout === undefined) continue;
+    sum.bytes = saturatingAdd(sum.bytes, layout.status.size);
+    sum.cachedBytes = saturatingAdd(sum.cachedBytes, cachedBytesOf(layout));
+    for (const { locations, length } of layout.segments) {
+      for (const worker of locations) byWorker.set(worker, (byWorker.get(worker) ?? 0) + length);
+    }
+    extentsLeft -= layout.segments.length;
+    if (extentsLeft > 0) continue;
+    next = name;
+    break;
+  }
+  reader.evictReadAhead(keys);
+  const workers = [...byWorker].map(([worker, bytes]) => ({ worker, bytes }));
+  const loaded = inodeOf(reader, directory)?.loaded ?? true;
+  return { ...sum, workers, subdirectories, loaded, next };
 }
 
 /**

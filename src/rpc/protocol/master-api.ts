@@ -31,7 +31,7 @@ import { clientCommand } from "./client-commands.ts";
 import { commandResult } from "./command-result.ts";
 import { leaseGrant, leaseMode, leaseRecall } from "./directory-leases.ts";
 import { fsckItem } from "./fsck-items.ts";
-import { blockFileId, inodeId as inode, sessionId as session, writeId } from "./ids.ts";
+import { blockFileId, inodeId as inode, sessionId as session, workerId, writeId } from "./ids.ts";
 import { inputChanges } from "./lineage-inputs.ts";
 import { jobStatus, lossImpact, outputChanges, recoveryInfo } from "./lineage-status.ts";
 import { jobFileMethods } from "./job-files.ts";
@@ -573,6 +573,23 @@ export const masterApi = {
     "cacheStates",
     struct({ inodes: list(inode) }),
     struct({ states: list(cacheState) }),
+  ),
+  /**
+   * Sums the cached bytes of one page of a directory's files, without contacting the UFS. If there
+   * are more entries, `next` is the `after` of the next page. A missing directory counts as empty.
+   */
+  cacheUsage: method(
+    "cacheUsage",
+    struct({ directory: inode, after: optional(name) }),
+    struct({
+      bytes: unsigned(),
+      cachedBytes: unsigned(),
+      workers: list(struct({ worker: workerId, bytes: unsigned() })),
+      subdirectories: list(inode),
+      /** False if the directory has not been listed from the UFS yet. */
+      loaded: boolean,
+      next: optional(name),
+    }),
   ),
   /** Returns an inode's own policy and its effective policy after inheritance. */
   policyOf: method(

@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { CacheSurvey } from "../../../src/client/admin/cache-survey.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { RpcClient } from "../../../src/rpc/transport/client.ts";
@@ -124,5 +125,24 @@ describe("Data jobs on a directory tree", function () {
     const { status, stderr } = await weir(cluster.configPath, "fs", "load", "/s/[a");
     assert.notEqual(status, 0);
     assert.match(stderr, /Cannot load "\/s\/\[a": .*a "\[" has no "\]"/);
+  });
+
+  it("show in a survey of the cache, which itself lists nothing from the UFS", async () => {
+    const store = join(directory, "surveyed");
+    await mkdir(join(store, "d"), { recursive: true });
+    for (let i = 0; i < 600; i++) await writeFile(join(store, "d", `${i}.${i % 2}`), "12345");
+    const { status } = await client.mounts.add("/surveyed", `file://${store}`);
+    const measure = async () => {
+      const survey = new CacheSurvey(status.inode);
+      while (!survey.isDone) await survey.step(client.masters);
+      const onWorkers = [...survey.bytesByWorker.values()].reduce((sum, each) => sum + each, 0);
+      return [survey.isListed, survey.bytes, survey.cachedBytes, onWorkers];
+    };
+    assert.deepEqual(await measure(), [false, 0, 0, 0]);
+    await on("fs", "load", "/surveyed/d/*.1");
+    await eventually("the workers' reports", async () => {
+      assert.deepEqual(await measure(), [true, 3000, 1500, 1500]);
+      return true;
+    });
   });
 });

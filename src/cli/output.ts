@@ -1,4 +1,5 @@
 /** Formats CLI output as tables, readable numbers or JSON. */
+import { bytesText } from "../lib/bytes-text.ts";
 
 export interface Output {
   readonly json: boolean;
@@ -61,19 +62,6 @@ export function sheet(fields: readonly (readonly [string, string | number | unde
   const shown = fields.filter(([, value]) => value !== undefined);
   const width = Math.max(0, ...shown.map(([name]) => name.length));
   return shown.map(([name, value]) => `${name.padEnd(width)}  ${String(value)}\n`).join("");
-}
-
-/** Formats bytes in decimal units with three digits: `98.9 MB`. */
-export function bytesText(count: number): string {
-  const units = ["B", "kB", "MB", "GB", "TB", "PB"];
-  let value = count;
-  let unit = 0;
-  while (value >= 999.5 && unit < units.length - 1) {
-    value /= 1000;
-    unit++;
-  }
-  const digits = unit === 0 || value >= 100 ? 0 : value >= 10 ? 1 : 2;
-  return `${value.toFixed(digits)} ${units[unit]!}`;
 }
 
 /** Formats a duration: `14 ms`, `2.31 s`, `3 min 5 s`. */

@@ -1,13 +1,7 @@
 import assert from "node:assert/strict";
 import { modeText } from "../../src/cli/commands/fs/file-text.ts";
-import {
-  bytesText,
-  countOf,
-  countText,
-  durationText,
-  outputTo,
-  table,
-} from "../../src/cli/output.ts";
+import { bytesText } from "../../src/lib/bytes-text.ts";
+import { countOf, countText, durationText, outputTo, table } from "../../src/cli/output.ts";
 
 describe("human-readable values", () => {
   it("have three digits and a unit", () => {

@@ -6,7 +6,7 @@
 import { mkdtemp, rm, stat, statfs, unlink } from "node:fs/promises";
 import { join } from "node:path";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import { bytesText } from "../output.ts";
+import { bytesText } from "../../lib/bytes-text.ts";
 import { dropPageCache, type PageCache } from "./page-cache.ts";
 import { FileTester, newPattern, type TestFile } from "./test-files.ts";
 

@@ -6,7 +6,8 @@ import { type Config, misspelledVariables } from "../../lib/config/config.ts";
 import { type ConfigPlace, findConfig, readConfig } from "../../lib/config/find-config.ts";
 import { newProblem } from "../../rpc/protocol/problems.ts";
 import { listFuseMounts } from "../fuse-mounts/list.ts";
-import { bytesText, countOf, shellWord } from "../output.ts";
+import { bytesText } from "../../lib/bytes-text.ts";
+import { countOf, shellWord } from "../output.ts";
 import { secretsIn } from "./redaction.ts";
 import type { Results } from "./report.ts";
 

@@ -3,7 +3,8 @@ import type { ListedProcess } from "../../client/admin/process-list.ts";
 import type { ProcessInfo, Setting } from "../../client/admin/processes.ts";
 import type { TierConfig } from "../../lib/config/config.ts";
 import { dayMs } from "../../security/certificates.ts";
-import { bytesText, countOf, durationText } from "../output.ts";
+import { bytesText } from "../../lib/bytes-text.ts";
+import { countOf, durationText } from "../output.ts";
 import type { Results } from "./report.ts";
 
 export interface Inspected extends Pick<ListedProcess, "id" | "kind"> {

@@ -1,5 +1,6 @@
 /** Estimates the rate and remaining time of a long command, and formats them. */
-import { bytesText, countText, joinParts } from "../output.ts";
+import { bytesText } from "../../lib/bytes-text.ts";
+import { countText, joinParts } from "../output.ts";
 
 export interface Amounts {
   readonly done?: number | undefined;

@@ -21,7 +21,8 @@ import {
   commandsBelow,
   addGroup,
 } from "../../context.ts";
-import { printResult, bytesText, countText, sheet, table } from "../../output.ts";
+import { bytesText } from "../../../lib/bytes-text.ts";
+import { printResult, countText, sheet, table } from "../../output.ts";
 import { type Task, withProgress } from "../../progress/progress.ts";
 import { viewCluster } from "../../../client/admin/cluster-view.ts";
 

@@ -13,7 +13,8 @@ import { decode } from "../../../lib/codec/schema.ts";
 import { entryPayload } from "../../../rpc/protocol/commands.ts";
 import { payloadWithoutCredentials } from "../../../rpc/protocol/credentials.ts";
 import { type CliContext, outputOf, addGroup, examplesText, writeStdout } from "../../context.ts";
-import { printResult, bytesText, countOf, countText, sheet, table } from "../../output.ts";
+import { bytesText } from "../../../lib/bytes-text.ts";
+import { printResult, countOf, countText, sheet, table } from "../../output.ts";
 import { decodeConfiguration } from "../../../raft/configuration-codec.ts";
 
 type Entry = ReadableLog["entries"][number];

@@ -18,7 +18,8 @@ import {
   withCommonOptions,
 } from "../../context.ts";
 import { disksText } from "../../disks-text.ts";
-import { printResult, bytesText, countOf, countText, sheet, table } from "../../output.ts";
+import { bytesText } from "../../../lib/bytes-text.ts";
+import { printResult, countOf, countText, sheet, table } from "../../output.ts";
 import { showPath } from "../../paths.ts";
 import { stateOf } from "../../../client/admin/workers.ts";
 import { type Addresses, addressesOf } from "../../endpoints.ts";

@@ -20,7 +20,8 @@ import {
   addGroup,
 } from "../../context.ts";
 import { disksText } from "../../disks-text.ts";
-import { printResult, bytesText, countOf, countText, table } from "../../output.ts";
+import { bytesText } from "../../../lib/bytes-text.ts";
+import { printResult, countOf, countText, table } from "../../output.ts";
 import { limitOption } from "../policy/data-jobs.ts";
 import { type Progress, withProgress } from "../../progress/progress.ts";
 

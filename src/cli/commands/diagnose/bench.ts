@@ -4,15 +4,8 @@ import { type Command, Option } from "commander";
 import type { PageCache } from "../../bench/page-cache.ts";
 import { type BenchResult, type BenchSettings, runBench } from "../../bench/run.ts";
 import { type CliContext, examplesText, outputOf } from "../../context.ts";
-import {
-  bytesText,
-  countOf,
-  countText,
-  durationText,
-  printResult,
-  rateText,
-  table,
-} from "../../output.ts";
+import { bytesText } from "../../../lib/bytes-text.ts";
+import { countOf, countText, durationText, printResult, rateText, table } from "../../output.ts";
 import { integerUpTo, parseSize } from "../../units.ts";
 import { withProgress } from "../../progress/progress.ts";
 

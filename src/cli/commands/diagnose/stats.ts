@@ -12,7 +12,8 @@ import {
   configOf,
   outputOf,
 } from "../../context.ts";
-import { bytesText, countText, paint, printResult } from "../../output.ts";
+import { bytesText } from "../../../lib/bytes-text.ts";
+import { countText, paint, printResult } from "../../output.ts";
 import { integerUpTo } from "../../units.ts";
 
 const pollIntervalMs = 500;

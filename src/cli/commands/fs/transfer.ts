@@ -19,7 +19,8 @@ import type { FileStatus, WriteType } from "../../../rpc/protocol/namespace.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { attempt } from "../../attempt.ts";
 import { joinPath, showPath } from "../../paths.ts";
-import { countOf, bytesText } from "../../output.ts";
+import { bytesText } from "../../../lib/bytes-text.ts";
+import { countOf } from "../../output.ts";
 import type { Progress } from "../../progress/progress.ts";
 
 export interface Transferred {

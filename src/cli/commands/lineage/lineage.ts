@@ -10,9 +10,9 @@ import {
   addGroup,
 } from "../../context.ts";
 import { attempt, withPaths } from "../../attempt.ts";
+import { bytesText } from "../../../lib/bytes-text.ts";
 import {
   printResult,
-  bytesText,
   countOf,
   countText,
   durationText,

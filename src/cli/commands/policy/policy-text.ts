@@ -6,7 +6,8 @@ import {
   type PolicyKey,
   policyKeys,
 } from "../../../rpc/protocol/path-policy.ts";
-import { bytesText, countText, sheet, joinParts } from "../../output.ts";
+import { bytesText } from "../../../lib/bytes-text.ts";
+import { countText, sheet, joinParts } from "../../output.ts";
 import { showPath } from "../../paths.ts";
 import { replicasText } from "../fs/file-text.ts";
 import { spanText } from "../../units.ts";

@@ -9,7 +9,8 @@ import {
   withClient,
   addGroup,
 } from "../../context.ts";
-import { printResult, bytesText, sheet, table } from "../../output.ts";
+import { bytesText } from "../../../lib/bytes-text.ts";
+import { printResult, sheet, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { parseDuration, parseSize, spanText } from "../../units.ts";
 import { limitOption } from "./data-jobs.ts";

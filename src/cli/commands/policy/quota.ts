@@ -11,7 +11,8 @@ import {
   withClient,
   addGroup,
 } from "../../context.ts";
-import { printResult, bytesText, countText, type Output, table } from "../../output.ts";
+import { bytesText } from "../../../lib/bytes-text.ts";
+import { printResult, countText, type Output, table } from "../../output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { orNone } from "./policy-parts.ts";
 import { setPolicy } from "../../../client/admin/policy-parts.ts";

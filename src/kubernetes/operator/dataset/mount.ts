@@ -1,0 +1,104 @@
+/** Mounts a Dataset's UFS in Weir, keeps its options current, and unmounts it without loss. */
+import type { WeirClient } from "../../../client/client.ts";
+import { WeirError } from "../../../lib/errors.ts";
+import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
+import { secretText, undefinedIfNotFound } from "../../client.ts";
+import { runningJobs } from "./preload.ts";
+import { type Dataset, type DatasetPass, datasetsDirectory, pathOf } from "./resource.ts";
+
+/**
+ * Only Secrets of this type are used. Otherwise the right to create a Dataset would be enough to
+ * have any Secret of the namespace sent to a server of one's choice.
+ */
+const secretType = "weir.io/ufs-credentials";
+
+/** The options that masters do not list. An update must name them in order to remove them. */
+const hiddenOptions = [
+  ...["accessKey", "secretKey", "sessionToken", "accountKey", "sasToken"],
+  ...["user", "password", "token", "delegation", "maxHoleBytes"],
+];
+
+/** Returns the Dataset's mount. Other storage at the same path is never changed or unmounted. */
+export async function findMount(
+  client: WeirClient,
+  dataset: Dataset,
+): Promise<MountInfo | undefined> {
+  const mounts = await client.mounts.all();
+  return mounts.find(({ path, uri }) => path === pathOf(dataset) && uri === dataset.spec.uri);
+}
+
+/**
+ * Creates or updates the mount. Masters test new options first, so bad ones change nothing.
+ * @throws WeirError the error of the UFS; `NotFound` without the Secret
+ */
+export async function ensureMount(pass: DatasetPass, client: WeirClient): Promise<void> {
+  const { resource, status } = pass;
+  const { uri, readOnly, shared, owner } = resource.spec;
+  const path = pathOf(resource);
+  const { credentials, version } = await readCredentials(pass);
+  // Objects that other programs wrote would otherwise be root's, and pods could not change them.
+  const ids = /^(s3|az):/.test(uri) && { uid: String(owner.uid), gid: String(owner.gid) };
+  const options = { ...ids, ...resource.spec.options, ...credentials };
+  let mount = await findMount(client, resource);
+  if (mount === undefined) {
+    await client.mkdir(datasetsDirectory, { parents: true });
+    // Only a private mount takes an owner. It keeps that owner when it is shared below.
+    await client.mounts.add(path, uri, { readOnly, options, shared: false, owner });
+    await pass.event("Normal", "Mounted", `Mounted ${uri} at ${path}`);
+    delete status.preload;
+    mount = await client.mounts.get(path);
+  }
+  const revision = `${resource.metadata.generation}/${version}`;
+  const [trouble] = mount.unhealthy ?? [];
+  const isCurrent = status.mount?.id === mount.id && status.mount.revision === revision;
+  // A failing mount may have outdated credentials, for example from a restored backup.
+  if (!isCurrent || trouble !== undefined || mount.shared !== shared) {
+    const unset = [...hiddenOptions, ...Object.keys(mount.options)].filter(
+      (key) => !(key in options),
+    );
+    await client.mounts.update(path, { readOnly, shared, set: options, unset });
+    status.mount = { id: mount.id, revision };
+    status.path = path;
+  }
+  if (trouble !== undefined) {
+    const message = `Cannot reach ${uri} from worker ${trouble.worker}: ${trouble.reason}`;
+    throw new WeirError("Unavailable", message);
+  }
+}
+
+async function readCredentials({ context, resource }: DatasetPass) {
+  const name = resource.spec.secretName;
+  if (name === undefined) return { credentials: {}, version: "" };
+  const secret = await context.kubernetes.core
+    .readNamespacedSecret({ namespace: resource.metadata.namespace, name })
+    .catch(undefinedIfNotFound);
+  if (secret?.type !== secretType) {
+    throw new WeirError(
+      "NotFound",
+      `Cannot find a Secret "${name}" of type ${secretType}. Hint: kubectl create secret generic ${name} --type ${secretType} --from-env-file FILE`,
+    );
+  }
+  // `kubectl create secret --from-file` keeps the file's final newline.
+  const entries = Object.entries(secretText(secret)).map(
+    ([key, value]) => [key, value.replace(/\r?\n$/, "")] as const,
+  );
+  return { credentials: Object.fromEntries(entries), version: secret.metadata!.resourceVersion! };
+}
+
+/**
+ * Unmounts the UFS, which keeps its files. Starts write-back of files that are only in the cache.
+ * @throws WeirError `Busy` until everything is persisted
+ */
+export async function removeMount(client: WeirClient, dataset: Dataset): Promise<void> {
+  const mount = await findMount(client, dataset);
+  if (mount === undefined) return;
+  const { path, pendingOps = 0 } = mount;
+  for (const { id } of await runningJobs(client, path, "load")) await client.treeOps.cancel(id);
+  const { usage } = await client.policies.usage(path);
+  const isIdle = pendingOps === 0 && (await runningJobs(client, path, "persist")).length === 0;
+  if (isIdle && usage.unpersistedBytes > 0) {
+    const job = { what: "persist", pattern: undefined, bytesPerSecond: undefined } as const;
+    await client.treeOps.startDataJob(path, job);
+  }
+  await client.mounts.remove(path);
+}

@@ -1,0 +1,188 @@
+/**
+ * A Dataset's PersistentVolumeClaim, its PersistentVolume, and the Secret with their token.
+ *
+ * The objects carry a label instead of an owner reference. With one, a foreground deletion would
+ * remove the token while pods still write. Objects without the label are never changed.
+ */
+import type { KubernetesObject, V1PersistentVolume } from "@kubernetes/client-node";
+import type { WeirClient } from "../../../client/client.ts";
+import { WeirError } from "../../../lib/errors.ts";
+import type { User } from "../../../rpc/protocol/users.ts";
+import { dayMs } from "../../../security/certificates.ts";
+import { secretText, undefinedIfNotFound } from "../../client.ts";
+import type { Admin } from "../admin.ts";
+import { type Dataset, type DatasetPass, pathOf } from "./resource.ts";
+
+const datasetLabel = "weir.io/dataset";
+const tokenIdAnnotation = "weir.io/token-id";
+const tokenTtlMs = 30 * dayMs;
+/** Tokens are renewed this long before they expire, so the operator may be down for as long. */
+const renewBeforeMs = 20 * dayMs;
+/** Kubernetes requires a size, which nothing enforces. It counts against storage quotas. */
+const capacity = { storage: "1Gi" };
+
+function namesOf({ metadata: { namespace, name } }: Dataset) {
+  return {
+    claim: { namespace, name },
+    secret: { namespace, name: `${name}-dataset` },
+    // A namespace has no dots, so this name is unambiguous.
+    volume: { name: `weir-dataset.${namespace}.${name}` },
+    labels: { [datasetLabel]: name },
+  };
+}
+
+function isOwned(dataset: Dataset, object: KubernetesObject | undefined): boolean {
+  return object?.metadata?.labels?.[datasetLabel] === dataset.metadata.name;
+}
+
+function requireOwned(dataset: Dataset, object: KubernetesObject | undefined): void {
+  if (object === undefined || isOwned(dataset, object)) return;
+  throw nameTaken(`${object.kind} "${object.metadata?.name}"`);
+}
+
+function nameTaken(what: string): WeirError {
+  return new WeirError(
+    "AlreadyExists",
+    `Cannot create the ${what}: it exists and is not this Dataset's. Hint: give the Dataset another name`,
+  );
+}
+
+function userOf({ metadata, spec }: Dataset): User {
+  const role = spec.readOnly ? "read-only" : "user";
+  return { name: `dataset-${metadata.name}`, role, ...spec.owner, groups: [] };
+}
+
+function isSameUser(a: User, b: User): boolean {
+  return (["name", "role", "uid", "gid", "groups"] as const).every(
+    (key) => String(a[key]) === String(b[key]),
+  );
+}
+
+/** Keeps a valid token and the cluster's current CAs and addresses in the volume's Secret. */
+export async function ensureToken(
+  { context, resource }: DatasetPass,
+  { client, config, caCert }: Admin,
+): Promise<void> {
+  const { core } = context.kubernetes;
+  const names = namesOf(resource);
+  const secret = await core.readNamespacedSecret(names.secret).catch(undefinedIfNotFound);
+  requireOwned(resource, secret);
+  const user = userOf(resource);
+  const existing = (await client.users.list()).find(({ name }) => name === user.name);
+  if (existing === undefined) await client.users.add(user);
+  else if (!isSameUser(existing, user)) throw nameTaken(`Weir user "${user.name}"`);
+
+  const old = secretText(secret ?? {});
+  const oldId = secret?.metadata?.annotations?.[tokenIdAnnotation];
+  const fresh = existing?.tokens.find(
+    (each) => each.id === oldId && each.expiresAtMs - Date.now() > renewBeforeMs,
+  );
+  // The previous token is left to expire, because running mounts use it until they get the new one.
+  const { id, token } =
+    fresh && old["token"]
+      ? { id: fresh.id, token: old["token"] }
+      : await client.users.createToken(user.name, { ttlMs: tokenTtlMs });
+  const stringData = {
+    token,
+    "ca.crt": caCert,
+    clusterName: config.clusterName,
+    masters: config.masters.map(({ host, rpcPort }) => `${host}:${rpcPort}`).join(","),
+    nats: config.nats.urls.join(","),
+  };
+  if (Object.entries(stringData).every(([key, value]) => old[key] === value)) return;
+  const metadata = secret?.metadata ?? { ...names.secret, labels: names.labels };
+  const annotations = { ...secret?.metadata?.annotations, [tokenIdAnnotation]: id };
+  const request = { ...names.secret, body: { metadata: { ...metadata, annotations }, stringData } };
+  try {
+    await (secret ? core.replaceNamespacedSecret(request) : core.createNamespacedSecret(request));
+  } catch (thrown) {
+    // Retries would otherwise exhaust the user's tokens. If the write did succeed, the next pass
+    // finds the token revoked and replaces it.
+    if (id !== oldId) await client.users.revokeToken(id);
+    throw thrown;
+  }
+}
+
+/** Creates the claim and a volume that only this claim can bind. Returns whether they are bound. */
+export async function ensureClaim(
+  { context, resource }: DatasetPass,
+  driver: string,
+): Promise<boolean> {
+  const { core, objects } = context.kubernetes;
+  const names = namesOf(resource);
+  const claim = await core
+    .readNamespacedPersistentVolumeClaim(names.claim)
+    .catch(undefinedIfNotFound);
+  const volume = await core.readPersistentVolume(names.volume).catch(undefinedIfNotFound);
+  for (const each of [claim, volume]) requireOwned(resource, each);
+  const boundUid = volume?.spec?.claimRef?.uid;
+  if (boundUid !== undefined && boundUid !== claim?.metadata?.uid) {
+    // Someone deleted the claim, and a released volume never binds again.
+    await core.deletePersistentVolume(names.volume).catch(undefinedIfNotFound);
+    return false;
+  }
+  const { readOnly, mountOptions = [] } = resource.spec;
+  const common = {
+    accessModes: [readOnly ? "ReadOnlyMany" : "ReadWriteMany"],
+    storageClassName: "",
+  };
+  if (volume === undefined || String(volume.spec?.mountOptions ?? []) !== String(mountOptions)) {
+    const manifest: V1PersistentVolume = {
+      apiVersion: "v1",
+      kind: "PersistentVolume",
+      metadata: { ...names.volume, labels: names.labels },
+      spec: {
+        ...common,
+        capacity,
+        claimRef: names.claim,
+        persistentVolumeReclaimPolicy: "Retain",
+        mountOptions: [...mountOptions],
+        csi: {
+          driver,
+          readOnly,
+          volumeHandle: names.volume.name,
+          volumeAttributes: { path: pathOf(resource) },
+          nodePublishSecretRef: names.secret,
+        },
+      },
+    };
+    await objects.apply(manifest, "weir-operator");
+  }
+  if (claim !== undefined) return claim.status?.phase === "Bound";
+  const body = {
+    metadata: { ...names.claim, labels: names.labels },
+    spec: { ...common, volumeName: names.volume.name, resources: { requests: capacity } },
+  };
+  await core.createNamespacedPersistentVolumeClaim({ namespace: names.claim.namespace, body });
+  return false;
+}
+
+/** Returns true once the claim is gone. Kubernetes keeps a deleted claim while a pod uses it. */
+export async function removeClaim({ context, resource }: DatasetPass): Promise<boolean> {
+  const { core } = context.kubernetes;
+  const name = namesOf(resource).claim;
+  const claim = await core.readNamespacedPersistentVolumeClaim(name).catch(undefinedIfNotFound);
+  if (!isOwned(resource, claim)) return true;
+  if (claim?.metadata?.deletionTimestamp === undefined) {
+    await core.deleteNamespacedPersistentVolumeClaim(name).catch(undefinedIfNotFound);
+  }
+  return false;
+}
+
+export async function removeVolumeAndSecret({ context, resource }: DatasetPass): Promise<void> {
+  const { core } = context.kubernetes;
+  const { volume, secret } = namesOf(resource);
+  if (isOwned(resource, await core.readPersistentVolume(volume).catch(undefinedIfNotFound))) {
+    await core.deletePersistentVolume(volume).catch(undefinedIfNotFound);
+  }
+  if (isOwned(resource, await core.readNamespacedSecret(secret).catch(undefinedIfNotFound))) {
+    await core.deleteNamespacedSecret(secret).catch(undefinedIfNotFound);
+  }
+}
+
+/** Removes the volume's Weir user, which revokes its tokens. */
+export async function removeUser(client: WeirClient, dataset: Dataset): Promise<void> {
+  const user = userOf(dataset);
+  const users = await client.users.list();
+  if (users.some((each) => isSameUser(each, user))) await client.users.remove(user.name);
+}

@@ -1,0 +1,92 @@
+/**
+ * The admission webhook that gives new pods a preferred affinity for their Datasets' nodes. It
+ * answers from memory and never rejects a pod; the API server ignores its failures.
+ *
+ * Each start creates a CA and publishes it in the webhook's configuration, so no key is stored.
+ */
+import type { V1MutatingWebhookConfiguration, V1Pod } from "@kubernetes/client-node";
+import { fastify } from "fastify";
+import { sleepOn, systemClock } from "../../../lib/clock.ts";
+import { createAuthority, issueCertificate } from "../../../security/authority.ts";
+import { dayMs } from "../../../security/certificates.ts";
+import { listResources } from "../controller.ts";
+import type { OperatorContext } from "../resource.ts";
+import { affinityFor, nodeLabelOf } from "./locality.ts";
+import { datasetPlural } from "./resource.ts";
+
+const port = 9443;
+const refreshMs = 5000;
+const requestTimeoutMs = 10_000;
+
+interface AdmissionReview {
+  readonly request: { readonly uid: string; readonly namespace: string; readonly object: V1Pod };
+}
+
+/**
+ * Serves until the operator stops. `name` is `SERVICE.NAMESPACE.svc`, which is both the server's
+ * host name and the name of its MutatingWebhookConfiguration.
+ */
+export async function runWebhook(context: OperatorContext, name: string): Promise<void> {
+  const { signal, logger } = context;
+  const clusterName = "weir-webhook";
+  const { certificate, signer } = await createAuthority(clusterName);
+  const pem = await issueCertificate(signer, {
+    clusterName,
+    role: "gateway",
+    hosts: [name],
+    lifetimeMs: 3650 * dayMs,
+  });
+  let known = new Set<string>();
+  const server = fastify({
+    https: { cert: pem, key: pem },
+    requestTimeout: requestTimeoutMs,
+    forceCloseConnections: true,
+  });
+  // With Fastify's body limit of 1 MiB, this bounds the memory that other pods can make it use.
+  server.server.maxConnections = 64;
+  server.post<{ Body: AdmissionReview }>("/pods", ({ body }) => answer(body, known));
+  // Listen on both IP families, unless the node has no IPv6.
+  await server.listen({ host: "::", port }).catch(() => server.listen({ host: "0.0.0.0", port }));
+  for (; !signal.aborted; await sleepOn(systemClock, refreshMs, signal)) {
+    try {
+      const datasets = await listResources(context, datasetPlural);
+      known = new Set(datasets.map(({ metadata }) => nodeLabelOf(metadata)));
+      await publishAuthority(context, name, certificate);
+    } catch (err) {
+      logger.warn({ err }, "cannot refresh the locality webhook");
+    }
+  }
+  await server.close();
+}
+
+function answer({ request }: AdmissionReview, known: ReadonlySet<string>): object {
+  const value = affinityFor(request.object, request.namespace, known);
+  const patch = value && {
+    patchType: "JSONPatch",
+    patch: base64(JSON.stringify([{ op: "add", path: "/spec/affinity", value }])),
+  };
+  const response = { uid: request.uid, allowed: true, ...patch };
+  return { apiVersion: "admission.k8s.io/v1", kind: "AdmissionReview", response };
+}
+
+/** Sets the CA unless it is there. Deployment tools may replace the configuration at any time. */
+async function publishAuthority(
+  { kubernetes: { objects } }: OperatorContext,
+  name: string,
+  certificate: string,
+): Promise<void> {
+  const target = {
+    apiVersion: "admissionregistration.k8s.io/v1",
+    kind: "MutatingWebhookConfiguration",
+    metadata: { name },
+  };
+  const caBundle = base64(certificate);
+  const { webhooks = [] } = await objects.read<V1MutatingWebhookConfiguration>(target);
+  if (webhooks.every(({ clientConfig }) => clientConfig.caBundle === caBundle)) return;
+  const changes = webhooks.map((each) => ({ name: each.name, clientConfig: { caBundle } }));
+  await objects.apply({ ...target, webhooks: changes }, "weir-operator");
+}
+
+function base64(text: string): string {
+  return Buffer.from(text).toString("base64");
+}

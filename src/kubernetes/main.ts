@@ -9,6 +9,8 @@ import { die } from "../lib/os/process.ts";
 type Component = () => Promise<{ run(args: string[]): Promise<void> }>;
 
 const components: Readonly<Record<string, Component>> = {
+  credentials: () => import("./credentials/run.ts"),
+
   operator: () => import("./operator/run.ts"),
 };
 

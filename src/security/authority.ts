@@ -231,11 +231,21 @@ function certificatesAt(path: string) {
   return existsSync(path) ? certificatesIn(readFileSync(path, "utf8")) : [];
 }
 
+/** Returns whether a PEM text has a certificate and its key, of the type that Weir signs with. */
+export function canSign(signer: string): boolean {
+  try {
+    const key = createPrivateKey(signer);
+    const isPair = certificatesIn(signer)[0]?.checkPrivateKey(key) === true;
+    return isPair && key.asymmetricKeyDetails?.namedCurve === "prime256v1";
+  } catch {
+    return false;
+  }
+}
+
 function readSigner(directory: string): string {
   const { caKey } = certsLayout(directory);
   const signer = readAuthorityFile(caKey);
-  const curve = certificatesIn(signer)[0]?.publicKey.asymmetricKeyDetails?.namedCurve;
-  if (curve === "prime256v1") return signer;
+  if (canSign(signer)) return signer;
   throw new WeirError(
     "InvalidArgument",
     `Cannot sign with "${caKey}": weir cert init did not create it. Hint: use that CA's own tools`,

@@ -9,6 +9,7 @@ import { createSecureContext, type SecureContext, type SecureContextOptions } fr
 import { decodeJwt } from "jose/jwt/decode";
 import type { Config } from "../lib/config/config.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
+import { isPrivate } from "../lib/os/private-files.ts";
 import type { CertificateRole, TokenPrincipal } from "./principal.ts";
 import { certificateError, certificatesIn } from "./certificates.ts";
 import { type ClusterSecret, readClusterSecret } from "../lib/config/cluster-secret.ts";
@@ -155,7 +156,7 @@ function loadTls(
   if (role !== undefined) {
     check(certFile!, () => certificateError({ ca, cert: cert!, key: key! }, clusterName, role));
     check(keyFile ?? certFile!, (path) =>
-      (statSync(path).mode & 0o077) === 0
+      isPrivate(statSync(path))
         ? undefined
         : `other users can access its private key. Hint: chmod 600 "${path}"`,
     );

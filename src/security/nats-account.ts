@@ -10,6 +10,7 @@ import { createPrivateKey, hkdfSync, randomBytes, sign } from "node:crypto";
 import { encodeAccount, encodeOperator, encodeUser, type User } from "@nats-io/jwt";
 import { type KeyPair, Prefix } from "@nats-io/nkeys";
 import { Codec } from "@nats-io/nkeys/lib/codec.js";
+import { decodeJwt } from "jose/jwt/decode";
 import type { ClusterSecret } from "../lib/config/cluster-secret.ts";
 
 export interface NatsLogin {
@@ -45,10 +46,12 @@ export class NatsAccount {
     // Leave these unlimited for the account, because the nats-server configuration file limits
     // them. Limits that are omitted here, such as the one for leaf nodes, default to zero.
     const limits = { conn: unlimited, subs: unlimited, data: unlimited, payload: unlimited };
+    const signer = this.#operator;
+    const account = await encodeAccount(name, this.#account, { limits }, { signer });
     return {
-      operatorJwt: await encodeOperator(name, this.#operator),
+      operatorJwt: withoutIssueTime(await encodeOperator(name, signer), signer),
       accountKey: this.#account.getPublicKey(),
-      accountJwt: await encodeAccount(name, this.#account, { limits }, { signer: this.#operator }),
+      accountJwt: withoutIssueTime(account, signer),
     };
   }
 
@@ -83,6 +86,16 @@ export class NatsAccount {
     const user = { ...permissionsOf(connectionId), bearer_token: true };
     return { connectionId, jwt: await encodeUser(name, key, this.#account, user, validity) };
   }
+}
+
+/**
+ * Signs a JWT again without the claims that depend on the time. nats-server refuses to reload its
+ * configuration, and so its certificate, if the operator's JWT has changed.
+ */
+function withoutIssueTime(jwt: string, signer: KeyPair): string {
+  const claims = JSON.stringify({ ...decodeJwt(jwt), iat: undefined, jti: undefined });
+  const signed = `${jwt.split(".")[0]!}.${Buffer.from(claims).toString("base64url")}`;
+  return `${signed}.${Buffer.from(signer.sign(Buffer.from(signed))).toString("base64url")}`;
 }
 
 function publicNkey(prefix: Prefix, key: Uint8Array): string {

@@ -1,4 +1,5 @@
 /** Generates the configuration file for nats-server 2.9 or later. It contains no secrets. */
+import type { ClusterSecret } from "../lib/config/cluster-secret.ts";
 import type { Config } from "../lib/config/config.ts";
 import { certsLayout, loadSecret } from "./credentials.ts";
 import { NatsAccount } from "./nats-account.ts";
@@ -26,7 +27,17 @@ export async function natsServerConfig(
   options: NatsServerOptions = {},
 ): Promise<string> {
   const { clusterName, security } = config;
-  const { listen = "0.0.0.0:4222", certsDir = security.certsDir, cluster } = options;
+  const { certsDir = security.certsDir } = options;
+  const secret = security.insecure ? undefined : loadSecret(config);
+  return await natsConfigText(clusterName, secret, { ...options, certsDir });
+}
+
+/** Like `natsServerConfig`, but reads no file. Without a secret, the server is insecure. */
+export async function natsConfigText(
+  clusterName: string,
+  secret: ClusterSecret | undefined,
+  { listen = "0.0.0.0:4222", certsDir, cluster }: NatsServerOptions & { readonly certsDir: string },
+): Promise<string> {
   const layout = certsLayout(certsDir);
   const pem = quote(layout.certificate("nats"));
   const tls = `cert_file: ${pem}, key_file: ${pem}, timeout: ${handshakeSeconds}`;
@@ -38,8 +49,8 @@ export async function natsServerConfig(
     "max_payload: 1MB",
     "max_control_line: 4KB",
   ];
-  if (!security.insecure) {
-    const trust = await new NatsAccount(loadSecret(config)!, clusterName).trust();
+  if (secret !== undefined) {
+    const trust = await new NatsAccount(secret, clusterName).trust();
     lines.push(
       `tls { ${tls} }`,
       `authorization { timeout: ${handshakeSeconds} }`,
@@ -55,7 +66,7 @@ export async function natsServerConfig(
       `  listen: ${quote(cluster.listen)}`,
       `  routes: [${cluster.routes.map((each) => quote(`nats://${each}`)).join(", ")}]`,
     );
-    if (!security.insecure) {
+    if (secret !== undefined) {
       // A route (a connection between NATS servers) bypasses all permissions, so it must not accept
       // every certificate from the cluster's CA. `verify_and_map` admits only certificates that
       // carry the NATS server identity given as `user`.

@@ -3,8 +3,9 @@
  * cannot leak into logs or errors.
  */
 import { createSecretKey, type KeyObject } from "node:crypto";
-import { readFileSync, statSync } from "node:fs";
+import { readFileSync, type Stats, statSync } from "node:fs";
 import { toWeirError, WeirError } from "../errors.ts";
+import { isPrivate } from "../os/private-files.ts";
 
 export type ClusterSecret = KeyObject;
 
@@ -19,21 +20,29 @@ const maxBytes = 4096;
 export function readClusterSecret(path: string): ClusterSecret {
   const operation = `Cannot use "security.secretFile" "${path}"`;
   let text: string;
-  let mode: number;
+  let stats: Stats;
   try {
-    mode = statSync(path).mode & 0o777;
-    text = readFileSync(path, "utf8").trim();
+    stats = statSync(path);
+    text = readFileSync(path, "utf8");
   } catch (cause) {
     throw new WeirError("ConfigInvalid", toWeirError(cause, operation).message, { cause });
   }
-  if ((mode & 0o077) !== 0) {
-    const is = mode.toString(8).padStart(4, "0");
+  if (!isPrivate(stats)) {
+    const is = (stats.mode & 0o777).toString(8).padStart(4, "0");
     throw new WeirError(
       "ConfigInvalid",
       `${operation}: its mode is ${is}, expected 0600: masters and workers alone may read it. Hint: chmod 600 "${path}"`,
     );
   }
-  const bytes = Buffer.from(text);
+  return parseClusterSecret(text, operation);
+}
+
+/**
+ * Converts the text of a secret file. `operation` starts the error message.
+ * @throws WeirError `ConfigInvalid` if the text is too short or too long
+ */
+export function parseClusterSecret(text: string, operation: string): ClusterSecret {
+  const bytes = Buffer.from(text.trim());
   if (bytes.length < minBytes || bytes.length > maxBytes) {
     throw new WeirError(
       "ConfigInvalid",

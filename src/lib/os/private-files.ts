@@ -2,6 +2,14 @@
 import { chmodSync, lstatSync, mkdirSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { WeirError } from "../errors.ts";
 
+/**
+ * Returns whether a key file is closed to other users. As in PostgreSQL, root may share a key with
+ * a group for reading, which is how Kubernetes gives a Secret to a pod that does not run as root.
+ */
+export function isPrivate({ uid, mode }: { readonly uid: number; readonly mode: number }): boolean {
+  return (mode & (uid === 0 ? 0o037 : 0o077)) === 0;
+}
+
 /** Atomically creates or replaces a file. By default only its owner can read it. */
 export function replaceFile(path: string, text: string, mode = 0o600): void {
   const draft = `${path}.new`;

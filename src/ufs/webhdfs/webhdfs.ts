@@ -81,7 +81,7 @@ export async function openWebHdfs(
   }
   const http = await HttpClient.create(await loadCaCertificates(caFile, refuse));
   const caller =
-    delegation === undefined ? { "user.name": user ?? userInfo().username } : { delegation };
+    delegation === undefined ? { "user.name": user ?? ownUserName(refuse) } : { delegation };
   const hdfs = new WebHdfs(http, origin, caller);
   return new WebHdfsFileSystem({
     ...{ uri, root: path, hdfs, users: await HostUsers.read(), readOnly },
@@ -512,4 +512,13 @@ async function* counted(
     yield chunk;
   }
   assertLength(given, size, operation);
+}
+
+/** A container can run with a uid that has no passwd entry. */
+function ownUserName(refuse: (reason: string) => Error): string {
+  try {
+    return userInfo().username;
+  } catch {
+    throw refuse("the worker's uid has no user name, expected the option user or delegation");
+  }
 }

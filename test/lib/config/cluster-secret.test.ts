@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { chmod, writeFile } from "node:fs/promises";
+import { chmod, chown, writeFile } from "node:fs/promises";
 import { inspect } from "node:util";
 import { join } from "node:path";
 import { readClusterSecret } from "../../../src/lib/config/cluster-secret.ts";
@@ -28,12 +28,24 @@ describe("the cluster secret", () => {
       assert(!JSON.stringify({ secret }).includes(text));
     }));
 
+  it("may be readable by its group only if root owns it", () =>
+    withTempDir(async (directory) => {
+      const path = join(directory, "secret");
+      await writeSecret(path);
+      await chmod(path, 0o640);
+      if (process.getuid!() === 0) {
+        readClusterSecret(path);
+        await chown(path, 65_534, 0);
+      }
+      refused(path, /its mode is 0640/);
+    }));
+
   it("is rejected with a hint if readable by others, too short, too long or missing", () =>
     withTempDir(async (directory) => {
       const path = join(directory, "secret");
       refused(path, /^Cannot use "security.secretFile" "[^"]*": no such file or directory$/);
       await writeSecret(path);
-      for (const mode of [0o640, 0o604, 0o620]) {
+      for (const mode of [0o660, 0o604, 0o620]) {
         await chmod(path, mode);
         refused(path, /its mode is 06\d\d, expected 0600.*Hint: chmod 600/);
       }

@@ -1,0 +1,135 @@
+/**
+ * Decides the content of a Helm release's Secrets. Each Secret has the layout of a certificate
+ * directory (`certsLayout`), so pods mount it as `security.certsDir`.
+ *
+ * Invariants
+ * 1. The CA and the cluster secret are never replaced. The secret decrypts the UFS credentials in
+ *    the journal and in backups.
+ * 2. A plan is empty once the previous plan is stored, until a certificate is due.
+ */
+import { randomBytes } from "node:crypto";
+import { isIP } from "node:net";
+import { parseClusterSecret } from "../../lib/config/cluster-secret.ts";
+import { WeirError } from "../../lib/errors.ts";
+import { canSign, createAuthority, issueCertificate } from "../../security/authority.ts";
+import {
+  certificateError,
+  certificatesIn,
+  isSignedBy,
+  remainingMs,
+} from "../../security/certificates.ts";
+import { natsConfigText } from "../../security/nats-config.ts";
+import { type CertificateRole, certificateRoles } from "../../security/principal.ts";
+
+/** The keys and values of one Secret. */
+export type Files = Readonly<Record<string, string>>;
+
+/** The Secrets besides the CA's, by the suffix of their names. */
+export const secretRoles = [...certificateRoles, "metrics"] as const;
+export type SecretRole = (typeof secretRoles)[number];
+export type RoleSecrets = ReadonlyMap<SecretRole, Files>;
+
+export interface CredentialSettings {
+  readonly clusterName: string;
+  /** The name of the CA's Secret, for error messages. */
+  readonly caSecret: string;
+  readonly lifetimeMs: number;
+  /** Names and addresses that a role's certificate must have. */
+  readonly hosts: Partial<Record<CertificateRole, readonly string[]>>;
+  /** `HOST:PORT` of every NATS server's route port. */
+  readonly natsRoutes: readonly string[];
+}
+
+const certsDir = "/etc/weir/certs";
+const randomText = () => randomBytes(32).toString("hex");
+
+/**
+ * Creates the CA and the cluster secret of a new cluster.
+ * @throws WeirError `NotFound` if `existing` shows that the cluster already had them
+ */
+export async function newAuthority(
+  { clusterName, caSecret }: CredentialSettings,
+  existing: RoleSecrets,
+): Promise<Files> {
+  if (certificateRoles.some((role) => existing.has(role))) {
+    throw new WeirError(
+      "NotFound",
+      `Cannot find the CA in the Secret "${caSecret}", but certificates have been issued. ` +
+        "Hint: restore it; see docs/operations/kubernetes-credentials.md",
+    );
+  }
+  const { certificate, signer } = await createAuthority(clusterName);
+  return { "ca.crt": certificate, "ca.key": signer, secret: `${randomText()}\n` };
+}
+
+/**
+ * Returns the new content of each Secret that is missing or out of date.
+ * @throws WeirError `ConfigInvalid` if `authority` is unusable or belongs to another cluster
+ */
+export async function planSecrets(
+  settings: CredentialSettings,
+  authority: Files,
+  existing: RoleSecrets,
+): Promise<RoleSecrets> {
+  const { clusterName, lifetimeMs, hosts, natsRoutes: routes } = settings;
+  const { "ca.crt": ca = "", "ca.key": signer = "", secret = "" } = authority;
+  const operation = `Cannot use the Secret "${settings.caSecret}"`;
+  const problem = authorityProblem({ ca, signer, secret }, existing);
+  if (problem !== undefined) throw new WeirError("ConfigInvalid", `${operation}: ${problem}`);
+  const natsConfig = await natsConfigText(
+    clusterName,
+    parseClusterSecret(secret, `${operation}, key "secret"`),
+    { certsDir, cluster: { listen: "0.0.0.0:6222", routes } },
+  );
+  const changes = new Map<SecretRole, Files>();
+  for (const role of certificateRoles) {
+    const old = existing.get(role) ?? {};
+    const pem = old[`${role}.pem`] ?? "";
+    const files = {
+      "ca.crt": ca,
+      [`${role}.pem`]: isCurrent({ pem, signer }, role, settings)
+        ? pem
+        : await issueCertificate(signer, { clusterName, role, hosts: hosts[role], lifetimeMs }),
+      ...(role === "master" || role === "worker" ? { secret } : {}),
+      ...(role === "nats" ? { "nats.conf": natsConfig } : {}),
+    };
+    if (Object.entries(files).some(([key, text]) => old[key] !== text)) changes.set(role, files);
+  }
+  if (!existing.has("metrics")) changes.set("metrics", { token: randomText() });
+  return changes;
+}
+
+function authorityProblem(
+  { ca, signer, secret }: Record<"ca" | "signer" | "secret", string>,
+  existing: RoleSecrets,
+): string | undefined {
+  if (!canSign(signer) || !isSignedBy(certificatesIn(signer), ca)) {
+    return "expected ca.crt, ca.key and secret as weir cert init writes them";
+  }
+  if (remainingMs(certificatesIn(signer)[0]!) < 0) return "its CA has expired. Hint: rotate the CA";
+  for (const [role, files] of existing) {
+    if ((files["secret"] ?? secret).trim() !== secret.trim()) {
+      return `its cluster secret differs from the ${role}s'. Hint: copy the key "secret" from their Secret`;
+    }
+  }
+  return undefined;
+}
+
+/** Returns whether the current CA signed a certificate, and half of its lifetime remains. */
+function isCurrent(
+  { pem, signer }: Record<"pem" | "signer", string>,
+  role: CertificateRole,
+  { clusterName, lifetimeMs, hosts }: CredentialSettings,
+): boolean {
+  try {
+    const error = certificateError({ ca: signer, cert: pem, key: pem }, clusterName, role);
+    if (error !== undefined) return false;
+    const own = certificatesIn(pem)[0]!;
+    const covers = (host: string) =>
+      (isIP(host) === 0 ? own.checkHost(host) : own.checkIP(host)) !== undefined;
+    return remainingMs(own) > lifetimeMs / 2 && (hosts[role] ?? []).every(covers);
+  } catch {
+    // Replace a malformed certificate like a missing one.
+    return false;
+  }
+}

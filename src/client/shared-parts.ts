@@ -87,11 +87,20 @@ export interface SharedParts {
 
 export function makeSharedParts(options: InodeClientOptions): SharedParts {
   const { masters, session, cache, clock, logger, config } = options;
-  const { operationTimeoutMs, shortCircuit, readType } = config.client;
+  const { operationTimeoutMs, shortCircuit, containerReads, readType } = config.client;
   const workers = new Workers({ masters, clock, logger, operationTimeoutMs });
   const { recoveryWaitMs } = config.master;
   const diskTimeoutMs = attemptTimeoutMs(operationTimeoutMs);
-  const local = new LocalStorage({ workers, clock, logger, enabled: shortCircuit, diskTimeoutMs });
+  const containerTrust = containerReads ? masters.credentials : undefined;
+  const enabled = shortCircuit && (!containerReads || containerTrust !== undefined);
+  const local = new LocalStorage({
+    workers,
+    clock,
+    logger,
+    enabled,
+    containerTrust,
+    diskTimeoutMs,
+  });
   const replicas = new ReplicaChoice({
     clock,
     random: systemRandom,

@@ -11,7 +11,8 @@ import { callerOfUser, processCaller } from "../client/caller.ts";
 import type { Config } from "../lib/config/config.ts";
 import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../lib/ids.ts";
-import { isMember } from "../rpc/posix/access.ts";
+import { readAcls } from "../client/metadata/acls.ts";
+import { isMember, mayAccess } from "../rpc/posix/access.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import { DerivedFiles } from "../client/derived-files.ts";
 import { SavedState } from "./saved-state.ts";
@@ -48,11 +49,17 @@ export async function viewOf(
   const { uid, gid, subdirectory, rootSquash } = fuse;
   requireOwnIds(self, { uid, gid });
   const user = tokenUserOf(config);
-  if (user !== undefined && fuse.allowOther) {
+  if (user === undefined && fuse.allSquash) {
+    throw new WeirError(
+      "InvalidArgument",
+      "Cannot mount with all_squash: it needs a user's token. Hint: add the option token_file=FILE",
+    );
+  }
+  if (user !== undefined && fuse.allowOther && !fuse.allSquash) {
     throw new WeirError(
       "InvalidArgument",
       "Cannot mount with allow_other and a token: every local user would act as the token's user. " +
-        "Hint: use a mount certificate (see weir cert issue)",
+        "Hint: use a mount certificate (see weir cert issue), or all_squash if you intend that",
     );
   }
   const mounter = user ?? (self.uid === 0 ? undefined : self);
@@ -126,6 +133,18 @@ export class MountView extends DerivedFiles {
     const mapped = caller && this.#mapCaller(caller);
     const owner = mapped === caller ? undefined : mapped;
     return new MountView(this.below.as(mapped), this.#view, owner);
+  }
+
+  /**
+   * Implements access(2) for the token's user, by the real owner and not the displayed one.
+   * @throws WeirError `PermissionDenied`
+   */
+  async checkAccess(inode: InodeId, requested: number): Promise<void> {
+    const { user } = this.#view;
+    const status = await this.below.getStatus(this.inward(inode));
+    const acl = status.hasAcl === true ? (await readAcls(this.below, status)).access : undefined;
+    if (mayAccess(user?.uid === 0 ? undefined : user, status, requested, acl)) return;
+    throw new WeirError("PermissionDenied", `Cannot access inode ${inode}: permission denied`);
   }
 
   override async walk(names: readonly string[]): Promise<FileStatus> {

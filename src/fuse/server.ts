@@ -111,7 +111,8 @@ export async function startFuse(
       .catch(() => undefined)
       .then(onGone);
   };
-  const mounting = { operationsBy, activity, onLost, logger, start };
+  const access = config.fuse.allSquash && shown instanceof MountView ? shown : undefined;
+  const mounting = { operationsBy, activity, onLost, logger, start, access };
   const { transport, operations, connection } = await mount(config, mounting);
   start.metrics?.collect("weir_fuse_open_files", () => operations.openHandles);
   options.set({ ...config.fuse, transport });
@@ -177,20 +178,21 @@ async function mount(
   config: Config,
   parts: {
     readonly start: StartOptions;
+    readonly access: MountView | undefined;
     readonly operationsBy: (transport: Transport) => PosixOperations;
     readonly activity: Activity;
     readonly onLost: () => void;
     readonly logger: Logger;
   },
 ): Promise<{ transport: Transport; operations: PosixOperations; connection?: KernelConnection }> {
-  const { operationsBy, activity, onLost, logger, start } = parts;
+  const { operationsBy, activity, onLost, logger, start, access } = parts;
   const { transport: configured, ...options } = config.fuse;
   let reason = configured === "native" ? "selected by fuse.transport" : kernelUnavailableReason();
   if (reason === undefined) {
     try {
       const operations = operationsBy("kernel");
       const connection = await mountKernel(operations, {
-        ...{ ...options, ...start, activity, clock: systemClock, logger },
+        ...{ ...options, ...start, access, activity, clock: systemClock, logger },
         onGone: onLost,
       });
       logger.info({ transport: "kernel" }, "mounted through the kernel transport");
@@ -205,6 +207,12 @@ async function mount(
       `Cannot mount with fuse.transport "kernel": ${reason}; choose "auto" or "native"`,
     );
   } else if (start.descriptor !== undefined) closeSync(start.descriptor);
+  if (options.allSquash) {
+    throw new WeirError(
+      "NotSupported",
+      `Cannot mount with all_squash through libfuse (${reason}). Hint: mount as root with transport=kernel`,
+    );
+  }
   await checkFusermount();
   const ifDead = start.keepsDeadMount === true ? "refuse" : "remove";
   await prepareMountPoint(options.mountPoint, logger, ifDead);

@@ -68,6 +68,8 @@ export class Credentials {
   readonly role: CertificateRole | undefined;
   /** The user that the token claims to belong to. Only servers verify the claim. */
   readonly user: TokenUser | undefined;
+  /** Every version of the CA file that this process has used for a connection. */
+  readonly caHistory = new Set<string>();
   readonly #security: Config["security"];
   #tls: TlsSettings;
   #lastWarning: string | undefined;
@@ -99,6 +101,7 @@ export class Credentials {
       if (warning !== this.#lastWarning) process.emitWarning(warning);
       this.#lastWarning = warning;
     }
+    this.caHistory.add(this.#tls.options.ca);
     return this.#tls;
   }
 }

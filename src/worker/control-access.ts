@@ -48,6 +48,23 @@ const rules: Record<keyof typeof workerApi, (principal: Principal) => boolean> =
   auditTail: isAdmin,
 };
 
+/** The methods of short-circuit reads. They do nothing for a client that has not read a nonce. */
+const readMethods = new Set<string>([
+  "proveLocal",
+  "leaseBlockFile",
+  "leaseBlock",
+  "releaseBlockFiles",
+  "locateBlockFiles",
+  "touchBlockFiles",
+  "renewLeases",
+] satisfies (keyof typeof workerApi)[]);
+
+/** Like `authorizeControl`, but lets any user attempt short-circuit reads. */
+export function authorizeContainerReads<Q>(method: string, request: Q, context: CallContext): Q {
+  if (readMethods.has(method) && isClient(context.principal)) return request;
+  return authorizeControl(method, request, context);
+}
+
 /** Returns the request if the client may call the method. @throws WeirError `NotPermitted` */
 export function authorizeControl<Q>(method: string, request: Q, { principal }: CallContext): Q {
   if (Object.hasOwn(rules, method) && rules[method as keyof typeof rules](principal))

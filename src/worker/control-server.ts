@@ -18,6 +18,7 @@ import { readReplicas } from "./read/layout-source.ts";
 import type { BlockLeases } from "./leases.ts";
 import { serveLocations } from "./read/locations.ts";
 import { serveLocalWrites } from "./local-writes.ts";
+import type { ContainerReads } from "./tiers/container-reads.ts";
 import type { TierDirectory } from "./tiers/directory.ts";
 import type { BlockTokens } from "../security/block-tokens.ts";
 import { hasRole } from "../security/principal.ts";
@@ -32,6 +33,7 @@ export interface ControlOptions {
   readonly client: Pick<BlockClient, "read">;
   /** Absent in an insecure cluster. */
   readonly tokens?: BlockTokens | undefined;
+  readonly containerReads?: ContainerReads | undefined;
   readonly uuid: string;
   readonly logger: Logger;
   /** Returns the worker's id, or undefined before registration. */
@@ -45,9 +47,11 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
   /** Connection id → the tier directories that the client has proved it can access. */
   const proved = new Map<number, Set<TierDirectory>>();
 
-  server.handle(workerApi.tiers, async (_, { principal }) => ({
-    directories: maySeeTiers(principal) ? directories.map(({ path }) => path) : [],
-  }));
+  server.handle(workerApi.tiers, async (_, { principal }) => {
+    const mountNamespace = await options.containerReads?.offer(directories);
+    const isShown = mountNamespace !== undefined || maySeeTiers(principal);
+    return { directories: isShown ? directories.map(({ path }) => path) : [], mountNamespace };
+  });
 
   server.handle(workerApi.proveLocal, async ({ nonces }, { connection }) => {
     const local = directories.map((directory, index) => isEqual(nonces[index], directory.nonce));

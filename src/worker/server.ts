@@ -50,7 +50,8 @@ import { hostBoundaryOf, privatePathsOf } from "./host-boundary.ts";
 import { tokenChecks } from "./user-tokens.ts";
 import { BlockTokens } from "../security/block-tokens.ts";
 import { BlockGuard, withOwnTokens } from "./block-guard.ts";
-import { auditControl, authorizeControl } from "./control-access.ts";
+import { auditControl, authorizeContainerReads, authorizeControl } from "./control-access.ts";
+import { ContainerReads } from "./tiers/container-reads.ts";
 import { AuditLog } from "../security/audit-log.ts";
 import type { Monitor } from "../metrics/monitor.ts";
 import { rpcObserver } from "../metrics/requests.ts";
@@ -163,7 +164,7 @@ export async function startWorker(
       logger,
       credentials,
       ...tokenChecks(() => masters, systemClock),
-      authorize: authorizeControl,
+      authorize: own.containerReads ? authorizeContainerReads : authorizeControl,
       onOutcome: (call) => {
         observeCall?.(call);
         auditControl(audit, call);
@@ -266,6 +267,7 @@ export async function startWorker(
     logger,
   });
   serveControl(rpc, {
+    containerReads: own.containerReads && credentials ? new ContainerReads(credentials) : undefined,
     blockStore,
     writers,
     loader,

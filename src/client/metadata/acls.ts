@@ -18,7 +18,10 @@ export interface AccessLists {
 }
 
 /** Returns an inode's ACLs. Without an ACL, `access` reflects the mode. */
-export async function readAcls(inodes: InodeClient, status: FileStatus): Promise<AccessLists> {
+export async function readAcls(
+  inodes: Pick<InodeClient, "getXattr">,
+  status: FileStatus,
+): Promise<AccessLists> {
   const access = await readAcl(inodes, status, accessAclName);
   const defaults = await readAcl(inodes, status, defaultAclName);
   return { access: access ?? aclOfMode(status.mode), defaults };
@@ -42,7 +45,7 @@ export async function writeAcls(
 }
 
 async function readAcl(
-  inodes: InodeClient,
+  inodes: Pick<InodeClient, "getXattr">,
   { inode, hasXattrs }: FileStatus,
   name: string,
 ): Promise<Acl | undefined> {

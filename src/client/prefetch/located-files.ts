@@ -15,16 +15,11 @@ import type { Clock } from "../../lib/clock.ts";
 import { checksumOfChecksums, chunkChecksumsOf } from "../../lib/codec/chunk-checksums.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
-import { openGuarded } from "../../lib/os/guarded-file.ts";
-import { MemoryFile } from "../../lib/os/memory-file.ts";
 import { maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
-import {
-  callTimeoutMs,
-  type ColocatedWorker,
-  type SharedDirectory,
-} from "../short-circuit/colocated-workers.ts";
+import { callTimeoutMs, type ColocatedWorker } from "../short-circuit/colocated-workers.ts";
 import { LocalBlockFile } from "../short-circuit/local-block-file.ts";
+import { openForReading, type SharedDirectory } from "../short-circuit/shared-directory.ts";
 import type { SmallFile } from "./small-file.ts";
 
 /** Maximum number of cached file locations. Each takes about 150 bytes of memory. */
@@ -34,6 +29,8 @@ const sweepMs = 2000;
 const callOptions = { deadlineMs: callTimeoutMs };
 
 interface TierPath {
+  /** Unique among workers, whose paths can be equal if they run in different containers. */
+  readonly key: string;
   readonly path: string;
   readonly worker: ColocatedWorker;
   readonly directory: SharedDirectory;
@@ -75,7 +72,7 @@ export class LocatedFiles {
     const found = await connection.call(workerApi.locateBlockFiles, { blockFiles }, callOptions);
     const files = found.paths.map((path) => {
       const directory = worker.directoryOf(path);
-      return directory && { path, worker, directory };
+      return directory && { key: `${worker.id}${path}`, path, worker, directory };
     });
     for (const [index, { inode, writeId, size }] of blockFiles.entries()) {
       const place = found.places[index];
@@ -119,10 +116,10 @@ export class LocatedFiles {
 
   #open(file: TierPath): Descriptor {
     this.#cancelSweep ??= this.#clock.after(sweepMs, () => this.#sweep());
-    const known = this.#descriptors.get(file.path);
+    const known = this.#descriptors.get(file.key);
     if (known !== undefined) return known;
     const opening = open(file);
-    this.#descriptors.set(file.path, opening);
+    this.#descriptors.set(file.key, opening);
     return opening;
   }
 
@@ -140,8 +137,9 @@ export class LocatedFiles {
   }
 }
 
-async function open({ path, directory: { inMemory, calls } }: TierPath): Descriptor {
-  const file = inMemory ? new MemoryFile(path) : await openGuarded(calls, path, "r");
+async function open({ path, directory }: TierPath): Descriptor {
+  const { inMemory } = directory;
+  const file = await openForReading(directory, path, { isSmall: true });
   return new LocalBlockFile(file, { base: 0, length: Infinity, fileId: undefined, inMemory });
 }
 

@@ -5,6 +5,7 @@
  *
  * Invariant: after a reconnect, the client must prove its access and take its leases again.
  */
+import { randomUUID } from "node:crypto";
 import { readFile, statfs } from "node:fs/promises";
 import { join } from "node:path";
 import type { Clock } from "../../lib/clock.ts";
@@ -13,7 +14,11 @@ import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { RpcClient } from "../../rpc/transport/client.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
+import { rootOfMountNamespace } from "../../lib/os/mount-namespace.ts";
+import type { TrustHistory } from "../../security/tier-trust.ts";
 import type { Workers } from "../workers.ts";
+import { ContainerTier } from "./container-tier.ts";
+import type { SharedDirectory } from "./shared-directory.ts";
 
 /** Timeout for cheap worker calls. */
 export const callTimeoutMs = 3000;
@@ -26,18 +31,13 @@ const renewEveryMs = 2000;
 /** The statfs(2) f_type of tmpfs. Reads from it never block, so they are synchronous. */
 const tmpfsMagic = 0x01021994;
 
-export interface SharedDirectory {
-  readonly path: string;
-  readonly inMemory: boolean;
-  /** Runs file operations with a timeout, since a disk can hang while its worker responds. */
-  readonly calls: DiskCalls;
-}
-
 /** A hung disk may block at most this many of libuv's four threads. */
 const maxCallsAtOnce = 3;
 
 /** A co-located worker and the tier directories that it shares with this process. */
 export class ColocatedWorker {
+  /** Differs for each proof of access, even at the same address. */
+  readonly id = randomUUID();
   readonly connection: RpcClient;
   readonly #directories: readonly SharedDirectory[];
   /** Names of the block files leased to this client. */
@@ -55,9 +55,15 @@ export class ColocatedWorker {
     this.#directories = directories;
   }
 
+  /** Whether the worker is in another container, so that its files may only be read. */
+  get isInContainer(): boolean {
+    return this.#directories.some(({ container }) => container !== undefined);
+  }
+
   /** Returns the shared directory that contains `path`, if any. */
   directoryOf(path: string): SharedDirectory | undefined {
-    return this.#directories.find((directory) => path.startsWith(`${directory.path}/`));
+    const found = this.#directories.find((directory) => path.startsWith(`${directory.path}/`));
+    return found?.container?.isTrusted === false ? undefined : found;
   }
 }
 
@@ -77,6 +83,8 @@ export interface ColocatedWorkersOptions {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly enabled: boolean;
+  /** If set, tier directories are accessed only as a `ContainerTier`. */
+  readonly containerTrust?: TrustHistory | undefined;
   /** Timeout for one disk operation, which usually only touches the page cache. */
   readonly diskTimeoutMs: number;
   /** Called when a connection's leases are lost. */
@@ -146,6 +154,12 @@ export class ColocatedWorkers {
     shared.stopRenewing ??= clock.after(Math.min(periodMs, renewEveryMs), () => {
       shared.stopRenewing = undefined;
       if (this.#closed || shared.leases === 0) return;
+      // A restarted worker would accept the renewal, although it knows none of the leases.
+      const { link } = this.#proofs.get(shared.connection.address) ?? {};
+      if (link !== undefined && link !== shared.connection.link) {
+        this.forget(shared.connection);
+        return;
+      }
       shared.connection.call(workerApi.renewLeases, {}, { deadlineMs: callTimeoutMs }).then(
         ({ leaseMs }) => this.renewAfter(shared, leaseMs / 3),
         () => this.forget(shared.connection),
@@ -177,18 +191,35 @@ export class ColocatedWorkers {
 
   async #proveAt(connection: RpcClient): Promise<ColocatedWorker | undefined> {
     const options = { deadlineMs: callTimeoutMs };
-    const { directories } = await connection.call(workerApi.tiers, {}, options);
-    const nonceIn = (directory: string) =>
-      this.#callsOf(directory).run(() => readFile(join(directory, "nonce"), "utf8"));
-    const nonces = await Promise.all(directories.map((each) => nonceIn(each).catch(() => "")));
+    const { containerTrust, logger } = this.#options;
+    const { directories, mountNamespace = "" } = await connection.call(
+      workerApi.tiers,
+      {},
+      options,
+    );
+    const root = containerTrust ? await rootOfMountNamespace(mountNamespace) : "/";
+    if (root === undefined) return undefined;
+    const tiers = directories.map((path) => ({
+      path,
+      calls: this.#callsOf(path),
+      container: containerTrust && new ContainerTier(join(root, path), containerTrust),
+    }));
+    const nonceIn = ({ path, calls, container }: (typeof tiers)[number]) =>
+      calls
+        .run(() => container?.nonce() ?? readFile(join(path, "nonce"), "utf8"))
+        .catch((error: unknown) => {
+          if (container)
+            logger.warn({ path, error: String(error) }, "reading a local tier through NATS");
+          return "";
+        });
+    const nonces = await Promise.all(tiers.map(nonceIn));
     if (nonces.every((nonce) => nonce === "")) return undefined;
     const { local } = await connection.call(workerApi.proveLocal, { nonces }, options);
     const shared: SharedDirectory[] = [];
-    for (const [index, path] of directories.entries()) {
+    for (const [index, tier] of tiers.entries()) {
       if (local[index] !== true) continue;
-      const calls = this.#callsOf(path);
-      const { type } = await calls.run(() => statfs(path));
-      shared.push({ path, inMemory: type === tmpfsMagic, calls });
+      const { type } = await tier.calls.run(() => statfs(join(root, tier.path)));
+      shared.push({ ...tier, inMemory: type === tmpfsMagic });
     }
     return shared.length === 0 ? undefined : new ColocatedWorker(connection, shared);
   }

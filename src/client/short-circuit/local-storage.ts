@@ -12,20 +12,19 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
-import { openGuarded } from "../../lib/os/guarded-file.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { MemoryFile, smallFileBytes } from "../../lib/os/memory-file.ts";
+import { smallFileBytes } from "../../lib/os/memory-file.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { type BlockRead, type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import type { Method } from "../../rpc/transport/method.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { LocalFile } from "../file-system.ts";
-import { LocalBlockFile, type LocalFileHandle } from "./local-block-file.ts";
+import { LocalBlockFile } from "./local-block-file.ts";
+import { openForReading } from "./shared-directory.ts";
 import {
   callTimeoutMs,
   refusalMs,
-  type SharedDirectory,
   type ColocatedWorker,
   ColocatedWorkers,
   type ColocatedWorkersOptions,
@@ -313,7 +312,9 @@ export class LocalStorage {
     const { path, offset, length, fileId } = address;
     const directory = shared.directoryOf(path);
     if (directory === undefined) return undefined;
-    const file = await openIn(directory, address).catch(() => undefined);
+    // A lease with a `fileId` covers one block, so its `length` is not the size of the file.
+    const isSmall = fileId === undefined && length <= smallFileBytes;
+    const file = await openForReading(directory, path, { isSmall }).catch(() => undefined);
     if (file === undefined) return undefined;
     const found = fileId === undefined ? undefined : await file.stat().catch(() => undefined);
     if (found?.ino !== fileId) {
@@ -335,6 +336,8 @@ export class LocalStorage {
     const local = await this.open(blockFile, locations, length);
     const entry = this.#entries.get(blockFileName(blockFile));
     if (local === undefined || entry?.local !== local || hold.isOver) return undefined;
+    // The kernel would keep the file open, and so its volume busy, after the container has gone.
+    if (entry.shared.isInContainer) return undefined;
     entry.holds.add(hold);
     hold.entry = entry;
     return local;
@@ -421,17 +424,6 @@ export class LocalStorage {
       .call(workerApi.releaseBlockFiles, request, { deadlineMs: callTimeoutMs })
       .catch(() => undefined);
   }
-}
-
-/** Opens a tier file. Small in-memory files use synchronous calls, which beat the thread pool. */
-async function openIn(
-  { inMemory, calls }: SharedDirectory,
-  { path, length, fileId }: Address,
-): Promise<LocalFileHandle> {
-  // A lease with a `fileId` covers one block, so its `length` is not the size of the file. Such a
-  // file is never treated as small.
-  const isSmall = fileId === undefined && length <= smallFileBytes;
-  return inMemory && isSmall ? new MemoryFile(path) : await openGuarded(calls, path, "r");
 }
 
 type BlockName = Pick<BlockRead, "blockFile" | "blockIndex">;

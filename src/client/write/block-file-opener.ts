@@ -93,7 +93,8 @@ export class BlockFileOpener {
     const { whole, signal } = options;
     if (whole === undefined || worker === undefined) return undefined;
     const shared = await this.#parts.sharing.prove(worker);
-    if (shared === undefined || this.#refusing.has(shared)) return undefined;
+    if (shared === undefined || shared.isInContainer || this.#refusing.has(shared))
+      return undefined;
     const [, further] = await Promise.all([
       this.#handOver(shared, blockFile, whole, signal),
       others.length === 0 ? [] : this.#writeOthers(others, blockFile, { ...options, whole }),
@@ -161,7 +162,7 @@ export class BlockFileOpener {
   ): Promise<BlockFileWriter | undefined> {
     const { sharing, clock } = this.#parts;
     const shared = worker === undefined ? undefined : await sharing.prove(worker);
-    if (worker === undefined || shared === undefined) return undefined;
+    if (worker === undefined || shared === undefined || shared.isInContainer) return undefined;
     if (clock.monotonicMs() < shared.writesDisabledUntilMs) return undefined;
     const onFailure = (): void => {
       shared.writesDisabledUntilMs = clock.monotonicMs() + disabledMs;

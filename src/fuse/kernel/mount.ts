@@ -15,7 +15,7 @@ import { Device, streamBinding } from "./device.ts";
 import type { Backlog } from "./handover.ts";
 import { PageDropper } from "./page-dropper.ts";
 import { KernelServer, type KernelServerOptions } from "./server.ts";
-import { Service } from "./service.ts";
+import { Service, type ServiceOptions } from "./service.ts";
 import { Splicer } from "./splicer.ts";
 import type { Config } from "../../lib/config/config.ts";
 
@@ -53,6 +53,7 @@ export interface KernelConnection {
 }
 
 export interface KernelMountOptions extends Supervision, Omit<Config["fuse"], "transport"> {
+  readonly access?: ServiceOptions["access"];
   readonly activity: Activity;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -106,12 +107,13 @@ export async function mountKernel(
     activity.passedFiles++;
   };
   const parts = { operations, buffers, clock, lifetimes, dropper, passing, onPassed, state };
-  const service = new Service(parts);
+  const service = new Service({ ...parts, access: options.access });
   let onReady: KernelServerOptions["onReady"] = () => undefined;
   let onGone = () =>
     onReady(new WeirError("Unavailable", "Cannot mount: the kernel closed the connection"));
   const server = new KernelServer({
     ...{ device, service, activity, clock, logger, state, areLocksShared },
+    skipsPermissions: options.allSquash,
     usesPassthrough: passing !== undefined,
     onReady: (error, agreed) => onReady(error, agreed),
     onGone: () => onGone(),
@@ -165,19 +167,20 @@ async function cLibrary(logger: Logger): Promise<CLibrary | undefined> {
 }
 
 async function mount(device: Device, options: KernelMountOptions): Promise<void> {
-  const { mountPoint, allowOther, readOnly, noExec, source } = options;
+  const { mountPoint, allowOther, allSquash, readOnly, noExec, source } = options;
   const settings = [
     // /dev/fuse is passed to mount(8) as descriptor 3.
     "fd=3",
     "rootmode=40000",
     "user_id=0",
     "group_id=0",
-    "default_permissions",
+    // The kernel would check the caller's own uid, which does not count with `all_squash`.
+    ...(allSquash ? [] : ["default_permissions"]),
     `max_read=${device.maxReadBytes()}`,
     "subtype=weir",
     "nosuid",
     "nodev",
-    ...(allowOther ? ["allow_other"] : []),
+    ...(allowOther || allSquash ? ["allow_other"] : []),
     ...(readOnly ? ["ro"] : []),
     ...(noExec ? ["noexec"] : []),
   ];

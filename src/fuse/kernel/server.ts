@@ -54,6 +54,8 @@ export interface KernelServerOptions {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly areLocksShared: boolean;
+  /** Whether the kernel leaves all permission checks to Weir. */
+  readonly skipsPermissions?: boolean;
   /** Whether to request passthrough. */
   readonly usesPassthrough: boolean;
   /** Called with the result of FUSE_INIT, or with an error if negotiation failed. */
@@ -228,8 +230,19 @@ export class KernelServer implements DeviceListener {
   }
 
   #init(unique: number, offered: Extract<Body, { kind: "init" }>): void {
-    const { service, onReady, areLocksShared, usesPassthrough } = this.#options;
-    const agreed = negotiate(offered, { maxBytes, areLocksShared, usesPassthrough });
+    const {
+      service,
+      onReady,
+      areLocksShared,
+      usesPassthrough,
+      skipsPermissions = false,
+    } = this.#options;
+    const agreed = negotiate(offered, {
+      maxBytes,
+      areLocksShared,
+      usesPassthrough,
+      skipsPermissions,
+    });
     if (agreed === undefined) {
       const { major, minor } = offered;
       const text = `Cannot serve the kernel: it speaks version ${major}.${minor} of the FUSE protocol, expected ${protocol.major}.${protocol.minMinor} or later`;

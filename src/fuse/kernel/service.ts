@@ -50,6 +50,7 @@ import type {
 import { type SavedHandle, SavedHandles } from "./saved-handles.ts";
 import { OpenRetries } from "./open-retries.ts";
 import { appends, openFlag, outHeader, syncsData } from "./protocol/structures.ts";
+import { permission } from "../../rpc/posix/access.ts";
 import { timestampAt } from "../../rpc/posix/relatime.ts";
 
 /** Flags of open(2). */
@@ -81,6 +82,8 @@ const uncached: Lifetimes = { nameMs: 0, attributesMs: 0 };
 export interface ServiceOptions {
   readonly state?: SavedState;
   readonly operations: PosixOperations;
+  /** Answers access(2) on a mount whose permissions the kernel does not check. */
+  readonly access?: { checkAccess(inode: InodeId, requested: number): Promise<void> } | undefined;
   readonly buffers: Buffers;
   readonly clock: Clock;
   readonly lifetimes: Lifetimes;
@@ -96,6 +99,7 @@ export interface ServiceOptions {
 export class Service {
   readonly saved: SavedHandles;
   readonly #own: PosixOperations;
+  readonly #access: ServiceOptions["access"];
   readonly #buffers: Buffers;
   readonly #clock: Clock;
   readonly #lifetimes: Lifetimes;
@@ -126,6 +130,7 @@ export class Service {
     this.saved = new SavedHandles(operations, state);
     this.#directories = new OpenDirectories(operations, state);
     this.#own = operations;
+    this.#access = options.access;
     this.#onPassed = onPassed;
     this.#buffers = buffers;
     this.#clock = clock;
@@ -231,7 +236,7 @@ export class Service {
         await this.#asCaller(header).syncDirectory(node);
         return done;
       case "access":
-        // The kernel has already checked modes and ACLs.
+        await this.#checkAccess(node, body.mask);
         return done;
       case "mkdir": {
         const place = { parent: node, name: body.name };
@@ -606,9 +611,14 @@ export class Service {
     return sized(await this.#own.getXattr(header.node, name), size);
   }
 
+  async #checkAccess(node: InodeId, requested: number): Promise<void> {
+    if (!isControlFile(node)) await this.#access?.checkAccess(node, requested);
+  }
+
   async #openDirectory(header: Header): Promise<KernelResponse> {
     // Let the open succeed even if the directory has been removed. READDIR reports the error later.
     const status = await this.#own.getStatus(header.node).catch(undefinedOn("NotFound"));
+    if (status !== undefined) await this.#checkAccess(header.node, permission.read);
     const handle = this.#directories.open(header.node, this.#asCaller(header), status);
     return { reply: openReply(handle, 0), onLost: () => this.#directories.close(handle) };
   }

@@ -205,6 +205,8 @@ export const configSchema = z
         heartbeatMs: milliseconds.default(1000),
         /** How long a stopping worker waits for write-back. Remaining dirty data moves to disk. */
         shutdownTimeoutMs: milliseconds.default(60_000),
+        /** Lets mounts with `client.containerReads` read the tiers, with any user's token. */
+        containerReads: z.boolean().default(false),
         /** Duration of a client's lease on a block file for short-circuit access. */
         blockLeaseMs: milliseconds.default(30_000),
         /**
@@ -360,6 +362,12 @@ export const configSchema = z
         placement: z.enum(["local", "space", "hash", "round-robin"]).default("local"),
         /** Reads and writes a co-located worker's block files directly. */
         shortCircuit: z.boolean().default(true),
+        /**
+         * Looks for co-located workers in other containers, instead of at their tier paths, and
+         * only reads their files. Requires root in the host's PID namespace, a secure cluster and
+         * `worker.containerReads`.
+         */
+        containerReads: z.boolean().default(false),
         /** Masters that serve metadata reads. `any` spreads load and is equally consistent. */
         reads: z.enum(["leader", "any"]).default("leader"),
         /** Whether reads update access times, as with the mount(8) options of these names. */
@@ -487,6 +495,11 @@ export const configSchema = z
         gid: userId.optional(),
         /** Treats root as `security.anonymousUid` on this mount, as in exports(5). */
         rootSquash: z.boolean().default(false),
+        /**
+         * Lets every local user who can reach the mount point act as the user of the mount's token.
+         * Requires the `kernel` transport.
+         */
+        allSquash: z.boolean().default(false),
         /**
          * Lets close, mkdir, rename and unlink return before they are committed. A crash of the
          * mount loses the newest changes that were not synced.

@@ -9,6 +9,7 @@ const flags: Readonly<Record<string, Settings>> = {
   rw: { "fuse.readOnly": false },
   allow_other: { "fuse.allowOther": true },
   root_squash: { "fuse.rootSquash": true },
+  all_squash: { "fuse.allSquash": true },
   writeback: { "fuse.writeback": true },
   noleases: { "fuse.leases": false },
   noexec: { "fuse.noExec": true },

@@ -33,13 +33,21 @@ export type ReadableFile = Pick<TierFile, "fd" | "read" | "close">;
  * Opens a file whose I/O calls time out if the disk hangs.
  * @throws WeirError `Unavailable` if the disk hangs; otherwise the system error
  */
-export async function openGuarded(
+export function openGuarded(
   calls: DiskCalls,
   path: string,
   flags: "r" | "r+" | "w" | "w+" | number,
 ): Promise<TierFile> {
+  return guardFile(calls, () => open(path, flags, 0o600));
+}
+
+/** Like `openGuarded`, with a custom way to open the file. */
+export async function guardFile(
+  calls: DiskCalls,
+  openFile: () => Promise<FileHandle>,
+): Promise<TierFile> {
   const discard = (late: FileHandle): void => void late.close().catch(() => undefined);
-  return new GuardedFile(calls, await calls.run(() => open(path, flags, 0o600), { discard }));
+  return new GuardedFile(calls, await calls.run(openFile, { discard }));
 }
 
 /**

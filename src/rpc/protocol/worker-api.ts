@@ -42,9 +42,17 @@ const ownFile = { path: text, fileId: unsigned() };
 export const workerApi = {
   /**
    * Lists the tier directories. Each has a `nonce` file that only co-located clients can read.
-   * Ordinary users get an empty list.
+   * Ordinary users get an empty list, unless `worker.containerReads` is set.
    */
-  tiers: method("tiers", struct({}), struct({ directories: list(text) })),
+  tiers: method(
+    "tiers",
+    struct({}),
+    struct({
+      directories: list(text),
+      /** With `worker.containerReads`, the worker's `ownMountNamespace`. */
+      mountNamespace: appended(text),
+    }),
+  ),
   /**
    * Enables short-circuit I/O (direct access to the worker's files) on this connection. The client
    * proves that it can access a tier directory by sending the content of its `nonce` file, or "" if

@@ -50,15 +50,22 @@ const pageBytes = 4096;
  */
 export function negotiate(
   offered: Omit<Extract<Body, { kind: "init" }>, "kind">,
-  options: Readonly<{ maxBytes: number; areLocksShared: boolean; usesPassthrough: boolean }>,
+  options: Readonly<{
+    maxBytes: number;
+    areLocksShared: boolean;
+    usesPassthrough: boolean;
+    skipsPermissions?: boolean;
+  }>,
 ): InitResponse | undefined {
   const { maxBytes, areLocksShared, usesPassthrough } = options;
   const { major, minor } = offered;
   if (major !== protocol.major || minor < protocol.minMinor) return undefined;
+  // FUSE_POSIX_ACL implies the mount option `default_permissions`.
+  const unwanted = options.skipsPermissions === true ? initFlag.posixAcl : 0;
   return {
     minor: Math.min(minor, protocol.minor),
     maxReadahead: offered.maxReadahead,
-    flags: offered.flags & (areLocksShared ? features | locks : features),
+    flags: offered.flags & (areLocksShared ? features | locks : features) & ~unwanted,
     flags2: offered.flags2 & (initFlag2.directMmap | (usesPassthrough ? initFlag2.passthrough : 0)),
     maxBackground,
     congestion,

@@ -122,7 +122,8 @@ export type Body =
   | { readonly kind: "forget" }
   | { readonly kind: "getattr"; readonly handle: number | undefined }
   | SetattrBody
-  | { readonly kind: "readlink" | "statfs" | "opendir" | "fsyncdir" | "access" }
+  | { readonly kind: "readlink" | "statfs" | "opendir" | "fsyncdir" }
+  | { readonly kind: "access"; readonly mask: number }
   | { readonly kind: "destroy" }
   | { readonly kind: "symlink"; readonly name: string; readonly target: string }
   | {
@@ -264,7 +265,7 @@ function bodyOf(message: Buffer): Body {
     case opcode.destroy:
       return { kind: "destroy" };
     case opcode.access:
-      return { kind: "access" };
+      return { kind: "access", mask: u32(input.access.mask) };
     case opcode.symlink: {
       const name = nameAt(message, at);
       return { kind: "symlink", name, target: nameAt(message, at + name.length + 1) };

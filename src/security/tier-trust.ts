@@ -1,0 +1,30 @@
+/**
+ * The trust file of a tier directory, which names the cluster that the tier belongs to.
+ *
+ * A privileged mount can open the tiers of every container on its machine, but an untrusted tenant
+ * may choose its servers and CAs. A forged master could then direct it to any block file of a real
+ * worker. The mount therefore uses a tier only if the tier's worker trusts every CA that the mount
+ * has ever trusted, which means that all of the mount's servers were genuine.
+ */
+import type { Credentials } from "./credentials.ts";
+
+export const trustFileName = "trust";
+
+export type TrustHistory = Pick<Credentials, "clusterName" | "caHistory">;
+
+const certificatePattern = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g;
+
+/** Returns the content of a trust file: the cluster's name on one line, then its CAs as PEM. */
+export function trustFileText(credentials: Credentials): string {
+  return `${credentials.clusterName}\n${credentials.tls().options.ca}`;
+}
+
+/** Returns whether a client may use the tier whose trust file contains `text`. */
+export function isTrustedBy(text: string, { clusterName, caHistory }: TrustHistory): boolean {
+  if (!text.startsWith(`${clusterName}\n`)) return false;
+  const known = new Set(text.match(certificatePattern));
+  // Look for leftovers instead of parsing, because OpenSSL accepts other PEM labels too.
+  const unknownIn = (ca: string) =>
+    ca.replace(certificatePattern, (block) => (known.has(block) ? "" : block));
+  return [...caHistory].every((ca) => !unknownIn(ca).includes("-----"));
+}

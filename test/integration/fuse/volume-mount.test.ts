@@ -1,0 +1,156 @@
+/** Tests the mount behind a Kubernetes volume: one token for all uids, and a worker in a container. */
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import * as fs from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { buffer } from "node:stream/consumers";
+import { rootCertificates } from "node:tls";
+import { promisify } from "node:util";
+import { WeirClient } from "../../../src/client/client.ts";
+import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
+import { RpcClient } from "../../../src/rpc/transport/client.ts";
+import { loadCredentials } from "../../../src/security/credentials.ts";
+import { eventually } from "../../support/eventually.ts";
+import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+import { configOfUser } from "../../support/users.ts";
+
+const uid = 15_001;
+const content = randomBytes(3 * 1024 ** 2);
+
+describe("a volume's mount [needs: fuse] [needs: root]", function () {
+  this.timeout(120_000);
+  let home: string;
+  let cluster: LocalCluster;
+  let admin: WeirClient;
+  let mount: ControlledProcess;
+
+  async function shell(as: number, script: string): Promise<string> {
+    const args = ["-ec", `cd "$0"; ${script}`, join(home, "volume")];
+    return (await promisify(execFile)("sh", args, { uid: as, gid: as, cwd: "/" })).stdout;
+  }
+
+  async function localReadBytes(): Promise<number> {
+    return Number(/"localReadBytes":(\d+)/.exec(await shell(2001, "cat .weir/stats"))![1]);
+  }
+
+  async function assertShortCircuit(): Promise<void> {
+    const name = randomBytes(8).toString("hex");
+    await admin.writeFile(`/volume/${name}`, content, { mode: 0o644 });
+    const before = await localReadBytes();
+    assert.ok(content.equals(await fs.readFile(join(home, "volume", name))));
+    assert.ok((await localReadBytes()) - before >= content.length);
+  }
+
+  before(async () => {
+    home = await fs.mkdtemp(join(tmpdir(), "weir-volume-"));
+    await fs.chmod(home, 0o755);
+    // The tier's path leads to its files only inside the worker's mount namespace.
+    const [disk, inside] = [join(home, "disk"), join(home, "inside")];
+    for (const each of [disk, inside]) await fs.mkdir(each);
+    const command = [
+      "unshare",
+      "--mount",
+      "sh",
+      "-c",
+      `mount --bind ${disk} ${inside} && exec "$@"`,
+      "sh",
+    ];
+    const tiers = [{ medium: "SSD", directories: [join(inside, "tier")] }];
+    cluster = await LocalCluster.start({
+      ...{ directory: home, masters: 1, workers: 1 },
+      overrides: { worker: { containerReads: true }, client: { containerReads: true } },
+      hostOf: (name) => (name.startsWith("worker") ? { address: "127.0.0.1", command } : undefined),
+      environmentOf: () => ({ WEIR_WORKER_TIERS: JSON.stringify(tiers) }),
+    });
+    admin = await WeirClient.connect({ config: cluster.config, logger, name: "test" });
+    await admin.mkdir("/volume", { mode: 0o700 });
+    await admin.setAttributes("/volume", { uid, gid: uid });
+    await admin.mkdir("/volume/closed", { mode: 0o700 });
+    await admin.writeFile("/volume/closed/file", content, { mode: 0o644 });
+    await admin.writeFile("/volume/private", Buffer.from("secret"), { mode: 0o600 });
+    await admin.setAttributes("/volume/private", { uid: 2001 });
+    await admin.writeFile("/volume/public", content, { mode: 0o644 });
+    await fs.writeFile(join(home, "token"), (await configOfUser(cluster, { uid })).security.token!);
+    const options = `all_squash,subdir=/volume,token_file=${join(home, "token")}`;
+    mount = cluster.process("fuse", "fuse", ["--mount", join(home, "volume"), "-o", options]);
+    mount.start();
+    await mount.ready(60_000);
+  });
+  after(async () => {
+    await mount?.stop();
+    await admin?.close();
+    await cluster?.close();
+    await fs.rm(home, { recursive: true, force: true });
+  });
+
+  it("lets any uid act as the token's user", async () => {
+    await shell(2001, "umask 077; mkdir own; echo one >own/a; test -w own/a");
+    await shell(
+      2002,
+      "echo two >>own/a; chmod 400 own/a; touch -d 2020-01-01 own/a; mv own/a own/b",
+    );
+    assert.equal(await shell(0, "ls own; cat own/b"), "b\none\ntwo\n");
+    const status = await admin.stat("/volume/own/b");
+    assert.deepEqual([status.uid, status.mode], [uid, 0o400]);
+  });
+
+  it("denies root and a file's local owner what the token may not do", async () => {
+    const forbidden = [
+      ...["cat private", "test -r private", "chmod 644 private", "ls closed", "cd closed"],
+      ...["cat closed/file", "echo >>public", "test -w public", "truncate -s 0 public"],
+      ...["touch public", "chown 2001 ."],
+    ];
+    for (const as of [0, 2001]) {
+      await shell(as, "ls -l; cat public >/dev/null");
+      for (const each of forbidden) {
+        await assert.rejects(shell(as, `{ ${each}; } >/dev/null`), `uid ${as}: ${each}`);
+      }
+    }
+  });
+
+  it("reads the tier of a worker in another mount namespace, also after its replacement", async () => {
+    assert.deepEqual(await fs.readdir(join(home, "inside")), []);
+    await assertShortCircuit();
+    const [worker] = cluster.workers;
+    await worker!.stop();
+    worker!.start();
+    await worker!.ready(60_000);
+    await eventually("a short-circuit read", () => assertShortCircuit().then(() => true), 60_000);
+  });
+
+  it("reads through NATS if it trusts a CA that the worker does not", async () => {
+    const user = await configOfUser(cluster, { uid });
+    const caFile = join(home, "more.crt");
+    await fs.writeFile(
+      caFile,
+      `${cluster.credentials()!.tls().options.ca}\n${rootCertificates[0]}\n`,
+    );
+    const config = { ...user, security: { ...user.security, caFile } };
+    const client = await WeirClient.connect({ config, logger, name: "tenant" });
+    const read = await buffer(client.readFile("/volume/public")).finally(() => client.close());
+    assert.ok(content.equals(read));
+    assert.equal(client.inodes.readBytes.local, 0);
+  });
+
+  it("gets no short-circuit writes from the worker", async () => {
+    const credentials = loadCredentials(await configOfUser(cluster, { uid }), "mount");
+    const { port } = await cluster.workers[0]!.ready();
+    const worker = RpcClient.at(`127.0.0.1:${String(port)}`, {
+      logger,
+      credentials,
+      serverRole: "worker",
+    });
+    const call = worker.call(
+      workerApi.endBlockFile,
+      { writer: 1, keep: false },
+      { deadlineMs: 20_000 },
+    );
+    await assert.rejects(
+      call.finally(() => worker.close()),
+      { code: "NotPermitted" },
+    );
+  });
+});

@@ -1,13 +1,13 @@
 /**
- * The one version number of the journal, the state, backups and the network protocols. A build
- * reads and speaks exactly this version and refuses any other.
+ * The one version number of the journal, the state, tiers, backups and the network protocols. A
+ * build reads and speaks exactly this version and refuses any other.
  */
 import { WeirError } from "../errors.ts";
 import { type Appended, type Schema, text } from "./schema.ts";
 
 /**
- * Increment this version with every incompatible format change, then run `npm run fixtures`. It
- * must fit in one byte.
+ * Increment this version with the first format change after a release, as
+ * docs/operations/upgrades.md describes. It must fit in one byte.
  */
 export const formatVersion = 15;
 
@@ -20,7 +20,9 @@ export function requireFormatVersion(found: number, subject: string): void {
   throw new WeirError(
     "NotSupported",
     `Cannot read ${subject}: it has format version ${found}, and this build of Weir reads only version ${formatVersion}. ` +
-      "Use the build that wrote it to persist all files, then mount the UFS in a new cluster",
+      (found > formatVersion
+        ? "A newer release wrote it. Hint: run that release, because data cannot be downgraded"
+        : "Use the build that wrote it to persist all files, then mount the UFS in a new cluster"),
   );
 }
 

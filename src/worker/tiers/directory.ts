@@ -22,6 +22,7 @@ import {
 } from "node:fs/promises";
 import { createServer, type Server } from "node:net";
 import { dirname, join } from "node:path";
+import { formatVersion, requireFormatVersion } from "../../lib/codec/format-version.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
 import { DiskCalls, type DiskLimits, defaultDiskLimits } from "../../lib/os/disk-calls.ts";
@@ -73,7 +74,7 @@ export class TierDirectory {
   /**
    * Opens and locks a directory. On a failed or hung disk it starts out of service.
    * @throws WeirError `Busy` if another worker uses it; `PermissionDenied` if another user
-   *   controls it; other file system errors propagate
+   *   controls it; `NotSupported` for another format version; other file system errors propagate
    */
   static async open(
     path: string,
@@ -282,14 +283,32 @@ async function makeOwnDirectory(path: string): Promise<void> {
 
 async function prepare(path: string, nonce: string): Promise<void> {
   await chmod(path, 0o700);
+  const hasVersion = await checkFormatOf(path);
   for (const below of ["block-files", "quarantine"]) {
     await makeOwnDirectory(join(path, below));
   }
-  const file = join(path, "nonce");
-  // Before the chmod above, another user may have planted a file or a link under this name.
+  if (!hasVersion) await writePrivate(join(path, "format"), `${formatVersion}\n`);
+  await writePrivate(join(path, "nonce"), nonce);
+}
+
+/**
+ * Returns whether a directory of block files records its format version. Without this check, the
+ * startup scan would take another version's dirty data for corrupt files.
+ * @throws WeirError `NotSupported` for another format version
+ */
+export async function checkFormatOf(path: string): Promise<boolean> {
+  const text = await ignoring(readFile(join(path, "format"), "utf8"), "ENOENT");
+  // A power failure soon after the first start can leave the file empty.
+  if (!/^\d+\n$/.test(text ?? "")) return false;
+  requireFormatVersion(Number(text), `the block files in "${path}"`);
+  return true;
+}
+
+async function writePrivate(file: string, text: string): Promise<void> {
+  // Before the directory became private, another user may have planted a file or a link here.
   const planted = await lstat(`${file}.new`).catch(() => undefined);
   if (planted !== undefined && planted.uid !== process.geteuid?.()) await rm(`${file}.new`);
-  await writeFile(`${file}.new`, nonce, { mode: 0o600 });
+  await writeFile(`${file}.new`, text, { mode: 0o600 });
   await rename(`${file}.new`, file);
 }
 

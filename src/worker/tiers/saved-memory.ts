@@ -9,7 +9,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { BlockFile, Tier } from "../storage/block-file.ts";
 import { isPackName } from "../packs/pack.ts";
 import { sidecarsOf } from "../storage/sidecar-files.ts";
-import type { TierDirectory } from "./directory.ts";
+import { checkFormatOf, type TierDirectory } from "./directory.ts";
 import { syncPath } from "../../lib/os/file-io.ts";
 
 /**
@@ -32,8 +32,10 @@ export async function saveBlockFiles(
   const target = join(stateDir, "block-files");
   await mkdir(target, { recursive: true });
   // Save the cluster id too, because block file names are unique only within a cluster.
-  const cluster = join(blockFiles[0]!.directory.path, "cluster");
-  if (existsSync(cluster)) await copyWhole(cluster, stateDir);
+  for (const name of ["cluster", "format"]) {
+    const file = join(blockFiles[0]!.directory.path, name);
+    if (existsSync(file)) await copyWhole(file, stateDir);
+  }
   const filesOf = ({ path, record }: BlockFile) => (record ? [path] : [path, sidecarsOf(path)[0]]);
   for (const file of new Set(blockFiles.flatMap(filesOf))) await copyWhole(file, target);
   for (const directory of [target, stateDir]) await syncPath(directory);
@@ -58,6 +60,7 @@ export async function restoreSaved(tiers: readonly Tier[], stateDir: string): Pr
   }
   const source = join(stateDir, "block-files");
   if (!existsSync(source)) return false;
+  await checkFormatOf(stateDir);
   // A block file's `.meta` file is copied after its data, both when saving and when restoring, so
   // its presence proves that the copy is complete.
   for (const name of await readdir(source)) {
@@ -80,7 +83,7 @@ export async function discardSavedBlockFiles(stateDir: string): Promise<void> {
   await rm(discarded, { recursive: true, force: true });
   await rename(join(stateDir, "block-files"), discarded);
   await rm(discarded, { recursive: true });
-  await rm(join(stateDir, "cluster"), { force: true });
+  for (const name of ["cluster", "format"]) await rm(join(stateDir, name), { force: true });
 }
 
 async function makePrivate(directory: string): Promise<void> {

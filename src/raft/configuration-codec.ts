@@ -23,7 +23,7 @@ const member = struct({
   promote: boolean,
 });
 
-const configuration = struct({
+export const configuration = struct({
   voters: list(text),
   outgoing: list(text),
   learners: list(text),

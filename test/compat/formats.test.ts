@@ -1,26 +1,35 @@
 /** Tests that formats do not change by accident, and that other format versions are rejected. */
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { readdir, writeFile } from "node:fs/promises";
+import { cp, readdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { Level } from "level";
+import { readJournalFiles } from "../../src/journal/files.ts";
+import { verifyJournal } from "../../src/journal/inspect.ts";
 import { systemClock } from "../../src/lib/clock.ts";
-import { loadConfig } from "../../src/lib/config/config.ts";
+import { openText } from "../../src/lib/encrypted-text.ts";
 import { WeirError } from "../../src/lib/errors.ts";
 import { formatVersion } from "../../src/lib/codec/format-version.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
 import { type Schema, struct, text } from "../../src/lib/codec/schema.ts";
 import { backupMagic } from "../../src/master/backup/format.ts";
-import { restoreBackup } from "../../src/master/backup/restore.ts";
 import { resolvePath } from "../../src/master/state/namespace/path-walk.ts";
 import { openMetastore } from "../../src/master/metastore/level-store.ts";
 import { hashRow } from "../../src/master/metastore/state-hash.ts";
 import { rowWithChecksum } from "../../src/master/metastore/row-checksum.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { decodeBody, encodeBody } from "../../src/rpc/transport/wire.ts";
+import { workerUuid } from "../../src/worker/identity.ts";
+import { restoreSaved } from "../../src/worker/tiers/saved-memory.ts";
 import { withTempDir } from "../support/temp-dir.ts";
-import { fixtures, golden } from "./golden.ts";
+import { collect } from "../worker/tools.ts";
+import { derivedValues, secret } from "./derived-values.ts";
+import { blockFiles, openTier, restore } from "./golden-directories.ts";
+import { golden } from "./golden.ts";
+import { fixturesOf, releases } from "./releases.ts";
+import { schemaLayouts } from "./schema-layouts.ts";
 
+const fixtures = fixturesOf(formatVersion);
 const goldenBackup = join(fixtures, "small.weirbackup");
 
 /** Drops undefined fields and normalizes buffer types. */
@@ -33,37 +42,89 @@ function plain(value: unknown): unknown {
   return Object.fromEntries(fields.map(([key, field]) => [key, plain(field)]));
 }
 
-/** Restores a backup below `base`; returns the directory of its state. */
-async function restore(backup: string, base: string): Promise<string> {
-  const dataDir = join(base, "data");
-  await restoreBackup({ backup, dataDir, name: "master-1", config: loadConfig({}), logger });
-  return join(dataDir, "state");
+function frozen(name: string): Record<string, string> {
+  return JSON.parse(readFileSync(join(fixtures, name), "utf8")) as Record<string, string>;
 }
 
-describe("the golden fixtures (`npm run fixtures` rewrites them)", () => {
-  const encoded = JSON.parse(readFileSync(join(fixtures, "encoded.json"), "utf8")) as Record<
-    string,
-    string
-  >;
+/** Allows additional entries, such as a new RPC method. */
+function assertUnchanged(actual: Record<string, string>, expected: Record<string, string>): void {
+  const known = Object.entries(actual).filter(([name]) => name in expected);
+  assert.deepEqual(Object.fromEntries(known), expected);
+}
+
+async function assertGoldenState(directory: string): Promise<void> {
+  const metastore = await openMetastore({ directory, clock: systemClock, logger });
+  const link = resolvePath(metastore, "/link");
+  await metastore.close();
+  assert.ok(link.found);
+  const { size, nlink, persistence } = link.inode;
+  assert.deepEqual([size, nlink, persistence], [250, 2, "persisted"]);
+}
+
+describe("the current format (see docs/operations/upgrades.md before changing it)", () => {
+  const encoded = frozen("encoded.json");
 
   for (const { name, value, write, read } of golden) {
-    it(`match the encoding of the ${name}`, () => {
+    it(`keeps the encoding of the ${name}`, () => {
       assert.equal(Buffer.from(write()).toString("hex"), encoded[name]);
       assert.deepEqual(plain(read(Buffer.from(encoded[name]!, "hex"))), plain(value));
     });
   }
 
-  it("hold a backup that can be restored [slow]", () =>
-    withTempDir(async (base) => {
-      const directory = await restore(goldenBackup, base);
-      const metastore = await openMetastore({ directory, clock: systemClock, logger });
-      const link = resolvePath(metastore, "/link");
-      await metastore.close();
-      assert.ok(link.found);
-      const { size, nlink, persistence } = link.inode;
-      assert.deepEqual([size, nlink, persistence], [250, 2, "persisted"]);
-    }));
+  it("keeps the layout of every record and RPC method", async function () {
+    this.timeout(120_000);
+    const layouts = frozen("layouts.json");
+    assertUnchanged(await schemaLayouts((name) => name in layouts), layouts);
+  });
+
+  it("keeps metastore keys, reserved names, hashes and signatures", async () => {
+    assertUnchanged(await derivedValues(), frozen("derived.json"));
+  });
 });
+
+for (const version of new Set([...Object.values(releases), formatVersion])) {
+  describe(`data stored in format ${version}`, () => {
+    const stored = fixturesOf(version);
+
+    it("is readable in a backup [slow]", () =>
+      withTempDir(async (base) => {
+        await assertGoldenState(await restore(join(stored, "small.weirbackup"), base));
+      }));
+
+    it("is readable in a metastore", () =>
+      withTempDir(async (base) => {
+        await cp(join(stored, "metastore"), base, { recursive: true });
+        await assertGoldenState(base);
+      }));
+
+    it("is readable in a journal", async () => {
+      const { state } = await verifyJournal(readJournalFiles(join(stored, "journal/segments")));
+      assert.equal(state.entries.at(-1)?.index, 25);
+    });
+
+    it("is readable, and still dirty, in a tier", () =>
+      withTempDir(async (base) => {
+        await cp(join(stored, "tier"), base, { recursive: true });
+        const uuid = readFileSync(join(base, "uuid"), "utf8").trim();
+        const { blockStore } = await openTier(base);
+        try {
+          assert.equal(await workerUuid(blockStore.tiers, "host"), uuid);
+          for (const { id, content } of Object.values(blockFiles)) {
+            const range = { offset: 0, length: content.length };
+            assert.deepEqual(await collect(blockStore.read(id, 0, range)), content);
+            assert.equal(blockStore.peek(id)?.kept, true);
+          }
+        } finally {
+          await blockStore.close();
+        }
+      }));
+
+    it("is readable in encrypted UFS credentials", () => {
+      const sealed = readFileSync(join(stored, "sealed.txt"), "utf8");
+      assert.equal(openText(secret, sealed, "mount"), "password");
+    });
+  });
+}
 
 for (const version of [2, formatVersion + 1]) {
   describe(`format version ${version}`, () => {
@@ -94,6 +155,19 @@ for (const version of [2, formatVersion + 1]) {
         await level.put(key, rowWithChecksum(value, hash));
         await level.close();
         await assert.rejects(openMetastore({ directory, clock: systemClock, logger }), refusal);
+      }));
+
+    it("is refused in a tier and in a saved memory tier, which stay untouched", () =>
+      withTempDir(async (base) => {
+        const other = join(base, "other");
+        await cp(join(fixtures, "tier"), other, { recursive: true });
+        await writeFile(join(other, "format"), `${version}\n`);
+        const before = await readdir(other, { recursive: true });
+        await assert.rejects(openTier(other), refusal);
+        const { blockStore } = await openTier(join(base, "empty"));
+        await assert.rejects(restoreSaved(blockStore.tiers, other), refusal);
+        await blockStore.close();
+        assert.deepEqual(await readdir(other, { recursive: true }), before);
       }));
 
     it("is refused in the requests of clients and workers", () => {

@@ -1,5 +1,5 @@
-/** The samples with their codecs. `fixtures/encoded.json` holds the bytes of each, by name. */
-import { fileURLToPath } from "node:url";
+/** The samples with their codecs. The fixture `encoded.json` holds the bytes of each, by name. */
+import * as blocks from "../../src/blocks/messages.ts";
 import { decode, encode, type Schema } from "../../src/lib/codec/schema.ts";
 import { decodeChunk, encodeChunk } from "../../src/master/metastore/snapshot/chunk-codec.ts";
 import { bootstrap, hello, helloReply } from "../../src/raft/host/handshake.ts";
@@ -15,8 +15,6 @@ import {
   type Frame,
 } from "../../src/rpc/transport/wire.ts";
 import * as samples from "./samples.ts";
-
-export const fixtures = fileURLToPath(new URL("fixtures/", import.meta.url));
 
 interface Golden {
   readonly name: string;
@@ -86,6 +84,14 @@ export const golden: readonly Golden[] = [
     (bytes) => decodeChunk(bytes),
   ),
   ...group("RPC frame", frames, encodeFrame, (bytes) => decodeFrame(bytes, "peer")),
+  ...group<blocks.Message>(
+    "block message",
+    {
+      chunk: { header: { kind: "chunk", offset: 2 ** 33, crc: 7, last: true }, payload: emptyList },
+    },
+    ({ header, payload }) => blocks.encodeMessage(header, payload),
+    blocks.decodeMessage,
+  ),
   ...records("log entry", entryPayload, samples.payloads),
   ...records("result", commandResult, samples.results),
   ...records("handshake", hello, { hello: samples.hello }),

@@ -1,6 +1,8 @@
-/** Rewrites all golden fixtures in the current format: `npm run fixtures`. */
+/** Writes the golden fixtures of the current format, unless it is released: `npm run fixtures`. */
 import { mkdir, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { formatVersion } from "../../src/lib/codec/format-version.ts";
+import { sealText } from "../../src/lib/encrypted-text.ts";
 import { rootInodeId } from "../../src/lib/ids.ts";
 import { writeBackup } from "../../src/master/backup/write.ts";
 import { encodeChunk } from "../../src/master/metastore/snapshot/chunk-codec.ts";
@@ -8,7 +10,11 @@ import { StateHash } from "../../src/master/metastore/state-hash.ts";
 import type { BackupItem } from "../../src/rpc/protocol/backup-items.ts";
 import { Machine } from "../master/state/machine-fixture.ts";
 import { writeJournals } from "./golden-journals.ts";
-import { fixtures, golden } from "./golden.ts";
+import { derivedValues, secret } from "./derived-values.ts";
+import { writeDirectories } from "./golden-directories.ts";
+import { golden } from "./golden.ts";
+import { fixturesOf, releases } from "./releases.ts";
+import { schemaLayouts } from "./schema-layouts.ts";
 
 /** A backup of a state with a persisted file, a hard link, and a file that awaits write-back. */
 async function* backupItems(): AsyncGenerator<BackupItem> {
@@ -40,8 +46,24 @@ async function* backupItems(): AsyncGenerator<BackupItem> {
 const encoded = Object.fromEntries(
   golden.map(({ name, write }) => [name, Buffer.from(write()).toString("hex")]),
 );
+const [release] = Object.entries(releases).find(([, format]) => format === formatVersion) ?? [];
+if (release !== undefined) {
+  process.stderr.write(
+    `Cannot rewrite the fixtures of format ${formatVersion}: Weir ${release} was released with them. ` +
+      "Hint: undo the format change, or increment formatVersion; see docs/operations/upgrades.md\n",
+  );
+  process.exit(1);
+}
+
+const fixtures = fixturesOf(formatVersion);
+const writeJson = (name: string, value: unknown) =>
+  writeFile(join(fixtures, name), `${JSON.stringify(value, null, 2)}\n`);
 await rm(fixtures, { recursive: true, force: true });
-await mkdir(fixtures);
-await writeFile(join(fixtures, "encoded.json"), `${JSON.stringify(encoded, null, 2)}\n`);
+await mkdir(fixtures, { recursive: true });
+await writeJson("encoded.json", encoded);
+await writeJson("layouts.json", await schemaLayouts());
+await writeJson("derived.json", await derivedValues());
+await writeFile(join(fixtures, "sealed.txt"), sealText(secret, "password", "mount"));
 await writeBackup(join(fixtures, "small.weirbackup"), backupItems());
 await writeJournals(join(fixtures, "journal"));
+await writeDirectories(fixtures);

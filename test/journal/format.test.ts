@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
 import { cp, readFile } from "node:fs/promises";
-import { fileURLToPath } from "node:url";
 import { crc32 } from "node:zlib";
 import { readJournalFiles } from "../../src/journal/files.ts";
 import {
@@ -15,8 +14,9 @@ import { entryAt } from "../contract/journal.ts";
 import { JournalDirectory } from "../support/journal-directory.ts";
 import { readDisk } from "../support/recorded-files.ts";
 import { formatVersion } from "../../src/lib/codec/format-version.ts";
+import { fixturesOf } from "../compat/releases.ts";
 
-const fixtures = fileURLToPath(new URL("../compat/fixtures/journal/", import.meta.url));
+const fixtures = `${fixturesOf(formatVersion)}/journal/`;
 const names = ["plain", "segments", "reset", "torn"];
 
 /** Converts the state to the fixture's format. */

@@ -17,6 +17,8 @@ import { shortened } from "../truncate-text.ts";
 
 /** Converts a value to and from msgpack. `at` is the field path for error messages. */
 export interface Schema<T> {
+  /** The kind of schema and its arguments, for comparing it with a released format. */
+  readonly layout: readonly [kind: string, ...parts: unknown[]];
   toWire(value: T): unknown;
   fromWire(wire: unknown, at: string): T;
   write(writer: Writer, value: T): void;
@@ -90,6 +92,7 @@ function unwritable(value: unknown, expected: string): never {
 }
 
 const anyUnsigned: Schema<number> = {
+  layout: ["unsigned"],
   toWire: (value) =>
     Number.isSafeInteger(value) && value >= 0
       ? value
@@ -105,6 +108,7 @@ const anyUnsigned: Schema<number> = {
 
 /** A signed integer of at most 53 bits. */
 export const signed: Schema<number> = {
+  layout: ["signed"],
   toWire: (value) => (Number.isSafeInteger(value) ? value : unwritable(value, "an integer")),
   fromWire: (wire, at) =>
     typeof wire === "number" && Number.isSafeInteger(wire) ? wire : fail(at, "an integer", wire),
@@ -115,6 +119,7 @@ export const signed: Schema<number> = {
 
 /** Any finite number. Use it only for statistics: the replicated state contains no floats. */
 export const float: Schema<number> = {
+  layout: ["float"],
   toWire: (value) => value,
   fromWire: (wire, at) =>
     typeof wire === "number" && Number.isFinite(wire) ? wire : fail(at, "a number", wire),
@@ -124,6 +129,7 @@ export const float: Schema<number> = {
 };
 
 export const boolean: Schema<boolean> = {
+  layout: ["boolean"],
   toWire: (value) => value,
   fromWire: (wire, at) => (typeof wire === "boolean" ? wire : fail(at, "true or false", wire)),
   write: (writer, value) => writer.boolean(value),
@@ -138,6 +144,7 @@ function wellFormed(value: string): string {
 
 /** Human-readable text, encoded as UTF-8. For file names use `name`. */
 export const text: Schema<string> = {
+  layout: ["text"],
   toWire: (value) => value,
   fromWire: (wire, at) =>
     typeof wire === "string" ? wellFormed(wire) : fail(at, "a string", wire),
@@ -151,6 +158,7 @@ export const text: Schema<string> = {
  * message.
  */
 export const bytes: Schema<Uint8Array> = {
+  layout: ["bytes"],
   toWire: (value) => value,
   fromWire: (wire, at) => (wire instanceof Uint8Array ? wire : fail(at, "bytes", wire)),
   write: (writer, value) => writer.bytes(value),
@@ -160,6 +168,7 @@ export const bytes: Schema<Uint8Array> = {
 
 /** A file name or path: bytes on the wire, and a latin1 string in memory. */
 export const name: Schema<string> = {
+  layout: ["name"],
   toWire: (value) =>
     isLatin1(value)
       ? Buffer.from(value, "latin1")
@@ -178,6 +187,7 @@ export function word<const W extends readonly string[]>(...words: W): Schema<W[n
   const known = new Set<string>(words);
   const places = new Words(words);
   return {
+    layout: ["word", ...words],
     toWire: (value) => value,
     fromWire: (wire, at) =>
       typeof wire === "string" && known.has(wire)
@@ -195,6 +205,7 @@ const optionals = new WeakMap<Schema<never>, Schema<unknown>>();
 /** A value that may be `undefined`, encoded as nil or as a missing trailing field. */
 export function optional<T>(schema: Schema<T>): Schema<T | undefined> {
   const made: Schema<T | undefined> = {
+    layout: ["optional", schema],
     toWire: (value) => (value === undefined ? null : schema.toWire(value)),
     fromWire: (wire, at) =>
       wire === null || wire === undefined ? undefined : schema.fromWire(wire, at),
@@ -224,6 +235,7 @@ export function appended<T>(schema: Schema<T>): Appended<T> {
 
 export function list<T>(schema: Schema<T>): Schema<readonly T[]> {
   return {
+    layout: ["list", schema],
     toWire: (values) => values.map((value) => schema.toWire(value)),
     fromWire: (wire, at) => {
       if (!Array.isArray(wire)) return fail(at, "a list", wire);
@@ -258,6 +270,7 @@ export function list<T>(schema: Schema<T>): Schema<readonly T[]> {
 
 /** A small dictionary of texts (mount options, environment). */
 export const textMap: Schema<Readonly<Record<string, string>>> = {
+  layout: ["textMap"],
   toWire: (value) => Object.entries(value),
   fromWire: (wire, at) => Object.fromEntries(textPairs.fromWire(wire, at)),
   write: (writer, value) => textPairs.write(writer, Object.entries(value)),
@@ -267,6 +280,7 @@ export const textMap: Schema<Readonly<Record<string, string>>> = {
 
 export function pair<A, B>(first: Schema<A>, second: Schema<B>): Schema<readonly [A, B]> {
   return {
+    layout: ["pair", first, second],
     toWire: ([a, b]) => [first.toWire(a), second.toWire(b)],
     fromWire: (wire, at) =>
       Array.isArray(wire) && wire.length === 2
@@ -296,7 +310,7 @@ type StructOf<F extends Fields> = {
 /** A fixed list of fields, in this order on the wire. */
 export function struct<F extends Fields>(fields: F): StructSchema<StructOf<F>> {
   const direct = compiled(Object.entries(fields), undefined) as Direct<StructOf<F>>;
-  return { ...generalCodec(fields), ...direct };
+  return { layout: ["struct", fields], ...generalCodec(fields), ...direct };
 }
 
 function generalCodec<F extends Fields>(
@@ -423,6 +437,7 @@ export function union<V extends Readonly<Record<string, Fields>>>(variants: V): 
   const direct = (place: number) => (made[place] ??= compile(kinds[place]!));
   const words = new Words(kinds);
   return {
+    layout: ["union", variants],
     toWire: (value) => [value.kind, schemas.get(value.kind as string)!.toWire(value)],
     fromWire: (wire, at) => {
       const kind: unknown = Array.isArray(wire) ? wire[0] : undefined;

@@ -39,6 +39,7 @@ const doneFields = struct({
 });
 
 export const commandResult: Schema<CommandResult> = {
+  layout: ["result", doneFields],
   toWire: (result) =>
     result.ok ? doneFields.toWire({ ...noFields, ...result }) : [result.code, result.detail],
   fromWire: (wire, at) => {

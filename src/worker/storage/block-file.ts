@@ -203,7 +203,7 @@ export class BlockFile {
   }
 }
 
-const sidecar = struct({
+export const sidecar = struct({
   inode: unsigned<InodeId>(),
   writeId: unsigned<WriteId>(),
   blockSizeBytes: unsigned(),

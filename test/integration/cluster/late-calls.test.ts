@@ -90,6 +90,7 @@ describe("A master that receives delayed or oversized requests", function () {
     }
     // A third-party client may send arbitrary text or other types instead of bytes.
     const anything = (wire: unknown): Schema<unknown> => ({
+      layout: ["anything"],
       toWire: () => wire,
       fromWire: (value) => value,
       write: () => {

@@ -46,13 +46,13 @@ export interface ObjectDigest {
 
 export interface ObjectRecord extends ObjectDigest, ObjectMetadata {}
 
-const digestSchema = struct({
+export const digestSchema = struct({
   inode: unsigned(),
   version: unsigned(),
   etag: text,
   checksum: optional(struct({ algorithm: word(...checksumAlgorithms), value: text })),
 });
-const partsSchema = struct({ sizes: list(unsigned()), checksums: list(text) });
+export const partsSchema = struct({ sizes: list(unsigned()), checksums: list(text) });
 
 /** Returns the attributes that describe this version of `file`. */
 export function encodeRecord(file: FileStatus, record: ObjectRecord): Xattr[] {

@@ -1,0 +1,64 @@
+/** Names, hashes and signatures that every release of one format must compute identically. */
+import { createSecretKey } from "node:crypto";
+import { inboxRoot, workerSubject } from "../../src/blocks/messages.ts";
+import * as objectRecord from "../../src/gateway/s3/objects/record.ts";
+import { frameHeader } from "../../src/lib/codec/framing.ts";
+import { createOutputHash } from "../../src/lib/codec/output-hash.ts";
+import type { InodeId, MountId, WorkerId, WriteId } from "../../src/lib/ids.ts";
+import * as reservedNames from "../../src/lib/reserved-names.ts";
+import { TokenKeys } from "../../src/master/auth/token-keys.ts";
+import * as keys from "../../src/master/state/core/keys.ts";
+import { BlockTokens, locationDigest } from "../../src/security/block-tokens.ts";
+import { secretFingerprint } from "../../src/security/credentials.ts";
+import { NatsAccount } from "../../src/security/nats-account.ts";
+
+export const secret = createSecretKey(Buffer.from("the cluster secret of the golden fixtures"));
+
+const blockFile = { inode: 5 as InodeId, writeId: 9217 as WriteId };
+
+/** Sample arguments of the key functions that do not accept numbers. */
+const keyArguments: Readonly<Record<string, unknown[]>> = {
+  counterKey: ["Inode"],
+  extentKey: [{ id: 1, cleared: { generation: 2 } }, 3],
+  garbageKey: [{ retiredAtMs: 1, ...blockFile }],
+  jobNameKey: [{ uid: 1, isAdmin: false }, "name"],
+  uploadNameKey: [1, 2, { key: "key", id: 3 }],
+  workerUuidKey: ["uuid"],
+};
+
+function metastoreKeys(): [string, string][] {
+  return Object.entries(keys)
+    .filter(([name]) => name.endsWith("Key") && !/^is|^parse|OfKey$/.test(name))
+    .map(([name, key]) => {
+      const args = keyArguments[name] ?? [2 ** 40 + 1, 34, 3];
+      const built: unknown = typeof key === "function" ? Reflect.apply(key, undefined, args) : key;
+      return [name, encodeURI(String(built))];
+    });
+}
+
+function stringsOf(module: object): [string, string][] {
+  return Object.entries(module).filter(([, value]) => typeof value === "string");
+}
+
+export async function derivedValues(): Promise<Record<string, string>> {
+  const tokens = new TokenKeys(secret, "weir");
+  const user = { name: "ann", role: "user", uid: 1, gid: 2, groups: [3] } as const;
+  const ufs = locationDigest({ mountId: 1 as MountId, path: "a", fingerprint: "etag" });
+  const blockTokens = new BlockTokens(secret, 1000, { wallMs: () => 1 });
+  const grants = [{ ...blockFile, size: 1, ufs }];
+  return {
+    ...Object.fromEntries([
+      ...metastoreKeys(),
+      ...[reservedNames, objectRecord].flatMap(stringsOf),
+    ]),
+    frameHeader: frameHeader(Buffer.from("payload")).toString("hex"),
+    workerSubject: workerSubject("weir", 1 as WorkerId),
+    inboxRoot: inboxRoot("weir"),
+    outputHash: createOutputHash().update("output").digest("hex"),
+    secretFingerprint: secretFingerprint(secret),
+    userTokenHash: (await tokens.sign(user, 1000, "ann-1")).stored.hash,
+    s3Secret: tokens.secretOf("ann-S31"),
+    blockTokenSignature: blockTokens.issue({ mode: "read", owner: "ann", grants }).signature,
+    natsAccount: (await new NatsAccount(secret, "weir").trust()).accountKey,
+  };
+}

@@ -7,6 +7,7 @@ import { availableParallelism, constants } from "node:os";
 import pMap from "p-map";
 import { s3Server } from "../test/support/servers/s3-server.ts";
 import { readCommandLine, refuse } from "./command-line.ts";
+import { withEnvironment } from "./tests/environment.ts";
 import { runCommand, runMocha } from "./tests/execute.ts";
 import { type Need, needs, needsOf, probeNeeds, switchedOff } from "./tests/needs.ts";
 import { type Suite, suites, testFilesOf } from "./tests/suites.ts";
@@ -62,9 +63,11 @@ let total: Tally = emptyTally;
 const processors = availableParallelism();
 // A worker pool already occupies every core, so it runs alone.
 for (const suite of chosen.filter((each) => each.sharesProcesses)) await runJob(jobsOf(suite)[0]!);
-await pMap(chosen.filter((each) => !each.sharesProcesses).flatMap(jobsOf), runJob, {
-  concurrency: Math.min(processors, maxJobs),
-});
+const parallelJobs = chosen
+  .filter((suite) => !suite.sharesProcesses && !suite.runsAlone)
+  .flatMap((suite) => jobsOf(suite));
+await pMap(parallelJobs, runJob, { concurrency: Math.min(processors, maxJobs) });
+for (const suite of chosen.filter((each) => each.runsAlone)) await runAlone(suite);
 if (off.length > 0 && total.skipped > 0) {
   process.stdout.write(`\nLeft out by WEIR_TEST_WITHOUT=${off.join(",")}: ${total.skipped}\n`);
 }
@@ -106,6 +109,21 @@ function runScript(...command: string[]): void {
   if (spawnSync("sh", command, { stdio: "inherit" }).status !== 0) process.exit(1);
 }
 
+async function runAlone(suite: Suite): Promise<void> {
+  const runJobs = async (environment?: NodeJS.ProcessEnv) => {
+    for (const job of jobsOf(suite, environment)) await runJob(job);
+  };
+  const isLeftOut =
+    interruptedBy !== undefined ||
+    performance.now() > lastStartMs ||
+    suite.needs?.some((need) => off.includes(need));
+  // Jobs that are left out need no set-up, but still report themselves.
+  if (suite.wrapper === undefined || isLeftOut) return runJobs();
+  if (await withEnvironment(suite.wrapper, runJobs)) return;
+  process.stdout.write(`  ✗ ${suite.name}: the set-up or the clean-up failed\n`);
+  total = addTally(total, { ...emptyTally, failed: 1 });
+}
+
 async function runJob(job: Job): Promise<void> {
   if (interruptedBy !== undefined) return;
   const startedMs = performance.now();
@@ -119,13 +137,13 @@ async function runJob(job: Job): Promise<void> {
   process.stdout.write(`== ${job.name}: ${totalsLine(tally)} in ${seconds} s\n`);
 }
 
-function jobsOf(suite: Suite): Job[] {
+function jobsOf(suite: Suite, environment?: NodeJS.ProcessEnv): Job[] {
   const { name, command, speed } = suite;
   if (command !== undefined) return [{ name, run: () => runCommand({ name, command, budgetMs }) }];
   const files = testFilesOf(suite);
   const job = (title: string, specs: string[], jobs = 1): Job => ({
     name: title,
-    run: () => runMocha({ without: off, budgetMs, speed, specs, jobs }),
+    run: () => runMocha({ without: off, budgetMs, speed, specs, jobs, environment }),
   });
   if (suite.sharesProcesses) return [job(name, files, processors)];
   if (speed !== "slow") return files.map((file) => job(`${name}: ${file}`, [file]));
@@ -138,9 +156,10 @@ function jobsOf(suite: Suite): Job[] {
 function needsSwitchedOff(): Need[] {
   try {
     const named = switchedOff(process.env["WEIR_TEST_WITHOUT"]);
+    const ownCluster: Need[] = process.env["WEIR_TEST_KUBECONFIG"] ? [] : ["kubernetes"];
     // Only root can start the engines and create network namespaces.
     return named.includes("root")
-      ? [...new Set<Need>([...named, "slurm", "dask", "netns"])]
+      ? [...new Set<Need>([...named, "slurm", "dask", "netns", "docker", ...ownCluster])]
       : named;
   } catch (error) {
     return refuse((error as Error).message, usage);

@@ -15,10 +15,13 @@
 #     --browser         add Chromium, unless CHROMIUM names an executable
 #     --torch           add PyTorch, unless WEIR_TEST_TORCH_PYTHON names a Python that has it
 #     --slurm, --dask   add that job engine
+#     --docker          add debootstrap, and a Docker engine unless one responds
+#     --container-node  add the container runtime and network tools of a Kubernetes node
 set -u
 cd "$(dirname "$0")/.." || exit 1
 want_fuse=yes want_s3=no want_programs=no want_netns=no want_slurm=no want_dask=no
 want_prometheus=no want_browser=no want_venv=no want_torch=no want_maven=no
+want_docker=no want_container_node=no
 for argument in "$@"; do
   case $argument in
     --no-fuse) want_fuse=no ;;
@@ -31,6 +34,8 @@ for argument in "$@"; do
     --browser) want_browser=yes ;;
     --slurm) want_slurm=yes ;;
     --dask) want_dask=yes ;;
+    --docker) want_docker=yes ;;
+    --container-node) want_container_node=yes ;;
     --torch) want_torch=yes ;;
   esac
 done
@@ -134,6 +139,21 @@ missing_packages() {
     [ -d /usr/lib/python3/dist-packages/torch ] || echo python3-torch
     [ -d /usr/lib/python3/dist-packages/PIL ] || echo python3-pil
   fi
+  if [ "$want_docker" = yes ]; then
+    { command -v dockerd || docker info; } >/dev/null 2>&1 || echo docker.io
+    { command -v docker-compose || docker compose version; } >/dev/null 2>&1 || echo docker-compose
+    command -v debootstrap >/dev/null 2>&1 || echo debootstrap
+  fi
+  if [ "$want_container_node" = yes ]; then
+    for program in containerd runc iptables socat; do
+      command -v $program >/dev/null 2>&1 || echo $program
+    done
+    command -v ip >/dev/null 2>&1 || echo iproute2
+    command -v pgrep >/dev/null 2>&1 || echo procps
+    [ -e /usr/bin/tini-static ] || echo tini
+    [ -e /usr/lib/cni/bridge ] || echo containernetworking-plugins
+    { [ -e /bin/busybox ] && ! ldd /bin/busybox; } >/dev/null 2>&1 || echo busybox-static
+  fi
 }
 purpose_of() {
   case $1 in
@@ -151,6 +171,9 @@ purpose_of() {
     iproute2 | nftables | e2fsprogs) echo "simulates hosts, disks and partitions in fault tests" ;;
     munge | slurmctld | slurmd | python3-distributed) echo "runs jobs in the Slurm and Dask tests" ;;
     python3-torch | python3-pil) echo "used by the PyTorch example" ;;
+    docker.io | docker-compose | debootstrap) echo "builds and runs images in tests" ;;
+    container* | runc | iptables | socat | procps | tini | busybox-static)
+      echo "part of the Kubernetes test cluster" ;;
     *) echo "the S3 server of tests and of --s3" ;;
   esac
 }

@@ -35,6 +35,8 @@ export async function runMocha(options: {
   jobs?: number;
   /** Selects tests by whether their title has the tag `[slow]`. Default: all tests. */
   speed?: "fast" | "slow" | undefined;
+  /** Default: this process's environment. */
+  environment?: NodeJS.ProcessEnv | undefined;
   print?: Print;
 }): Promise<Tally> {
   const print = options.print ?? toStdout;
@@ -51,6 +53,7 @@ export async function runMocha(options: {
   const filter = [`--grep=^${speed}(?!${unmet})`];
   const child = spawn(process.execPath, [mocha, ...pool, ...filter, ...reporter], {
     stdio: ["ignore", "pipe", "inherit"],
+    env: options.environment,
     detached: true,
   });
 

@@ -18,6 +18,8 @@ export const needs = [
   "slurm",
   "dask",
   "torch",
+  "docker",
+  "kubernetes",
 ] as const;
 export type Need = (typeof needs)[number];
 
@@ -137,6 +139,15 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
       : {
           problem: "/usr/bin/python3 has no PyTorch or no Pillow",
           hint: "sudo apt-get install --no-install-recommends python3-torch python3-pil",
+        },
+  docker: () => probes.root(),
+  kubernetes: () =>
+    process.env["WEIR_TEST_KUBECONFIG"] ||
+    (process.getuid?.() === 0 && existsSync("/sys/fs/cgroup/memory"))
+      ? undefined
+      : {
+          problem: "starting a cluster requires root and cgroup v1",
+          hint: "select another cluster with WEIR_TEST_KUBECONFIG (docs/internals/testing.md)",
         },
 };
 

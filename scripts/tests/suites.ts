@@ -17,6 +17,10 @@ export interface Suite {
    * for which starting a process would take longer than the tests.
    */
   readonly sharesProcesses?: boolean;
+  /** Run after the other suites, one file at a time, because each file can occupy the machine. */
+  readonly runsAlone?: boolean;
+  /** For a suite that runs alone: a command that sets up for all files; see `withEnvironment`. */
+  readonly wrapper?: readonly string[];
   /** Selects tests by whether their title has the tag `[slow]`. Default: all tests. */
   readonly speed?: "fast" | "slow";
 }
@@ -78,6 +82,13 @@ export const suites: readonly Suite[] = [
     summary: "the Dask notebook, the PyTorch training run and the Kubeflow pipeline",
     command: "sh scripts/python.sh -r examples/requirements.txt pytest examples/tests".split(" "),
     needs: ["venv", "s3", "torch"],
+  },
+  {
+    name: "kubernetes",
+    summary: "the chart, the CSI driver, the operator, jobs and Spark on a real Kubernetes",
+    runsAlone: true,
+    wrapper: ["bash", "scripts/kubernetes/with-cluster.sh"],
+    needs: ["kubernetes"],
   },
 ];
 

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
-import { mkdirSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { withEnvironment } from "../../scripts/tests/environment.ts";
 import { runCommand, runMocha } from "../../scripts/tests/execute.ts";
 import { needsOf, patternOf, switchedOff } from "../../scripts/tests/needs.ts";
 import { totalsLine } from "../../scripts/tests/tally.ts";
@@ -42,6 +43,20 @@ describe("the test runner", () => {
       const slow = await runMocha({ ...options, speed: "slow" });
       assert.deepEqual(slow, { passed: 1, failed: 0, skipped: 0 });
     })).timeout(60_000);
+
+  it("keeps a suite's set-up for its tests, and reports a failed set-up or clean-up", () =>
+    withTempDir(async (directory) => {
+      const file = join(directory, "running");
+      const wrapper = (script: string) => ["sh", "-c", script, file];
+      const seen: unknown[] = [];
+      const use = async (environment: NodeJS.ProcessEnv) => {
+        seen.push(environment["PLACE"], existsSync(file));
+      };
+      assert.equal(await withEnvironment(wrapper("exit 0"), use), false);
+      assert.ok(await withEnvironment(wrapper('touch "$0"; PLACE=here "$@"; rm "$0"'), use));
+      assert.deepEqual([...seen, existsSync(file)], ["here", true, false]);
+      assert.equal(await withEnvironment(wrapper('"$@"; exit 1'), use), false);
+    }));
 
   it("counts a run that crashes, hangs or reports nothing as failed", () =>
     withTempDir(async (directory) => {

@@ -1,0 +1,30 @@
+#!/usr/bin/env bash
+# Runs a command with the variables that the Kubernetes tests need. Unless WEIR_TEST_KUBECONFIG
+# names a cluster, builds the images, starts a cluster, and removes it afterwards.
+#
+#   with-cluster.sh COMMAND...
+set -euo pipefail
+scripts=$(cd "$(dirname "$0")/.." && pwd)
+: "${1:?Expected a command}"
+
+if [ -n "${WEIR_TEST_KUBECONFIG:-}" ]; then
+  : "${WEIR_TEST_IMAGE:?Set it to the REPOSITORY:TAG of a Weir image that the cluster can run}"
+  export KUBECONFIG=$WEIR_TEST_KUBECONFIG
+  { kubectl version && helm version --short; } >&2
+  exec "$@"
+fi
+
+directory=$(mktemp -d -t weir-kubernetes-XXXXXX)
+cluster() { bash "$scripts/kubernetes.sh" "$1" "$directory" "${@:2}"; }
+trap 'trap "" INT TERM HUP; cluster stop; rm -rf --one-file-system "$directory"' EXIT
+trap 'exit 143' INT TERM HUP
+
+export WEIR_TEST_IMAGE=weir:test WEIR_TEST_SPARK_IMAGE=weir-spark:test
+bash "$scripts/docker-engine.sh" run \
+  bash "$scripts/kubernetes/build-images.sh" "$directory/images.tar" </dev/null >&2
+echo "Starting Kubernetes …" >&2
+variables=$(cluster start </dev/null) || { tail -n 5 "$directory"/log/*.log >&2; exit 1; }
+eval "$variables"
+cluster import "$directory/images.tar" >&2
+rm "$directory/images.tar"
+WEIR_TEST_KUBECONFIG=$KUBECONFIG "$@"

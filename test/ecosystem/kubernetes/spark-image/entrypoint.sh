@@ -1,0 +1,20 @@
+#!/usr/bin/env bash
+# Starts the role that Spark names in a pod's first argument. The PyPI package has no such script.
+set -eu
+case $1 in
+  driver)
+    exec "$SPARK_HOME/bin/spark-submit" --deploy-mode client \
+      --conf "spark.driver.bindAddress=$SPARK_DRIVER_BIND_ADDRESS" "${@:2}"
+    ;;
+  executor)
+    options=("-Xmx$SPARK_EXECUTOR_MEMORY")
+    for name in "${!SPARK_JAVA_OPT_@}"; do options+=("${!name}"); done
+    exec java "${options[@]}" -cp "$SPARK_CONF_DIR:$SPARK_HOME/jars/*" \
+      org.apache.spark.scheduler.cluster.k8s.KubernetesExecutorBackend \
+      --app-id "$SPARK_APPLICATION_ID" --driver-url "$SPARK_DRIVER_URL" \
+      --executor-id "$SPARK_EXECUTOR_ID" --podName "$SPARK_EXECUTOR_POD_NAME" \
+      --hostname "$SPARK_EXECUTOR_POD_IP" --cores "$SPARK_EXECUTOR_CORES" \
+      --resourceProfileId "$SPARK_RESOURCE_PROFILE_ID"
+    ;;
+  *) exec "$@" ;;
+esac

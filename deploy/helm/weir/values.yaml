@@ -23,8 +23,8 @@ cluster:
   enabled: true
   # With OnDelete, an upgrade replaces no master, worker or NATS pod until you delete it.
   updateStrategy: RollingUpdate
-  # The pause between two pods of an upgrade. A replaced pod has a new IP address, so this must
-  # cover the time for which DNS answers are cached.
+  # The minimum age of a ready pod, and so the pause between two pods in an upgrade or a drain. A
+  # replaced pod has a new IP address, so this must cover the time for which DNS answers are cached.
   minReadySeconds: 30
 
 # The UFS that a new cluster mounts at "/". It cannot be changed later.
@@ -54,6 +54,8 @@ master:
   replicas: 3
   # Confirms a change of `replicas`, which needs manual steps.
   allowResize: false
+  # Stops all masters but keeps their pods, so that you can restore a backup or inspect a journal.
+  maintenance: false
   # Keeps the pods on different nodes: `preferred` or `required`.
   antiAffinity: preferred
   storage:

@@ -91,7 +91,7 @@ export class Release {
 
   /** Runs a command in the admin's pod. */
   exec(command: readonly string[], input?: string | Uint8Array): Promise<string> {
-    return this.namespace.exec(`deployment/${this.name}-admin`, command, input);
+    return this.namespace.exec(`deployment/${this.name}-cli`, command, input);
   }
 }
 

@@ -1,5 +1,14 @@
 # The smallest useful installation.
-master: { replicas: 1 }
-worker: { replicas: 1 }
-nats: { replicas: 1 }
-gateway: { replicas: 0 }
+cluster: { minReadySeconds: 0 }
+root: { volume: { size: 1Gi } }
+master:
+  replicas: 1
+  storage: { size: 1Gi }
+  resources: &small { requests: { cpu: 10m, memory: 32Mi } }
+worker:
+  replicas: 1
+  memory: { size: 64Mi }
+  storage: { size: 1Gi }
+  resources: *small
+nats: { replicas: 1, resources: *small }
+gateway: { replicas: 0, resources: *small }

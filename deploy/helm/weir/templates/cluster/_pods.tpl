@@ -6,6 +6,7 @@
 {{- $own := get $.Values (last .) }}
 {{- $labels := include "weir.selectorLabels" . | fromYaml }}
 {{- $annotations := dict "kubectl.kubernetes.io/default-container" (last .) }}
+{{- $_ := set $annotations "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "tmp" }}
 {{- if ne (last .) "nats" }}
 {{- $_ := set $annotations "weir.io/config-checksum" (include "weir.config" $ | sha256sum) }}
 {{- end -}}
@@ -99,14 +100,19 @@ env:
 {{- end }}
 {{- end }}
 
-{{/* Takes the name of the port. Liveness is lenient, because a restart does not cure overload. */}}
+{{/*
+Takes `(list PORT MIN_READY_SECONDS)`. The delay is part of the probe because disruption budgets,
+and parallel StatefulSets in older versions of Kubernetes, ignore `spec.minReadySeconds`. Liveness
+is lenient, because a restart does not cure overload.
+*/}}
 {{- define "weir.probes" -}}
 readinessProbe:
-  httpGet: { scheme: HTTPS, port: {{ . }}, path: /readyz }
+  httpGet: { scheme: HTTPS, port: {{ first . }}, path: /readyz }
+  initialDelaySeconds: {{ last . }}
   periodSeconds: 3
   timeoutSeconds: 5
 livenessProbe:
-  httpGet: { scheme: HTTPS, port: {{ . }}, path: /livez }
+  httpGet: { scheme: HTTPS, port: {{ first . }}, path: /livez }
   periodSeconds: 20
   timeoutSeconds: 10
   failureThreshold: 6
@@ -119,7 +125,6 @@ serviceName: {{ include "weir.name" . }}
 replicas: {{ (get $.Values (last .)).replicas }}
 podManagementPolicy: Parallel
 updateStrategy: { type: {{ $.Values.cluster.updateStrategy }} }
-minReadySeconds: {{ $.Values.cluster.minReadySeconds }}
 selector:
   matchLabels:
     {{- include "weir.selectorLabels" . | nindent 4 }}

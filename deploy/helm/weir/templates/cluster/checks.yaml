@@ -22,6 +22,11 @@
 {{- if and .options .optionsSecret }}
 {{- fail "Move root.options into the Secret root.optionsSecret, which replaces them" }}
 {{- end }}
+{{- range keys (.options | default dict) }}
+{{- if regexMatch "(?i)key$|^sas|secret|token|password|connectionString" . }}
+{{- fail (printf "root.options.%s would be readable in a ConfigMap; use root.optionsSecret" .) }}
+{{- end }}
+{{- end }}
 {{- if and .uri .volume.existingClaim }}
 {{- fail "Set root.uri or root.volume.existingClaim, but not both" }}
 {{- end }}

@@ -33,7 +33,7 @@ spec:
           ports:
             - { name: https, containerPort: 19999 }
             - { name: s3, containerPort: 19990 }
-          {{- include "weir.probes" "https" | nindent 10 }}
+          {{- include "weir.probes" (list "https" 0) | nindent 10 }}
           lifecycle:
             # Accept connections until every node has removed this pod from the Service.
             preStop: { exec: { command: [sleep, "5"] } }

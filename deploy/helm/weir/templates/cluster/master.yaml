@@ -15,7 +15,12 @@ spec:
       containers:
         - name: master
           {{- include "weir.restrictedContainer" . | nindent 10 }}
+          {{- if .Values.master.maintenance }}
+          command: [sleep, infinity]
+          {{- else }}
           args: [master, --name, $(POD_NAME)]
+          {{- include "weir.probes" (list "metrics" .Values.cluster.minReadySeconds) | nindent 10 }}
+          {{- end }}
           {{- include "weir.environment" $master | nindent 10 }}
             - { name: WEIR_METRICS_HOST, value: $(POD_IP) }
             {{- with .Values.root.optionsSecret }}
@@ -26,7 +31,6 @@ spec:
             - { name: rpc, containerPort: 19998 }
             - { name: raft, containerPort: 19200 }
             - { name: metrics, containerPort: 19300 }
-          {{- include "weir.probes" "metrics" | nindent 10 }}
           resources: {{ toJson .Values.master.resources }}
           volumeMounts:
             {{- include "weir.volumeMounts" $master | nindent 12 }}

@@ -30,6 +30,7 @@ spec:
           # connection without TLS, so only the start is probed.
           startupProbe:
             tcpSocket: { port: client }
+            initialDelaySeconds: {{ .Values.cluster.minReadySeconds }}
             periodSeconds: 2
             failureThreshold: 60
           resources: {{ toJson .Values.nats.resources }}

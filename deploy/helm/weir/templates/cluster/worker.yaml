@@ -32,7 +32,7 @@ spec:
           ports:
             - { name: rpc, containerPort: 29999 }
             - { name: metrics, containerPort: 19310 }
-          {{- include "weir.probes" "metrics" | nindent 10 }}
+          {{- include "weir.probes" (list "metrics" .Values.cluster.minReadySeconds) | nindent 10 }}
           resources: {{ toJson $resources }}
           volumeMounts:
             {{- include "weir.volumeMounts" $worker | nindent 12 }}

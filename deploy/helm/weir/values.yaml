@@ -113,6 +113,20 @@ cli:
   resources:
     requests: { cpu: 10m, memory: 64Mi }
 
+# See docs/operations/kubernetes-credentials.md.
+credentials:
+  # Creates and renews the Secrets. If false, you supply all of them.
+  generate: true
+  # A Secret with the files of `weir cert init`, to use instead of a generated CA.
+  existingCaSecret: ""
+  # The first run after half of this time renews a certificate.
+  lifetimeDays: 365
+  schedule: "17 3 * * *"
+  # Additional names and addresses in the gateways' certificate.
+  gatewayHosts: []
+  resources:
+    requests: { cpu: 10m, memory: 128Mi }
+
 networkPolicy:
   # Closes the Raft and NATS route ports to all but their peers.
   enabled: true

@@ -1,0 +1,75 @@
+{{/* Pod fields of the driver and of its mount pods. */}}
+{{- define "weir.csi.pod" -}}
+enableServiceLinks: false
+shareProcessNamespace: true
+priorityClassName: {{ .Values.csi.priorityClassName | quote }}
+tolerations:
+  - operator: Exists
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Container fields of both. Bidirectional mount propagation requires a privileged container. */}}
+{{- define "weir.csi.container" -}}
+image: {{ include "weir.image" . | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext: { privileged: true, runAsUser: 0, runAsGroup: 0 }
+{{- end }}
+
+{{/* A mount pod. The driver adds its name, its node, and the volumes config, fuse and targets. */}}
+{{- define "weir.csi.mountPod" -}}
+metadata:
+  labels:
+    {{- include "weir.selectorLabels" (list . "mount") | nindent 4 }}
+  annotations:
+    # The pod needs no place on another node, so it must not block a scale-down.
+    cluster-autoscaler.kubernetes.io/daemonset-pod: "true"
+spec:
+  {{- include "weir.csi.pod" . | nindent 2 }}
+  serviceAccountName: {{ include "weir.name" (list . "mount") }}
+  automountServiceAccountToken: false
+  # An evicted or deleted mount pod waits in preStop, for up to a year, until its users are gone.
+  terminationGracePeriodSeconds: 31536000
+  containers:
+    - name: mount
+      {{- include "weir.csi.container" . | nindent 6 }}
+      command: [weir, fuse, --config, /etc/weir/weir.yaml]
+      lifecycle:
+        preStop:
+          exec:
+            command: [sh, -c, "while ls /targets | grep -q .; do sleep 1; done"]
+      env:
+        - { name: WEIR_SECURITY_TOKEN_FILE, value: /etc/weir/token }
+        - { name: WEIR_SECURITY_CA_FILE, value: /etc/weir/ca.crt }
+        - { name: WEIR_FUSE_MOUNT_POINT, value: /mnt/weir/volume }
+        - { name: WEIR_FUSE_TRANSPORT, value: kernel }
+        - { name: WEIR_FUSE_ALL_SQUASH, value: "true" }
+        # Long enough for a server's pod to be replaced.
+        - { name: WEIR_CLIENT_OPERATION_TIMEOUT_MS, value: "120000" }
+        {{- if .Values.csi.shortCircuit }}
+        - { name: WEIR_CLIENT_HOST_PROC_DIR, value: /host/proc }
+        {{- else }}
+        - { name: WEIR_CLIENT_SHORT_CIRCUIT, value: "false" }
+        {{- end }}
+        {{- with .Values.csi.mount.env }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      resources:
+        {{- toYaml .Values.csi.mount.resources | nindent 8 }}
+      volumeMounts:
+        - { name: config, mountPath: /etc/weir, readOnly: true }
+        - { name: fuse, mountPath: /mnt/weir, mountPropagation: Bidirectional }
+        - { name: targets, mountPath: /targets, readOnly: true }
+        {{- if .Values.csi.shortCircuit }}
+        - { name: proc, mountPath: /host/proc, readOnly: true }
+        {{- end }}
+  {{- if .Values.csi.shortCircuit }}
+  volumes:
+    - { name: proc, hostPath: { path: /proc } }
+  {{- end }}
+{{- end }}

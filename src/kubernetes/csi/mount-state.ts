@@ -1,0 +1,101 @@
+/**
+ * The driver's record of one mount: a directory on the node, which the mount pod shares.
+ *
+ *   config/       weir.yaml, token and ca.crt
+ *   fuse/volume   the FUSE mount point
+ *   targets/      a symbolic link to each directory at which a pod uses the mount
+ *   volume.json   the volume without its credentials
+ *
+ * It lives in /run, so tokens reach no disk, and a reboot ends the records along with the mounts.
+ *
+ * Invariant: a record with a target is complete. One without may be partial, and is only removed.
+ */
+import { createHash } from "node:crypto";
+import {
+  existsSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  readlinkSync,
+  rmSync,
+  symlinkSync,
+  unlinkSync,
+} from "node:fs";
+import { join } from "node:path";
+import { replaceFile } from "../../lib/os/private-files.ts";
+import { removeMountPoint } from "./binds.ts";
+import type { Volume } from "./volume.ts";
+
+/** The subdirectories that a mount pod gets, as volumes of the same names. */
+export const sharedDirectories = ["config", "fuse", "targets"] as const;
+
+export class MountState {
+  /** Also the name of the mount pod. */
+  readonly name: string;
+  readonly directory: string;
+  readonly mountPoint: string;
+
+  constructor(root: string, name: string) {
+    this.name = name;
+    this.directory = join(root, name);
+    this.mountPoint = join(this.directory, "fuse/volume");
+  }
+
+  static list(root: string): MountState[] {
+    return readdirSync(root).map((name) => new MountState(root, name));
+  }
+
+  create({ config, token, ca, ...description }: Volume): void {
+    for (const name of sharedDirectories) {
+      mkdirSync(join(this.directory, name), { recursive: true, mode: 0o700 });
+    }
+    this.#write("volume.json", JSON.stringify(description));
+    this.#write("config/weir.yaml", config);
+    this.setCredentials({ token, ca });
+  }
+
+  volume(): Omit<Volume, "config" | "token" | "ca"> {
+    return JSON.parse(readFileSync(join(this.directory, "volume.json"), "utf8")) as Volume;
+  }
+
+  /** Replaces the files, which the running mount reads again. */
+  setCredentials({ token, ca }: Pick<Volume, "token" | "ca">): void {
+    this.#write("config/ca.crt", `${ca}\n`);
+    this.#write("config/token", token);
+  }
+
+  targets(): string[] {
+    const links = join(this.directory, "targets");
+    if (!existsSync(links)) return [];
+    return readdirSync(links).map((name) => readlinkSync(join(links, name)));
+  }
+
+  isUsed(): boolean {
+    return this.targets().length > 0;
+  }
+
+  addTarget(target: string): void {
+    if (!this.targets().includes(target)) symlinkSync(target, this.#linkTo(target));
+  }
+
+  removeTarget(target: string): void {
+    if (this.targets().includes(target)) unlinkSync(this.#linkTo(target));
+  }
+
+  async remove(): Promise<void> {
+    // Only `rmdir` touches the mount point and its parent. A recursive removal that met a mount
+    // would delete the volume's files.
+    await removeMountPoint(this.mountPoint);
+    await removeMountPoint(join(this.directory, "fuse"));
+    rmSync(this.directory, { recursive: true, force: true });
+  }
+
+  #linkTo(target: string): string {
+    return join(this.directory, "targets", createHash("sha256").update(target).digest("hex"));
+  }
+
+  #write(name: string, text: string): void {
+    const file = join(this.directory, name);
+    if (!existsSync(file) || readFileSync(file, "utf8") !== text) replaceFile(file, text);
+  }
+}

@@ -11,6 +11,7 @@ type Component = () => Promise<{ run(args: string[]): Promise<void> }>;
 const components: Readonly<Record<string, Component>> = {
   credentials: () => import("./credentials/run.ts"),
 
+  csi: () => import("./csi/driver.ts"),
   operator: () => import("./operator/run.ts"),
 };
 

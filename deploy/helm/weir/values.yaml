@@ -138,6 +138,27 @@ csi:
   # Installs the CSI driver. A Kubernetes cluster needs only one.
   enabled: false
   driverName: csi.weir.io
+  # kubelet's --root-dir.
+  kubeletDir: /var/lib/kubelet
+  # Lets pods declare volumes without a PersistentVolume. Changing it requires a reinstall.
+  inlineVolumes: true
+  # Lets mounts read cached data directly from a worker on the same node.
+  shortCircuit: true
+  # How many mount pods the volumes of one namespace may have on one node.
+  maxMountsPerNamespace: 20
+  # With this class, kubelet never evicts a mount pod, and stops it last at shutdown.
+  priorityClassName: system-node-critical
+  nodeSelector:
+    kubernetes.io/os: linux
+  resources:
+    requests: { cpu: 10m, memory: 128Mi }
+  mount:
+    # Mount pods bypass the scheduler. On a full node, kubelet evicts other pods to meet a request.
+    resources:
+      requests: { memory: "0" }
+      limits: { memory: 4Gi }
+    # Settings for all mounts, as WEIR_* variables. They override a volume's options.
+    env: []
 
 # The operator manages WeirCluster and Dataset resources.
 operator:

@@ -34,7 +34,15 @@ export async function isServing(directory: string): Promise<boolean> {
 export async function bind({ source, target }: { source: string; target: string }): Promise<void> {
   const detour = mkdtempSync(join(tmpdir(), "bind-"));
   try {
-    await run("mount", "--no-mtab", "--no-canonicalize", "--bind", "--make-private", source, detour);
+    await run(
+      "mount",
+      "--no-mtab",
+      "--no-canonicalize",
+      "--bind",
+      "--make-private",
+      source,
+      detour,
+    );
     // If the mount has just ended, this is the node's directory under it. Writes would be lost.
     if (!isWeirMount(mountAt(detour))) {
       throw new WeirError("Unavailable", "Cannot mount the volume: its mount pod has stopped");

@@ -89,7 +89,10 @@ export class MountPods {
       .catch(undefinedIfNotFound);
     while ((await this.#read(mount)) !== undefined) {
       if (performance.now() > deadlineMs) {
-        throw new WeirError("Unavailable", `Cannot stop the pod "${name}": it is still terminating`);
+        throw new WeirError(
+          "Unavailable",
+          `Cannot stop the pod "${name}": it is still terminating`,
+        );
       }
       await sleep(pollMs);
     }
@@ -116,9 +119,11 @@ export class MountPods {
         annotations: { ...metadata?.annotations, "weir.io/volume": id, "weir.io/path": path },
         // `kubectl drain` refuses a pod without a controller. The DaemonSet cannot be the owner,
         // because uninstalling the driver would then delete the mounts.
-        ownerReferences: [{ apiVersion: "v1", kind: "Node", name: nodeName, uid, controller: true }],
+        ownerReferences: [
+          { apiVersion: "v1", kind: "Node", name: nodeName, uid, controller: true },
+        ],
       },
-      spec: { ...spec!, nodeName, volumes: [...(spec!.volumes ?? []), ...volumes] },
+      spec: { ...spec!, nodeName, volumes },
     };
   }
 }

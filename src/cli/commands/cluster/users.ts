@@ -4,6 +4,7 @@
  */
 import { type Command, Option } from "commander";
 import { defaultTokenTtlMs } from "../../../client/admin/users.ts";
+import { volumeSecretData } from "../../../lib/config/volume-secret.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { Caller } from "../../../rpc/protocol/namespace.ts";
 import { isAccessKeyId, type UserRole, userRoles } from "../../../security/principal.ts";
@@ -12,6 +13,7 @@ import {
   type CliContext,
   type CommonOptions,
   commandsBelow,
+  configOf,
   withClient,
 } from "../../context.ts";
 import { printResult, table } from "../../output.ts";
@@ -92,12 +94,24 @@ function registerToken(program: Command, context: CliContext): void {
   command("create <user>", "Print a new token, for WEIR_TOKEN or security.tokenFile", [
     "create ann",
     "create ann --ttl 12h",
+    "create ann --volume-secret ann-weir",
   ])
     .option("--ttl <duration>", `Lifetime (default: ${spanText(defaultTokenTtlMs)})`, parseDuration)
-    .action((name: string, options: CommonOptions & { ttl?: number }) =>
+    .option("--volume-secret <name>", "Print a Kubernetes Secret for the CSI driver instead")
+    .action((name: string, options: CommonOptions & { ttl?: number; volumeSecret?: string }) =>
       withClient(context, options, async (client, output) => {
+        const ca = client.masters.credentials?.tls().options.ca;
+        if (options.volumeSecret !== undefined && ca === undefined) {
+          const reason = "the CSI driver does not mount clusters that run with --insecure";
+          throw new WeirError("NotSupported", `Cannot create a volume's Secret: ${reason}`);
+        }
         const created = await client.users.createToken(name, { ttlMs: options.ttl });
-        printResult(output, created, ({ token }) => token);
+        const { token } = created;
+        if (options.volumeSecret === undefined) return printResult(output, created, () => token);
+        const stringData = volumeSecretData({ config: configOf(context, options), token, ca: ca! });
+        const metadata = { name: options.volumeSecret };
+        const secret = { apiVersion: "v1", kind: "Secret", metadata, stringData };
+        printResult(output, secret, () => JSON.stringify(secret, undefined, 2));
       }),
     );
 

@@ -1,7 +1,6 @@
 {{/* Pod fields of the driver and of its mount pods. */}}
 {{- define "weir.csi.pod" -}}
 enableServiceLinks: false
-shareProcessNamespace: true
 priorityClassName: {{ .Values.csi.priorityClassName | quote }}
 tolerations:
   - operator: Exists
@@ -32,6 +31,8 @@ metadata:
 spec:
   {{- include "weir.csi.pod" . | nindent 2 }}
   serviceAccountName: {{ include "weir.name" (list . "mount") }}
+  # FUSE identifies callers by process id, and short-circuit reads find the worker through /proc.
+  hostPID: true
   automountServiceAccountToken: false
   # An evicted or deleted mount pod waits in preStop, for up to a year, until its users are gone.
   terminationGracePeriodSeconds: 31536000
@@ -52,7 +53,7 @@ spec:
         # Long enough for a server's pod to be replaced.
         - { name: WEIR_CLIENT_OPERATION_TIMEOUT_MS, value: "120000" }
         {{- if .Values.csi.shortCircuit }}
-        - { name: WEIR_CLIENT_HOST_PROC_DIR, value: /host/proc }
+        - { name: WEIR_CLIENT_CONTAINER_READS, value: "true" }
         {{- else }}
         - { name: WEIR_CLIENT_SHORT_CIRCUIT, value: "false" }
         {{- end }}
@@ -65,11 +66,4 @@ spec:
         - { name: config, mountPath: /etc/weir, readOnly: true }
         - { name: fuse, mountPath: /mnt/weir, mountPropagation: Bidirectional }
         - { name: targets, mountPath: /targets, readOnly: true }
-        {{- if .Values.csi.shortCircuit }}
-        - { name: proc, mountPath: /host/proc, readOnly: true }
-        {{- end }}
-  {{- if .Values.csi.shortCircuit }}
-  volumes:
-    - { name: proc, hostPath: { path: /proc } }
-  {{- end }}
 {{- end }}

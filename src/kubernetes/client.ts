@@ -87,13 +87,18 @@ export class ObjectApi extends KubernetesObjectApi {
    * `manifest` unchanged. `create` and `patch` drop the fields that the library lacks or renames,
    * such as a NetworkPolicy's `from`, without which the policy would admit everyone.
    */
-  async apply<T extends KubernetesObject>(manifest: T, fieldManager: string): Promise<T> {
+  async apply<T extends KubernetesObject>(
+    manifest: T,
+    fieldManager: string,
+    { dryRun = false } = {},
+  ): Promise<T> {
     const path = await this.specUriPath(manifest, "patch");
     const request = this.configuration.baseServer.makeRequestContext(path, HttpMethod.PATCH);
     request.setHeaderParam("Accept", "application/json");
     request.setHeaderParam("Content-Type", PatchStrategy.ServerSideApply);
     request.setQueryParam("fieldManager", fieldManager);
     request.setQueryParam("force", "true");
+    if (dryRun) request.setQueryParam("dryRun", "All");
     request.setBody(JSON.stringify(manifest));
     return await this.requestPromise<T>(request);
   }

@@ -127,6 +127,21 @@ credentials:
   resources:
     requests: { cpu: 10m, memory: 128Mi }
 
+# Metadata backups. Like `operator`, it also accepts nodeSelector and tolerations.
+backup:
+  # A cron expression in UTC, such as "0 2 * * *". Default: no backups.
+  schedule: ""
+  # The number of backups to keep. The volume needs space for one more.
+  keep: 7
+  timeoutSeconds: 3600
+  # Uninstalling keeps this volume.
+  volume:
+    existingClaim: ""
+    size: 20Gi
+    storageClass: ""
+  resources:
+    requests: { cpu: 10m, memory: 128Mi }
+
 networkPolicy:
   # Closes the Raft and NATS route ports to all but their peers.
   enabled: true
@@ -165,3 +180,5 @@ operator:
   enabled: false
   # The namespaces to watch. Default: all.
   namespaces: []
+  resources:
+    requests: { cpu: 20m, memory: 256Mi }

@@ -39,7 +39,7 @@ export async function withAdmin<T>(
     .catch(undefinedIfNotFound);
   const text = configMap?.data?.["weir.yaml"];
   if (text === undefined) throw missing(`ConfigMap "${name}-config" with weir.yaml`);
-  const secretName = configMap?.metadata?.annotations?.["weir.io/admin-secret"] ?? `${name}-admin`;
+  const secretName = `${name}-admin`;
   const secret = await core
     .readNamespacedSecret({ namespace, name: secretName })
     .catch(undefinedIfNotFound);

@@ -95,7 +95,7 @@ async function runPass<Spec, Status>(
       return delayMs;
     }
     if (!isHeld) return maxBackoffMs;
-    const isDone = (await controller.finalize?.(pass)) ?? true;
+    const isDone = await finalize(controller, pass);
     await (isDone ? pass.setFinalizer(false) : pass.save());
     return pollMs;
   } catch (thrown) {
@@ -109,5 +109,23 @@ async function runPass<Spec, Status>(
       .save()
       .catch((err: unknown) => pass.context.logger.warn({ err, name }, "cannot save a status"));
     return undefined;
+  }
+}
+
+/**
+ * Runs the finalizer. A namespace that is being deleted takes the operator's rights in it away, and
+ * keeping the resource would then only block the deletion.
+ */
+async function finalize<Spec, Status>(
+  controller: Controller<Spec, Status>,
+  pass: Pass<Spec, Status>,
+): Promise<boolean> {
+  try {
+    return (await controller.finalize?.(pass)) ?? true;
+  } catch (thrown) {
+    const name = pass.resource.metadata.namespace;
+    const { status } = await pass.context.kubernetes.core.readNamespace({ name });
+    if (status?.phase === "Terminating") return true;
+    throw thrown;
   }
 }

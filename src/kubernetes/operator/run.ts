@@ -1,9 +1,13 @@
 /** `weir kubernetes operator`: runs the controllers of Weir's custom resources. */
 import { createLogger } from "../../lib/logger.ts";
 import { connectKubernetes } from "../client.ts";
+import { ClusterController } from "./cluster/controller.ts";
+import { runController } from "./controller.ts";
 import type { OperatorContext } from "./resource.ts";
 
-const loops: readonly ((context: OperatorContext) => Promise<void>)[] = [];
+const loops: readonly ((context: OperatorContext) => Promise<void>)[] = [
+  (context) => runController(context, new ClusterController(process.env)),
+];
 
 export async function run(): Promise<void> {
   const stop = new AbortController();

@@ -3,6 +3,8 @@ import { cp, mkdir, mkdtemp, open, readdir, readFile, rm, writeFile } from "node
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
+import { pruneBackups, timestampedName } from "../../../src/master/backup/prune.ts";
+import { verifyBackup } from "../../../src/master/backup/read.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
 import { eventually } from "../../support/eventually.ts";
@@ -75,6 +77,25 @@ describe("A backup", function () {
     } finally {
       await restored.close();
     }
+  });
+
+  it("with --keep, deletes only the same cluster's oldest timestamped backups", async () => {
+    const directory = await mkdtemp(join(base, "kept-"));
+    const create = (...args: string[]) =>
+      weirJson<Created>(cluster.configPath, "backup", "create", ...args);
+    const named = await verifyBackup((await create(join(directory, "a.weirbackup"))).path);
+    const ofYear = (year: number) =>
+      join(directory, timestampedName(named.header.clusterName, new Date(year, 6)));
+    await create(ofYear(2001));
+    await create(ofYear(2002));
+    await writeFile(ofYear(2003), "damaged");
+    await writeFile(`${ofYear(2004)}.partial`, "interrupted");
+    const { path } = await create(directory, "--keep", "2");
+    await pruneBackups({ ...named, path, header: { ...named.header, clusterId: "other" } }, 1);
+    assert.deepEqual(
+      (await readdir(directory)).map((each) => join(directory, each)).sort(),
+      [named.path, ofYear(2002), ofYear(2003), path].sort(),
+    );
   });
 
   it("restores names, attributes, mounts and lineages into a new cluster of three that takes new writes", async () => {

@@ -5,6 +5,7 @@ import type { Command } from "commander";
 import type { Config } from "../../../lib/config/config.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { silentLogger } from "../../../lib/logger.ts";
+import { pruneBackups, timestampedName } from "../../../master/backup/prune.ts";
 import { listBackups, verifyBackup } from "../../../master/backup/read.ts";
 import { restoreBackup } from "../../../master/backup/restore.ts";
 import { writeBackup } from "../../../master/backup/write.ts";
@@ -12,6 +13,7 @@ import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import { attempt } from "../../attempt.ts";
 import { findConfig, readConfig } from "../../../lib/config/find-config.ts";
 import { layoutOfConfig, restoredDataDir } from "../../start/restored.ts";
+import { integerUpTo } from "../../units.ts";
 import { withSourceMaster } from "../../source-master.ts";
 import {
   type CliContext,
@@ -29,6 +31,7 @@ import { viewCluster } from "../../../client/admin/cluster-view.ts";
 interface CreateOptions extends CommonOptions {
   readonly from?: string;
   readonly force?: true;
+  readonly keep?: number;
 }
 
 interface RestoreFlags extends CommonOptions {
@@ -53,9 +56,14 @@ export function registerBackup(program: Command, context: CliContext): void {
   )
     .option("--from <master>", "Master to back up from (default: an up-to-date follower)")
     .option("--force", "Overwrite an existing file")
+    .option(
+      "--keep <count>",
+      "Then delete all but this many of the cluster's timestamped backups in the directory",
+      integerUpTo(10_000),
+    )
     .action(async (target: string, options: CreateOptions) => {
       const config = configOf(context, options);
-      const path = targetPath(resolve(context.cwd, target), target, config, options.force === true);
+      const path = targetPath(resolve(context.cwd, target), target, config, options);
       const { signal } = new AbortController();
       const total = async () => (await viewCluster(config)).inodes;
       const task = { label: "Backing up", unit: "inodes", total };
@@ -68,6 +76,8 @@ export function registerBackup(program: Command, context: CliContext): void {
           ),
         ),
       );
+      if (options.keep !== undefined)
+        await pruneBackups({ path, header, end, bytes }, options.keep);
       printResult(outputOf(context, options), { path, bytes, ...header, ...end }, () =>
         sheet([
           ["backup", path],
@@ -194,10 +204,20 @@ function nextSteps(config: Config, name: string, start: string): string {
 }
 
 /** Returns the backup's path: the target, or a timestamped name if the target is a directory. */
-function targetPath(path: string, typed: string, config: Config, force: boolean): string {
+function targetPath(
+  path: string,
+  typed: string,
+  config: Config,
+  { force, keep }: CreateOptions,
+): string {
   if (typed.endsWith("/") || (existsSync(path) && statSync(path).isDirectory())) {
-    const time = new Date().toISOString().replace(/[-:]|\.\d+/g, "");
-    return join(path, `${config.clusterName}-${time}.weirbackup`);
+    return join(path, timestampedName(config.clusterName, new Date()));
+  }
+  if (keep !== undefined) {
+    throw new WeirError(
+      "InvalidArgument",
+      `Cannot back up to "${typed}": --keep needs a directory`,
+    );
   }
   if (!force && existsSync(path)) {
     throw new WeirError(

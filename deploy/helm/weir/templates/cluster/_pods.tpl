@@ -84,7 +84,7 @@ env:
 {{/* Mode 288 is 0440. YAML parsers disagree about octal numbers. */}}
 {{- define "weir.volumes" -}}
 {{- $ := first . }}
-{{- $role := eq (last .) "cli" | ternary "admin" (last .) -}}
+{{- $role := has (last .) (list "cli" "backup") | ternary "admin" (last .) -}}
 - name: config
   configMap: { name: {{ include "weir.name" (list $ "config") }} }
 - name: certs

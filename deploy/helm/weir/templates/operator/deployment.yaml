@@ -1,0 +1,41 @@
+{{- if .Values.operator.enabled }}
+{{- $operator := list . "operator" }}
+{{- $values := dict "image" (omit .Values.image "pullSecrets") "clusterDomain" .Values.clusterDomain }}
+{{- $options := list (print "--kube-version=" .Capabilities.KubeVersion.Version) }}
+{{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+{{- $options = append $options "--api-versions=security.openshift.io/v1" }}
+{{- end }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  {{- include "weir.metadata" $operator | nindent 2 }}
+spec:
+  # Clusters keep serving without the operator, so one pod is enough.
+  replicas: 1
+  strategy: { type: Recreate }
+  selector:
+    matchLabels:
+      {{- include "weir.selectorLabels" $operator | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "weir.selectorLabels" $operator | nindent 8 }}
+    spec:
+      {{- include "weir.podSpec" $operator | nindent 6 }}
+      containers:
+        - name: operator
+          {{- include "weir.restrictedContainer" . | nindent 10 }}
+          args: [kubernetes, operator]
+          env:
+            - { name: OPERATOR_NAMESPACES, value: {{ join "," .Values.operator.namespaces | quote }} }
+            - { name: CSI_DRIVER_NAME, value: {{ quote .Values.csi.driverName }} }
+            - name: CLUSTER_DEFAULTS
+              value: {{ dict "values" $values "options" $options | toJson | quote }}
+          resources: {{ toJson .Values.operator.resources }}
+          volumeMounts:
+            - { name: tmp, mountPath: /tmp }
+      volumes:
+        # In memory, because it briefly holds the clusters' admin keys.
+        - name: tmp
+          emptyDir: { medium: Memory, sizeLimit: 64Mi }
+{{- end }}

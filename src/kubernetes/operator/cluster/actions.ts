@@ -1,0 +1,116 @@
+/** The changes that the operator makes to a running cluster. Each is safe to repeat. */
+import { hasCode } from "../../../lib/errors.ts";
+import { masterApi } from "../../../rpc/protocol/master-api.ts";
+import { hasStatus } from "../../client.ts";
+import { type Admin, withAdmin } from "../admin.ts";
+import { type ClusterState, planRollout, type Scaling, workloadOf } from "./plan.ts";
+import type { Activity, ClusterPass } from "./status.ts";
+
+const changeLimits = { deadlineMs: 20_000, idempotent: false };
+
+export function asAdmin<T>(pass: ClusterPass, use: (admin: Admin) => Promise<T>): Promise<T> {
+  return withAdmin(pass.context, pass.resource.metadata, use);
+}
+
+/**
+ * Admits the running masters that the leader does not hear from. The operator need not know whether
+ * a volume is empty: the leader asks the master, and changes nothing if it still has its identity.
+ * Failures are returned, not thrown, so that they cannot block a spec that corrects them.
+ */
+export async function admitMasters(
+  pass: ClusterPass,
+  state: ClusterState,
+): Promise<Activity | undefined> {
+  if (state.weir === undefined) return undefined;
+  let failure: Activity | undefined;
+  for (const { name, isRunning, isTerminating } of workloadOf(state, "master")?.pods ?? []) {
+    const member = state.weir.members.find((each) => each.name === name);
+    if (!isRunning || isTerminating || member?.isActive === true) continue;
+    await asAdmin(pass, async ({ client: { masters }, config }) => {
+      const listed = config.masters.find((each) => each.name === name);
+      if (listed === undefined) return;
+      const place = { name, host: listed.host, raftPort: listed.raftPort, rpcPort: listed.rpcPort };
+      if (member === undefined) {
+        await masters.call(masterApi.addMember, { ...place, promote: true }, changeLimits);
+        await pass.event("Normal", "MasterAdded", `Added ${name} to the cluster`);
+        return;
+      }
+      const { nodeId } = await masters.call(masterApi.replaceMember, place, changeLimits);
+      if (nodeId === member.nodeId) return;
+      await pass.event("Warning", "MasterReplaced", `Replaced ${name}, which had lost its data`);
+    }).catch((thrown: unknown) => {
+      // A master that is still starting does not answer.
+      if (hasCode(thrown, "Unavailable", "DeadlineExceeded", "Busy")) return;
+      failure = { reason: "MasterRefused", message: (thrown as Error).message };
+    });
+  }
+  return failure;
+}
+
+/** Drains the leaving workers, forgets those that are gone, and takes back those that may stay. */
+export async function drainWorkers(
+  pass: ClusterPass,
+  { weir }: ClusterState,
+  { leaving, gone }: Scaling,
+): Promise<Activity | undefined> {
+  const recorded = pass.status.draining ?? [];
+  if (weir === undefined || recorded.length + leaving.length === 0) return undefined;
+  const reason = "ScalingDown";
+  return await asAdmin(pass, async ({ client: { replicas } }) => {
+    for (const worker of weir.workers) {
+      if (!recorded.includes(worker.id) || leaving.includes(worker)) continue;
+      await replicas.drain(worker.id, { end: true });
+      await pass.event("Normal", "DrainCancelled", `Returned ${worker.pod} to service`);
+    }
+    pass.status.draining = leaving
+      .filter(({ id, isDraining }) => !isDraining || recorded.includes(id))
+      .map(({ id }) => id);
+    await pass.save();
+    if (leaving.length === 0) return undefined;
+    if (!weir.workers.some((it) => it.isLive && !it.isDraining && !leaving.includes(it))) {
+      return { reason, message: "None of the remaining workers can take over data" };
+    }
+    for (const { id, pod } of leaving.filter(({ isDraining }) => !isDraining)) {
+      await replicas.drain(id);
+      await pass.event("Normal", "Draining", `Moving unpersisted data off ${pod}`);
+    }
+    for (const { id, pod } of gone) {
+      await replicas.forget(id);
+      await pass.event("Normal", "WorkerRemoved", `Removed ${pod}; its volumes can be deleted`);
+    }
+    const progress = leaving.map(({ id, pod, isLive, unpersisted }) => {
+      const name = `Worker ${id} (${pod}${isLive ? "" : ", down"})`;
+      return `${name} holds ${unpersisted?.bytes ?? "uncounted"} unpersisted bytes`;
+    });
+    return { reason, message: progress.join(". ") };
+  });
+}
+
+/** Takes the next step of a rolling upgrade, if there is one. */
+export async function rollOut(
+  pass: ClusterPass,
+  state: ClusterState,
+): Promise<Activity | undefined> {
+  const step = planRollout(state);
+  const reason = "Upgrading";
+  if (step.kind === "done") return undefined;
+  if (step.kind === "wait") return { reason, message: step.reason };
+  const { name, uid } = step.pod;
+  if (step.kind === "transferLeadership") {
+    const message = `Moving the leadership away from ${name}`;
+    await pass.event("Normal", "TransferringLeadership", message);
+    await asAdmin(pass, ({ client }) =>
+      client.masters.call(masterApi.transferLeadership, { to: undefined }, changeLimits),
+    );
+    return { reason, message };
+  }
+  const { namespace } = pass.resource.metadata;
+  const message = `Replacing pod ${name}`;
+  await pass.event("Normal", "ReplacingPod", message);
+  await pass.context.kubernetes.core
+    .deleteNamespacedPod({ namespace, name, body: { preconditions: { uid } } })
+    .catch((thrown: unknown) => {
+      if (!hasStatus(thrown, 404, 409)) throw thrown;
+    });
+  return { reason, message };
+}

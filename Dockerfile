@@ -30,10 +30,11 @@ RUN groupadd --gid 10001 weir \
 FROM ${BASE} AS packages
 WORKDIR /opt/weir
 COPY package.json package-lock.json .npmrc ./
-RUN npm ci --no-audit --no-fund
+# The packages come with binaries. If an install script failed, npm would drop fuse-native silently.
+RUN npm ci --ignore-scripts --no-audit --no-fund
 
 FROM packages AS runtime-packages
-RUN npm prune --omit=dev --no-audit --no-fund
+RUN npm prune --omit=dev --ignore-scripts --no-audit --no-fund
 
 FROM packages AS build
 COPY tsconfig.json tsconfig.build.json ./

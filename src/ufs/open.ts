@@ -13,7 +13,7 @@ import { mountRefusal } from "./errors.ts";
 import type { HostBoundary } from "./local/boundary.ts";
 
 /** Valid mount options for each scheme. Any other option is rejected. */
-const knownOptions = {
+export const knownOptions = {
   file: [],
   s3: [
     ...["endpoint", "region", "accessKey", "secretKey", "sessionToken", "pathStyle", "caFile"],

@@ -13,7 +13,7 @@ import { type Dataset, type DatasetPass, datasetsDirectory, pathOf } from "./res
 const secretType = "weir.io/ufs-credentials";
 
 /** The options that masters do not list. An update must name them in order to remove them. */
-const hiddenOptions = [
+export const hiddenOptions = [
   ...["accessKey", "secretKey", "sessionToken", "accountKey", "sasToken"],
   ...["user", "password", "token", "delegation", "maxHoleBytes"],
 ];

@@ -1,0 +1,205 @@
+/** Follows the Dataset guide with a real operator, CSI driver, S3 server and scheduler. */
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import type { V1Pod, V1PodSpec } from "@kubernetes/client-node";
+import { parse } from "yaml";
+import type { Dataset } from "../../../src/kubernetes/operator/dataset/resource.ts";
+import { kubectl, until } from "./support/cluster.ts";
+import { driverName } from "./support/driver.ts";
+import { codeBlocks } from "./support/guide.ts";
+import { Minio } from "./support/minio.ts";
+import { restrictedPod, useNamespace } from "./support/namespace.ts";
+import { installWeir, type Release } from "./support/release.ts";
+
+const guide = "guides/kubernetes-datasets.md";
+
+describe("A Dataset [needs: kubernetes]", function () {
+  const system = useNamespace(this, "dataset-system", "privileged");
+  const namespace = useNamespace(this, "dataset");
+  const [secret = "", dataset = "", volumes = ""] = codeBlocks(guide, "Create a Dataset");
+  const s3 = new Minio(namespace, "YOUR_ACCESS_KEY");
+  const label = `${namespace.name}.dataset.weir.io/photos`;
+  const photo = randomBytes(1_500_000).toString("hex");
+  let weir: Release;
+  let operator: Release;
+
+  before(async () => {
+    const values = {
+      cluster: { enabled: false },
+      csi: { enabled: true, driverName: driverName(system) },
+      operator: { enabled: true, namespaces: [namespace.name] },
+    };
+    operator = await installWeir(system, { name: "system", values });
+    // Deferred steps run in reverse: pods go first, and Datasets after their cluster.
+    namespace.defer(() => namespace.kubectl("delete", "datasets", "--all", "--timeout=2m"));
+    [weir] = await Promise.all([installWeir(namespace), s3.install()]);
+    namespace.defer(() => namespace.kubectl("delete", "pod", "writer", "reader", "--ignore-not-found"));
+    await s3.start("YOUR_SECRET_KEY");
+    await s3.request("PUT", "photos");
+    await s3.request("PUT", "photos/2024/a.jpg", photo);
+    await s3.request("PUT", "photos/2024/notes.txt", "x".repeat(1_000_000));
+  });
+
+  /** Polls, and touches the Dataset so that the operator does not wait for its next refresh. */
+  function reconciled<T>(what: string, probe: () => Promise<T>) {
+    return until(what, async () => {
+      await namespace.kubectl("annotate", "dataset/photos", "--overwrite", `poll=${Date.now()}`);
+      return await probe();
+    }, 120_000);
+  }
+
+  const reports = (pattern: RegExp, type = "Ready") =>
+    reconciled(`${type} to match ${pattern}`, async () => {
+      const { status } = await namespace.get<Dataset>("dataset/photos");
+      const condition = status?.conditions?.find((each) => each.type === type);
+      assert.match(`${condition?.reason}: ${condition?.message}`, pattern);
+      return true;
+    });
+  const shows = (pattern: RegExp) =>
+    reconciled(`kubectl get to match ${pattern}`, async () => {
+      assert.match(await namespace.kubectl("get", "datasets"), pattern);
+      return true;
+    });
+  const patch = (spec: object) =>
+    namespace.kubectl("patch", "dataset/photos", "--type=merge", "-p", JSON.stringify({ spec }));
+  const labelledNodes = () => kubectl("get", "nodes", "-l", label, "--output=name");
+  const startPod = (name: string) =>
+    namespace.startPod(
+      name,
+      { volumeMounts: [{ name: "photos", mountPath: "/photos" }] },
+      parse(volumes) as V1PodSpec,
+    );
+
+  /** Returns a pod once it is scheduled. Its image does not exist, so it attracts no node. */
+  async function schedule(name: string, metadata: object, cpu = "10m"): Promise<V1PodSpec> {
+    const container = { image: "none:0", imagePullPolicy: "Never", resources: { requests: { cpu } } };
+    const keys = [namespace.name, "node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
+    const tolerations = keys.map((key) => ({ key, operator: "Exists" }));
+    const pod = restrictedPod(name, container, { tolerations });
+    await namespace.apply({ ...pod, metadata: { name, ...metadata } });
+    await namespace.wait(`pod/${name}`, "condition=PodScheduled");
+    const { spec } = await namespace.get<V1Pod>(`pod/${name}`);
+    await namespace.kubectl("delete", `pod/${name}`, "--force");
+    return spec!;
+  }
+  const annotated = parse(codeBlocks(guide, "Locality")[0]!) as object;
+
+  it("refuses a Secret of another type and wrong credentials, in conditions and events", async () => {
+    await namespace.apply(secret.replace("weir.io/ufs-credentials", "Opaque"), dataset);
+    await reports(/NotFound: .* of type weir.io\/ufs-credentials/);
+    await namespace.kubectl("delete", "secret/photos-keys");
+    await namespace.apply(secret.replace("YOUR_SECRET_KEY", "wrong"));
+    await reports(/PermissionDenied: .*s3:\/\/photos/);
+    assert.match(await namespace.kubectl("events", "--for=dataset/photos"), /Warning +PermissionDenied/);
+    await assert.rejects(namespace.get("pvc/photos"), /NotFound/);
+    await assert.rejects(patch({ uri: "s3://other" }), /cannot be changed/);
+    await assert.rejects(patch({ options: { secretKey: "x" } }), /put credentials in the Secret/);
+  });
+
+  it("preloads, pins and frees, and shows the cached share and the nodes", async () => {
+    await namespace.apply(secret);
+    await reports(/Loaded: Files loaded: 1$/, "Preloaded");
+    await shows(/photos +True +Bound +4.00MB +75% +1 /);
+    await patch({ pin: {} });
+    await shows(/ 100% +1 /);
+    await patch({ pin: null });
+    await namespace.wait("dataset/photos", "jsonpath={.status.observedGeneration}=3");
+    await weir.weir("fs", "free", "/datasets/photos");
+    await shows(/ 0% +0 /);
+    assert.equal(await labelledNodes(), "");
+    await namespace.kubectl("annotate", "dataset/photos", "weir.io/reload=1");
+    await shows(/ 75% +1 /);
+  });
+
+  it("replaces a deleted claim, and a token that is about to expire", async () => {
+    await namespace.kubectl("delete", "pvc/photos");
+    const { id } = await weir.json<{ id: string }>("token", "create", "dataset-photos", "--ttl=1d");
+    await namespace.kubectl("annotate", "secret/photos-dataset", "--overwrite", `weir.io/token-id=${id}`);
+    await reconciled("a new token", async () => !JSON.stringify(await namespace.get("secret/photos-dataset")).includes(id));
+    await reconciled("a new claim", async () => (await namespace.kubectl("get", "pvc/photos")).includes("Bound"));
+    assert.match(await weir.weir("user", "ls"), /dataset-photos +user +20000/);
+  });
+
+  it("lets an unprivileged pod read and change objects that other programs wrote", async () => {
+    await startPod("writer");
+    assert.ok((await namespace.shell("writer", "cat /photos/2024/a.jpg")) === photo);
+    await namespace.shell("writer", "echo edited >/photos/2024/notes.txt; echo new >/photos/2024/b");
+    await until("write-back", async () => (await s3.request("GET", "photos/2024/notes.txt")) === "edited\n");
+    const { spec } = await namespace.get<V1Pod>("pod/writer");
+    assert.ok(JSON.stringify(spec?.affinity ?? {}).includes(label));
+    await assert.rejects(weir.weir("fs", "ls", "--as=7:7", "/datasets/photos"), /permission/i);
+  });
+
+  it("attracts pods away from emptier nodes, unless its node is too busy", async () => {
+    const node = (await namespace.pods(weir.selector("worker")))[0]!.spec!.nodeName!;
+    assert.equal(await labelledNodes(), `node/${node}\n`);
+    const spares = [1, 2].map((index) => `${namespace.name}-${index}`);
+    const capacity = { cpu: "4000", memory: "100Ti", pods: "100" };
+    try {
+      await namespace.apply(
+        ...spares.map((name) => ({
+          ...{ apiVersion: "v1", kind: "Node", metadata: { name }, status: { capacity } },
+          spec: { taints: [{ key: namespace.name, effect: "NoSchedule" }] },
+        })),
+      );
+      assert.ok(spares.includes((await schedule("large", annotated, "1000")).nodeName!));
+      assert.notEqual((await schedule("unrelated", {})).nodeName, node);
+      assert.equal((await schedule("small", annotated)).nodeName, node);
+    } finally {
+      await kubectl("delete", "nodes", ...spares, "--ignore-not-found");
+    }
+  });
+
+  it("does not block pods while the operator is down", async () => {
+    const scale = (count: number) => system.kubectl("scale", "deployment/system-operator", `--replicas=${count}`);
+    await scale(0);
+    try {
+      await until("the operator to stop", async () => (await system.pods(operator.selector("operator"))).length === 0);
+      assert.equal((await schedule("during", annotated)).affinity, undefined);
+    } finally {
+      await scale(1);
+    }
+    await until("the webhook", async () => (await schedule("after", annotated)).affinity);
+  });
+
+  it("is deleted only after its pods are gone and all data is in the bucket", async () => {
+    await namespace.kubectl("delete", "dataset/photos", "--cascade=foreground", "--wait=false");
+    await reports(/^InUse/);
+    await weir.weir("path", "write-type", "/datasets/photos", "MUST_CACHE");
+    await namespace.shell("writer", "echo precious >/photos/late");
+    await s3.start("ROTATED_KEY");
+    await namespace.kubectl("delete", "pod/writer");
+    await reports(/^Busy/);
+    await assert.rejects(s3.request("GET", "photos/late"), /NoSuchKey/);
+    await namespace.apply(secret.replace("YOUR_SECRET_KEY", "ROTATED_KEY"));
+    await namespace.wait("dataset/photos", "delete");
+
+    assert.equal(await s3.request("GET", "photos/late"), "precious\n");
+    assert.ok((await s3.request("GET", "photos/2024/a.jpg")) === photo);
+    assert.doesNotMatch(await weir.shell("weir fs mounts; weir user ls"), /photos/);
+    assert.equal(await namespace.kubectl("get", "pvc,secrets", "-l", "weir.io/dataset"), "");
+    await namespace.wait(`pv/weir-dataset.${namespace.name}.photos`, "delete");
+    assert.equal(await labelledNodes(), "");
+  });
+
+  it("neither takes nor deletes another claim of its name", async () => {
+    await namespace.apply(
+      {
+        ...{ apiVersion: "v1", kind: "PersistentVolumeClaim", metadata: { name: "photos" } },
+        spec: { storageClassName: "none", accessModes: ["ReadWriteOnce"], resources: { requests: { storage: "1Mi" } } },
+      },
+      dataset,
+    );
+    await reports(/AlreadyExists: .*PersistentVolumeClaim "photos"/);
+    await namespace.kubectl("delete", "dataset/photos");
+    assert.match(await namespace.kubectl("delete", "pvc/photos"), /deleted/);
+  });
+
+  it("can be created again, read-only and shared", async () => {
+    await namespace.apply(`${dataset}  readOnly: true\n  shared: true\n`);
+    await startPod("reader");
+    assert.equal(await namespace.shell("reader", "cat /photos/late"), "precious\n");
+    await assert.rejects(namespace.shell("reader", "touch /photos/x"), /Read-only/);
+    assert.match(await weir.weir("fs", "ls", "--as=7:7", "/datasets/photos"), /late/);
+  });
+});

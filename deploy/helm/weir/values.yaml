@@ -180,5 +180,7 @@ operator:
   enabled: false
   # The namespaces to watch. Default: all.
   namespaces: []
+  # Labels nodes by the Datasets that they cache, and makes pods prefer those nodes.
+  locality: true
   resources:
     requests: { cpu: 20m, memory: 256Mi }

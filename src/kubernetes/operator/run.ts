@@ -3,10 +3,12 @@ import { createLogger } from "../../lib/logger.ts";
 import { connectKubernetes } from "../client.ts";
 import { ClusterController } from "./cluster/controller.ts";
 import { runController } from "./controller.ts";
+import { runDatasets } from "./dataset/controller.ts";
 import type { OperatorContext } from "./resource.ts";
 
 const loops: readonly ((context: OperatorContext) => Promise<void>)[] = [
   (context) => runController(context, new ClusterController(process.env)),
+  runDatasets,
 ];
 
 export async function run(): Promise<void> {

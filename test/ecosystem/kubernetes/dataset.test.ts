@@ -19,6 +19,7 @@ describe("A Dataset [needs: kubernetes]", function () {
   const [secret = "", dataset = "", volumes = ""] = codeBlocks(guide, "Create a Dataset");
   const s3 = new Minio(namespace, "YOUR_ACCESS_KEY");
   const label = `${namespace.name}.dataset.weir.io/photos`;
+  const volume = `pv/weir-dataset.${namespace.name}.photos`;
   const photo = randomBytes(1_500_000).toString("hex");
   let weir: Release;
   let operator: Release;
@@ -30,10 +31,12 @@ describe("A Dataset [needs: kubernetes]", function () {
       operator: { enabled: true, namespaces: [namespace.name] },
     };
     operator = await installWeir(system, { name: "system", values });
-    // Deferred steps run in reverse: pods go first, and Datasets after their cluster.
-    namespace.defer(() => namespace.kubectl("delete", "datasets", "--all", "--timeout=2m"));
+    // The last Dataset is deleted with its namespace, which must not leave its volume behind.
+    system.defer(() => system.wait(volume, "delete"));
     [weir] = await Promise.all([installWeir(namespace), s3.install()]);
-    namespace.defer(() => namespace.kubectl("delete", "pod", "writer", "reader", "--ignore-not-found"));
+    namespace.defer(() =>
+      namespace.kubectl("delete", "pod", "writer", "reader", "--ignore-not-found"),
+    );
     await s3.start("YOUR_SECRET_KEY");
     await s3.request("PUT", "photos");
     await s3.request("PUT", "photos/2024/a.jpg", photo);
@@ -42,10 +45,14 @@ describe("A Dataset [needs: kubernetes]", function () {
 
   /** Polls, and touches the Dataset so that the operator does not wait for its next refresh. */
   function reconciled<T>(what: string, probe: () => Promise<T>) {
-    return until(what, async () => {
-      await namespace.kubectl("annotate", "dataset/photos", "--overwrite", `poll=${Date.now()}`);
-      return await probe();
-    }, 120_000);
+    return until(
+      what,
+      async () => {
+        await namespace.kubectl("annotate", "dataset/photos", "--overwrite", `poll=${Date.now()}`);
+        return await probe();
+      },
+      120_000,
+    );
   }
 
   const reports = (pattern: RegExp, type = "Ready") =>
@@ -72,7 +79,11 @@ describe("A Dataset [needs: kubernetes]", function () {
 
   /** Returns a pod once it is scheduled. Its image does not exist, so it attracts no node. */
   async function schedule(name: string, metadata: object, cpu = "10m"): Promise<V1PodSpec> {
-    const container = { image: "none:0", imagePullPolicy: "Never", resources: { requests: { cpu } } };
+    const container = {
+      image: "none:0",
+      imagePullPolicy: "Never",
+      resources: { requests: { cpu } },
+    };
     const keys = [namespace.name, "node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
     const tolerations = keys.map((key) => ({ key, operator: "Exists" }));
     const pod = restrictedPod(name, container, { tolerations });
@@ -90,7 +101,10 @@ describe("A Dataset [needs: kubernetes]", function () {
     await namespace.kubectl("delete", "secret/photos-keys");
     await namespace.apply(secret.replace("YOUR_SECRET_KEY", "wrong"));
     await reports(/PermissionDenied: .*s3:\/\/photos/);
-    assert.match(await namespace.kubectl("events", "--for=dataset/photos"), /Warning +PermissionDenied/);
+    assert.match(
+      await namespace.kubectl("events", "--for=dataset/photos"),
+      /Warning +PermissionDenied/,
+    );
     await assert.rejects(namespace.get("pvc/photos"), /NotFound/);
     await assert.rejects(patch({ uri: "s3://other" }), /cannot be changed/);
     await assert.rejects(patch({ options: { secretKey: "x" } }), /put credentials in the Secret/);
@@ -114,17 +128,33 @@ describe("A Dataset [needs: kubernetes]", function () {
   it("replaces a deleted claim, and a token that is about to expire", async () => {
     await namespace.kubectl("delete", "pvc/photos");
     const { id } = await weir.json<{ id: string }>("token", "create", "dataset-photos", "--ttl=1d");
-    await namespace.kubectl("annotate", "secret/photos-dataset", "--overwrite", `weir.io/token-id=${id}`);
-    await reconciled("a new token", async () => !JSON.stringify(await namespace.get("secret/photos-dataset")).includes(id));
-    await reconciled("a new claim", async () => (await namespace.kubectl("get", "pvc/photos")).includes("Bound"));
+    await namespace.kubectl(
+      "annotate",
+      "secret/photos-dataset",
+      "--overwrite",
+      `weir.io/token-id=${id}`,
+    );
+    await reconciled(
+      "a new token",
+      async () => !JSON.stringify(await namespace.get("secret/photos-dataset")).includes(id),
+    );
+    await reconciled("a new claim", async () =>
+      (await namespace.kubectl("get", "pvc/photos")).includes("Bound"),
+    );
     assert.match(await weir.weir("user", "ls"), /dataset-photos +user +20000/);
   });
 
   it("lets an unprivileged pod read and change objects that other programs wrote", async () => {
     await startPod("writer");
     assert.ok((await namespace.shell("writer", "cat /photos/2024/a.jpg")) === photo);
-    await namespace.shell("writer", "echo edited >/photos/2024/notes.txt; echo new >/photos/2024/b");
-    await until("write-back", async () => (await s3.request("GET", "photos/2024/notes.txt")) === "edited\n");
+    await namespace.shell(
+      "writer",
+      "echo edited >/photos/2024/notes.txt; echo new >/photos/2024/b",
+    );
+    await until(
+      "write-back",
+      async () => (await s3.request("GET", "photos/2024/notes.txt")) === "edited\n",
+    );
     const { spec } = await namespace.get<V1Pod>("pod/writer");
     assert.ok(JSON.stringify(spec?.affinity ?? {}).includes(label));
     await assert.rejects(weir.weir("fs", "ls", "--as=7:7", "/datasets/photos"), /permission/i);
@@ -151,10 +181,14 @@ describe("A Dataset [needs: kubernetes]", function () {
   });
 
   it("does not block pods while the operator is down", async () => {
-    const scale = (count: number) => system.kubectl("scale", "deployment/system-operator", `--replicas=${count}`);
+    const scale = (count: number) =>
+      system.kubectl("scale", "deployment/system-operator", `--replicas=${count}`);
     await scale(0);
     try {
-      await until("the operator to stop", async () => (await system.pods(operator.selector("operator"))).length === 0);
+      await until(
+        "the operator to stop",
+        async () => (await system.pods(operator.selector("operator"))).length === 0,
+      );
       assert.equal((await schedule("during", annotated)).affinity, undefined);
     } finally {
       await scale(1);
@@ -178,7 +212,7 @@ describe("A Dataset [needs: kubernetes]", function () {
     assert.ok((await s3.request("GET", "photos/2024/a.jpg")) === photo);
     assert.doesNotMatch(await weir.shell("weir fs mounts; weir user ls"), /photos/);
     assert.equal(await namespace.kubectl("get", "pvc,secrets", "-l", "weir.io/dataset"), "");
-    await namespace.wait(`pv/weir-dataset.${namespace.name}.photos`, "delete");
+    await namespace.wait(volume, "delete");
     assert.equal(await labelledNodes(), "");
   });
 
@@ -186,7 +220,11 @@ describe("A Dataset [needs: kubernetes]", function () {
     await namespace.apply(
       {
         ...{ apiVersion: "v1", kind: "PersistentVolumeClaim", metadata: { name: "photos" } },
-        spec: { storageClassName: "none", accessModes: ["ReadWriteOnce"], resources: { requests: { storage: "1Mi" } } },
+        spec: {
+          storageClassName: "none",
+          accessModes: ["ReadWriteOnce"],
+          resources: { requests: { storage: "1Mi" } },
+        },
       },
       dataset,
     );

@@ -42,7 +42,11 @@ describe("The affinity for Datasets", () => {
     spec: { containers: [], volumes, ...spec },
   });
   const termsFor = (pod: V1Pod, namespace = "team") =>
-    affinityFor(pod, namespace, known)?.nodeAffinity?.preferredDuringSchedulingIgnoredDuringExecution?.map(
+    affinityFor(
+      pod,
+      namespace,
+      known,
+    )?.nodeAffinity?.preferredDuringSchedulingIgnoredDuringExecution?.map(
       ({ weight, preference }) => `${preference.matchExpressions?.[0]?.key} ${weight}`,
     );
 

@@ -18,7 +18,8 @@ import {
   ensureToken,
   removeClaim,
   removeUser,
-  removeVolumeAndSecret,
+  removeSecret,
+  removeVolume,
 } from "./volume.ts";
 import { runWebhook } from "./webhook.ts";
 
@@ -70,6 +71,16 @@ async function reconcile(pass: DatasetPass, admin: Admin, settings: Settings): P
 }
 
 async function finalize(pass: DatasetPass, settings: Settings): Promise<boolean> {
+  const name = pass.resource.metadata.namespace;
+  const { status } = await pass.context.kubernetes.core.readNamespace({ name });
+  // A deleted namespace takes the cluster with it, and the operator's rights there too.
+  if (status?.phase !== "Terminating" && !(await finalizeInNamespace(pass))) return false;
+  if (settings.hasLocality) await labelNodes(pass, new Map());
+  await removeVolume(pass);
+  return true;
+}
+
+async function finalizeInNamespace(pass: DatasetPass): Promise<boolean> {
   const { metadata, spec } = pass.resource;
   const isUnused = await removeClaim(pass);
   const masters = await pass.context.kubernetes.apps
@@ -81,8 +92,7 @@ async function finalize(pass: DatasetPass, settings: Settings): Promise<boolean>
     pass.condition("Ready", false, "InUse", message);
     return false;
   }
-  if (settings.hasLocality) await labelNodes(pass, new Map());
-  await removeVolumeAndSecret(pass);
+  await removeSecret(pass);
   if (masters === undefined && pass.status.mount !== undefined) {
     const message = `The cluster "${spec.cluster}" is not installed. Its volumes keep ${pathOf(pass.resource)} and any unpersisted data`;
     await pass.event("Warning", "MountKept", message);

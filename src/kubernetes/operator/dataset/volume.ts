@@ -6,6 +6,7 @@
  */
 import type { KubernetesObject, V1PersistentVolume } from "@kubernetes/client-node";
 import type { WeirClient } from "../../../client/client.ts";
+import { volumeSecretData } from "../../../lib/config/volume-secret.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { User } from "../../../rpc/protocol/users.ts";
 import { dayMs } from "../../../security/certificates.ts";
@@ -82,13 +83,7 @@ export async function ensureToken(
     fresh && old["token"]
       ? { id: fresh.id, token: old["token"] }
       : await client.users.createToken(user.name, { ttlMs: tokenTtlMs });
-  const stringData = {
-    token,
-    "ca.crt": caCert,
-    clusterName: config.clusterName,
-    masters: config.masters.map(({ host, rpcPort }) => `${host}:${rpcPort}`).join(","),
-    nats: config.nats.urls.join(","),
-  };
+  const stringData = volumeSecretData({ config, token, ca: caCert });
   if (Object.entries(stringData).every(([key, value]) => old[key] === value)) return;
   const metadata = secret?.metadata ?? { ...names.secret, labels: names.labels };
   const annotations = { ...secret?.metadata?.annotations, [tokenIdAnnotation]: id };
@@ -115,6 +110,9 @@ export async function ensureClaim(
     .catch(undefinedIfNotFound);
   const volume = await core.readPersistentVolume(names.volume).catch(undefinedIfNotFound);
   for (const each of [claim, volume]) requireOwned(resource, each);
+  if (claim?.metadata?.deletionTimestamp !== undefined) {
+    throw new WeirError("Busy", "Cannot replace the deleted claim until no pod uses it");
+  }
   const boundUid = volume?.spec?.claimRef?.uid;
   if (boundUid !== undefined && boundUid !== claim?.metadata?.uid) {
     // Someone deleted the claim, and a released volume never binds again.
@@ -169,12 +167,17 @@ export async function removeClaim({ context, resource }: DatasetPass): Promise<b
   return false;
 }
 
-export async function removeVolumeAndSecret({ context, resource }: DatasetPass): Promise<void> {
+export async function removeVolume({ context, resource }: DatasetPass): Promise<void> {
   const { core } = context.kubernetes;
-  const { volume, secret } = namesOf(resource);
+  const { volume } = namesOf(resource);
   if (isOwned(resource, await core.readPersistentVolume(volume).catch(undefinedIfNotFound))) {
     await core.deletePersistentVolume(volume).catch(undefinedIfNotFound);
   }
+}
+
+export async function removeSecret({ context, resource }: DatasetPass): Promise<void> {
+  const { core } = context.kubernetes;
+  const { secret } = namesOf(resource);
   if (isOwned(resource, await core.readNamespacedSecret(secret).catch(undefinedIfNotFound))) {
     await core.deleteNamespacedSecret(secret).catch(undefinedIfNotFound);
   }

@@ -29,6 +29,9 @@ spec:
           env:
             - { name: OPERATOR_NAMESPACES, value: {{ join "," .Values.operator.namespaces | quote }} }
             - { name: CSI_DRIVER_NAME, value: {{ quote .Values.csi.driverName }} }
+            {{- if .Values.operator.locality }}
+            - { name: LOCALITY_WEBHOOK, value: {{ include "weir.webhookName" . }} }
+            {{- end }}
             - name: CLUSTER_DEFAULTS
               value: {{ dict "values" $values "options" $options | toJson | quote }}
           resources: {{ toJson .Values.operator.resources }}

@@ -19,8 +19,8 @@ rules:
   - { apiGroups: [weir.io], resources: [weirclusters/status, datasets/status], verbs: [patch] }
   - { apiGroups: [""], resources: [events], verbs: [create] }
   - { apiGroups: [""], resources: [pods], verbs: [list, delete] }
-  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, create, patch] }
-  - { apiGroups: [""], resources: [secrets], verbs: [get, create, patch, update] }
+  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, create, patch, delete] }
+  - { apiGroups: [""], resources: [secrets], verbs: [get, create, patch, update, delete] }
   - { apiGroups: [""], resources: [configmaps, services, serviceaccounts], verbs: {{ $manage }} }
   - { apiGroups: [apps], resources: [statefulsets, deployments], verbs: {{ $manage }} }
   - { apiGroups: [batch], resources: [jobs, cronjobs], verbs: {{ $manage }} }

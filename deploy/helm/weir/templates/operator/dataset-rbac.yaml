@@ -1,0 +1,26 @@
+{{- if .Values.operator.enabled }}
+{{- $operator := list . "operator" }}
+{{- $account := include "weir.name" $operator }}
+{{- $name := printf "%s-%s-datasets" .Release.Namespace $account }}
+{{- $labels := include "weir.labels" $operator | fromYaml | toJson }}
+# The rights that Datasets need outside their namespaces.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: { name: {{ $name }}, labels: {{ $labels }} }
+rules:
+  - { apiGroups: [""], resources: [persistentvolumes], verbs: [get, create, patch, delete] }
+  {{- if .Values.operator.locality }}
+  - { apiGroups: [""], resources: [nodes], verbs: [list, patch] }
+  - apiGroups: [admissionregistration.k8s.io]
+    resources: [mutatingwebhookconfigurations]
+    resourceNames: [{{ include "weir.webhookName" . }}]
+    verbs: [get, patch]
+  {{- end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: { name: {{ $name }}, labels: {{ $labels }} }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $name }} }
+subjects:
+  - { kind: ServiceAccount, name: {{ $account }}, namespace: {{ quote .Release.Namespace }} }
+{{- end }}

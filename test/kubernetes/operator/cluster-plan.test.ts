@@ -1,0 +1,131 @@
+import assert from "node:assert/strict";
+import {
+  type ClusterState,
+  planRollout,
+  planScaling,
+  type PodState,
+  stuckMs,
+  type WorkerState,
+} from "../../../src/kubernetes/operator/cluster/plan.ts";
+import type { WorkerId } from "../../../src/lib/ids.ts";
+
+type Pods = Record<string, Partial<PodState> | "absent">;
+
+interface Changes {
+  pods?: Pods;
+  leader?: string;
+  learner?: string;
+  lastWorker?: Partial<WorkerState>;
+}
+
+/** Returns a healthy cluster whose pods are all outdated. */
+function cluster({ pods = {}, leader = "master-1", learner, lastWorker }: Changes): ClusterState {
+  const running = { isTerminating: false, hasStarted: true, isRunning: true, unreadyMs: undefined };
+  const sizes = Object.entries({ master: 3, worker: 2, nats: 1 });
+  const workloads = sizes.map(([component, replicas]) => ({
+    ...{ component, replicas, availableCount: replicas, isObserved: true },
+    pods: Array.from({ length: replicas }, (_, i) => `${component}-${i}`).flatMap((name) => {
+      const own = pods[name];
+      return own === "absent" ? [] : { name, uid: name, isCurrent: false, ...running, ...own };
+    }),
+  }));
+  const members = ["master-0", "master-1", "master-2"].map((name) => ({
+    ...{ name, nodeId: name, isLeader: name === leader, isActive: true },
+    role: name === learner ? ("learner" as const) : ("voter" as const),
+  }));
+  const workers = [{}, lastWorker].map((own, ordinal) => ({
+    ...{ id: (ordinal + 1) as WorkerId, pod: `worker-${ordinal}`, ordinal },
+    ...{ isLive: true, isDraining: false, ...own },
+  }));
+  return { workloads, weir: { clusterId: "id", members, workers }, hasFormed: true };
+}
+
+function holding(blockFiles: number, soleReplicas: number, more = false) {
+  return { unpersisted: { blockFiles, soleReplicas, more, bytes: blockFiles } };
+}
+
+function stepOf(state: ClusterState): string {
+  const step = planRollout(state);
+  return "pod" in step ? `${step.kind} ${step.pod.name}` : step.kind;
+}
+
+describe("The operator's rollout", () => {
+  const pending = { hasStarted: false, isRunning: false, unreadyMs: 1 };
+  const crashed = { isRunning: false, unreadyMs: stuckMs + 1 };
+
+  it("replaces the leader last, after a transfer", () => {
+    const pods: Pods = {};
+    for (const name of ["nats-0", "worker-0", "worker-1", "master-0", "master-2"]) {
+      assert.equal(stepOf(cluster({ pods })), `replace ${name}`);
+      pods[name] = { isCurrent: true };
+    }
+    assert.equal(stepOf(cluster({ pods })), "transferLeadership master-1");
+    assert.equal(stepOf(cluster({ pods, leader: "master-0" })), "replace master-1");
+    pods["master-1"] = { isCurrent: true };
+    assert.equal(stepOf(cluster({ pods })), "done");
+  });
+
+  it("stops no healthy pod while redundancy is reduced or unknown", () => {
+    const healthy = cluster({});
+    const states = [
+      cluster({ pods: { "master-2": "absent" } }),
+      cluster({ pods: { "worker-1": { unreadyMs: 0 } } }),
+      cluster({ learner: "master-2" }),
+      cluster({ lastWorker: { isLive: false } }),
+      { ...healthy, weir: undefined },
+      ...[{ availableCount: 1 }, { isObserved: false }].map((change) => ({
+        ...healthy,
+        workloads: healthy.workloads.map((each) => ({ ...each, ...change })),
+      })),
+    ];
+    for (const state of states) assert.equal(stepOf(state), "wait");
+  });
+
+  it("repairs a failed upgrade even without a leader, but does not spread a broken template", () => {
+    const broken = cluster({ pods: { "master-2": crashed } });
+    assert.equal(stepOf({ ...broken, weir: undefined }), "replace master-2");
+    const pods = { "master-0": { ...pending, isCurrent: true }, "master-2": crashed };
+    assert.equal(stepOf(cluster({ pods })), "wait");
+  });
+
+  it("keeps the pod of a crashed worker whose memory tier may have the only replica", () => {
+    const state = (pod: Partial<PodState>, soleReplicas: number) =>
+      cluster({
+        pods: { "worker-1": pod },
+        lastWorker: { isLive: false, ...holding(1, soleReplicas) },
+      });
+    assert.equal(stepOf(state(crashed, 1)), "wait");
+    assert.equal(stepOf({ ...state(crashed, 0), weir: undefined }), "wait");
+    assert.equal(stepOf(state(crashed, 0)), "replace worker-1");
+    assert.equal(stepOf(state(pending, 1)), "replace worker-1");
+  });
+});
+
+describe("The operator's scaling", () => {
+  const lost = { isLive: false, isDraining: true };
+
+  it("keeps a worker until it is draining and its data is elsewhere", () => {
+    const replicas = (lastWorker: Partial<WorkerState>) =>
+      planScaling(cluster({ lastWorker }), 1).replicas;
+    assert.equal(replicas(holding(0, 0)), 2);
+    assert.equal(replicas({ isDraining: true, ...holding(1, 0) }), 2);
+    assert.equal(replicas({ ...lost, ...holding(1, 1) }), 2);
+    assert.equal(replicas({ ...lost, ...holding(1, 0, true) }), 2);
+    assert.equal(replicas({ ...lost, ...holding(1, 0) }), 1);
+    assert.equal(replicas({ isDraining: true, ...holding(0, 0) }), 1);
+  });
+
+  it("only grows while there is no leader", () => {
+    const state = { ...cluster({}), weir: undefined };
+    assert.equal(planScaling(state, 1).replicas, 2);
+    assert.equal(planScaling(state, 5).replicas, 5);
+  });
+
+  it("forgets a worker only when its pod is gone and it has no sole replica", () => {
+    const gone = (pods: Pods, soleReplicas: number) =>
+      planScaling(cluster({ pods, lastWorker: { ...lost, ...holding(1, soleReplicas) } }), 1).gone;
+    assert.equal(gone({}, 0).length, 0);
+    assert.equal(gone({ "worker-1": "absent" }, 1).length, 0);
+    assert.equal(gone({ "worker-1": "absent" }, 0).length, 1);
+  });
+});

@@ -7,6 +7,7 @@ import { masterApi } from "./protocol/master-api.ts";
 import type { MasterConnection } from "./discovery/master-connection.ts";
 
 const pollMs = 100;
+const leaderCheckMs = 1000;
 const reportEveryMs = 2000;
 /**
  * Completed write-back can queue more work, so a flush repeats. The number of rounds is limited so
@@ -46,15 +47,11 @@ export async function flush(
   const limits = { deadlineMs: stallMs, idempotent: true };
   const progress = (lastOp?: number) => masters.call(masterApi.flushProgress, { lastOp }, limits);
   try {
-    // Make a call with a short deadline first, so that the flush fails quickly if there is no
-    // leader. `beginFlush` would wait for the whole flush timeout.
     let queue = await progress();
     for (let round = 0; round < maxRounds && !signal.aborted; round++) {
       const deadlineMs = Math.ceil(Math.max(stallMs, endMs - performance.now()));
-      const { lastOp } = await masters.call(
-        masterApi.beginFlush,
-        { worker },
-        { ...limits, deadlineMs, signal },
+      const { lastOp } = await whileLeaderAnswers(masters, options, (ended) =>
+        masters.call(masterApi.beginFlush, { worker }, { ...limits, deadlineMs, signal: ended }),
       );
       const isDrained = await drain(() => progress(lastOp), endMs, options);
       queue = await progress();
@@ -69,6 +66,28 @@ export async function flush(
   } catch (error) {
     return { kind: "unknown", error: toWeirError(error, "Cannot wait for write-back").message };
   }
+}
+
+/**
+ * Runs a call with a long deadline, but aborts it once no leader has answered for `stallMs`.
+ * Otherwise a worker that is stopped together with the masters would retry until that deadline.
+ */
+export async function whileLeaderAnswers<T>(
+  masters: MasterConnection,
+  options: Pick<FlushOptions, "stallMs" | "signal">,
+  call: (signal: AbortSignal) => Promise<T>,
+): Promise<T> {
+  const ended = new AbortController();
+  const signal = AbortSignal.any([options.signal, ended.signal]);
+  const limits = { deadlineMs: options.stallMs, idempotent: true, signal };
+  const watch = async () => {
+    for (;;) {
+      await sleep(leaderCheckMs, signal);
+      await masters.call(masterApi.flushProgress, { lastOp: 0 }, limits);
+    }
+  };
+  watch().catch((error: unknown) => ended.abort(error));
+  return await call(signal).finally(() => ended.abort());
 }
 
 /** Polls until the write-back queue is empty. Returns false on a timeout, stall or abort. */

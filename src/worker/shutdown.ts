@@ -4,7 +4,7 @@ import { sleepOn, systemClock } from "../lib/clock.ts";
 import { toWeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
-import { flush } from "../rpc/flush.ts";
+import { flush, whileLeaderAnswers } from "../rpc/flush.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import type { BlockStore } from "./storage/block-store.ts";
@@ -18,7 +18,8 @@ const stallMs = 3000;
  * service manager kills the worker before write-back ends.
  */
 const moveAfterMs = 2000;
-const handOffTimeoutMs = 10_000;
+/** Time for copying to other workers, even if write-back has used up the shutdown timeout. */
+const minHandOffMs = 10_000;
 /** Number of block files synced at once. Concurrent fsyncs can share one journal commit. */
 const syncConcurrency = 8;
 /**
@@ -35,7 +36,8 @@ interface ShutdownParts {
 
 /**
  * First step of shutdown, run while the worker still serves requests. Waits for write-back, then
- * moves any remaining dirty data to disk or, failing that, to other workers.
+ * moves any remaining dirty data to disk. Data without another replica is also copied to another
+ * worker, so that it stays readable during a rolling restart.
  */
 export async function persistDirtyData(
   parts: ShutdownParts & { readonly masters: MasterConnection },
@@ -43,6 +45,7 @@ export async function persistDirtyData(
 ): Promise<void> {
   const { masters, logger } = parts;
   const { worker, signal } = options;
+  const endMs = performance.now() + options.timeoutMs;
   const flushed = new AbortController();
   const moving = sleepOn(systemClock, moveAfterMs, flushed.signal).then(async () => {
     if (!flushed.signal.aborted) await moveToDisk(parts);
@@ -64,11 +67,12 @@ export async function persistDirtyData(
     { ...left.dirty, error: left.queue.error },
     "files are not persisted; they move to disk",
   );
-  if ((await moveToDisk(parts)).length === 0) return;
-  const limits = { deadlineMs: handOffTimeoutMs, idempotent: true, signal };
-  await masters.call(masterApi.handOff, { worker }, limits).then(
-    (result) =>
-      logger.info(result, "no disk tier has space; copied sole replicas to other workers"),
+  await moveToDisk(parts);
+  const deadlineMs = Math.ceil(Math.max(minHandOffMs, endMs - performance.now()));
+  const handOff = (ended: AbortSignal) =>
+    masters.call(masterApi.handOff, { worker }, { deadlineMs, idempotent: true, signal: ended });
+  await whileLeaderAnswers(masters, { stallMs: minHandOffMs, signal }, handOff).then(
+    (result) => logger.info(result, "copied sole replicas to other workers"),
     (err: unknown) => logger.warn({ err }, "cannot copy dirty data to other workers"),
   );
 }

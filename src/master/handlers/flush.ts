@@ -1,6 +1,7 @@
 /**
  * RPC handlers that persist dirty data before a clean shutdown. See `rpc/flush.ts` for the client.
  */
+import pMap from "p-map";
 import { sleep } from "../../lib/clock.ts";
 import { type InodeId, type SessionId, type WorkerId, rootInodeId } from "../../lib/ids.ts";
 import {
@@ -11,7 +12,16 @@ import {
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
 import type { Inode } from "../state/core/model.ts";
-import { inodeOf, mountsOf, nextId, pathOf, sessionOf, workersOf } from "../state/core/queries.ts";
+import {
+  blockFileOf,
+  inodeOf,
+  liveHoldersOf,
+  mountsOf,
+  nextId,
+  pathOf,
+  sessionOf,
+  workersOf,
+} from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { LeaderServices } from "../runtime/leader-services.ts";
 import {
@@ -28,6 +38,7 @@ import { treeBarrier } from "./lease-barrier.ts";
 const filesPerEntry = 64;
 /** Maximum write-back operations scanned per mount for a progress report, to keep polling cheap. */
 const maxCounted = 2000;
+const handOffConcurrency = 8;
 const maxExamples = 5;
 const sessionsPerPage = 1000;
 
@@ -76,15 +87,23 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.handOff, async ({ worker }, { signal }) => {
     const { replicas } = await confirmedLeader(parts, signal);
     const result = { copied: 0, failed: 0 };
-    for await (const { id } of dirtyFilesOf(metastore, worker, signal)) {
+    const handOff = async ({ id }: Inode) => {
       for (const part of await partsOf(metastore, locations, id)) {
         if (part.isStored || part.holders.some((holder) => holder !== worker)) continue;
+        // The replicator may be copying it already, for example to a worker that just restarted.
+        await replicas.copier.settled(id, part.writeId);
+        const now = blockFileOf(metastore, id, part.writeId);
+        const isNew = (holder: WorkerId) => holder !== worker && !part.leaving.includes(holder);
+        if (now === undefined || liveHoldersOf(metastore, now).some(isNew)) continue;
         await replicas.copier.addHolder(id, part, { bytesPerSecond: undefined, signal }).then(
           () => result.copied++,
           () => result.failed++,
         );
       }
-    }
+    };
+    await pMap(dirtyFilesOf(metastore, worker, signal), handOff, {
+      concurrency: handOffConcurrency,
+    });
     return result;
   });
 }

@@ -111,6 +111,11 @@ export class BlockFileCopier {
     return this.#inFlight.get(nameOf(inode, writeId))?.has(worker) === true;
   }
 
+  /** Resolves when the copies of a block file that are now in flight have succeeded or failed. */
+  async settled(inode: InodeId, writeId: WriteId): Promise<void> {
+    await Promise.all(this.#inFlight.get(nameOf(inode, writeId))?.values() ?? []);
+  }
+
   /**
    * Starts enough background copies to reach `min` replicas, in `medium` if given. Waits if too
    * many copies are running, but does not wait for the new ones to finish. If `min` cannot be

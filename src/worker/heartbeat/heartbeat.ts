@@ -77,6 +77,7 @@ export class WorkerHeartbeat {
   #registration: Registration | undefined;
   #registering: Promise<void> | undefined;
   #leaderAnsweredMs = Number.NEGATIVE_INFINITY;
+  #hasReported = false;
   #wakeResults: (() => void) | undefined;
 
   constructor(options: HeartbeatOptions) {
@@ -99,6 +100,11 @@ export class WorkerHeartbeat {
   /** Time since a leader last answered this worker. */
   get leaderSilentMs(): number {
     return performance.now() - this.#leaderAnsweredMs;
+  }
+
+  /** Whether a leader has received a complete block report since this worker started. */
+  get hasReported(): boolean {
+    return this.#hasReported;
   }
 
   /** Starts reporting and accepting tasks. Call once the worker is ready to serve. */
@@ -262,6 +268,7 @@ export class WorkerHeartbeat {
         silent = false;
         hadTasks = reply.tasks.length > 0;
         if (reply.leader) this.#leaderAnsweredMs = performance.now();
+        this.#hasReported ||= reply.leader && report.complete && !reply.resync;
         if (report.slot === "wanted") reporter.slotAnswered(reply.slot);
         else if (reply.resync) reporter.reset();
         else reporter.acknowledged();

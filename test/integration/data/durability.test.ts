@@ -160,6 +160,15 @@ describe("dirty data", function () {
       const stored = () => readFile(join(directory, "root", "out"), "utf8");
       await eventually("write-back", async () => (await stored()) === "by hand", 30_000);
     });
+
+    it("stays readable while the worker with its only replica is stopped", async () => {
+      await client.writeFile("/sole", content, { writeType: "MUST_CACHE", writeReplicas: 1 });
+      const holder = cluster.workers[(await workerIds()).indexOf(await holderOf("/sole"))]!;
+      assert.equal(await holder.stop(), 0);
+      await client.close();
+      client = await connect({ operationTimeoutMs: 15_000 });
+      await assertContent("/sole");
+    });
   });
 
   describe("on workers with memory only", () => {

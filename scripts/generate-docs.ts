@@ -1,11 +1,13 @@
 /**
- * Writes docs/reference/ from the code. With `--check` it writes nothing, and fails if a reference
- * page is stale or any Markdown file has a broken link or an unknown `weir` command or option.
+ * Writes docs/reference/ and part of the chart's schema from the code. With `--check` it writes
+ * nothing, and fails if one of those files is stale or any Markdown file has a broken link or an
+ * unknown `weir` command or option.
  */
 import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { CliContext } from "../src/cli/context.ts";
 import { buildProgram } from "../src/cli/program.ts";
+import { chartSchema, chartSchemaPath } from "./docs/chart-schema.ts";
 import { brokenLinks, unknownCommands } from "./docs/check-markdown.ts";
 import { cliReference } from "./docs/cli-reference.ts";
 import { configReference } from "./docs/config-reference.ts";
@@ -19,6 +21,7 @@ const pages = Object.entries({
   "docs/reference/cli.md": notice + cliReference(program),
   "docs/reference/configuration.md": notice + configReference(),
   "docs/reference/metrics.md": notice + metricsReference(),
+  [chartSchemaPath]: chartSchema(),
 });
 
 if (process.argv.includes("--check")) {

@@ -29,7 +29,7 @@ cluster:
 
 # The UFS that a new cluster mounts at "/". It cannot be changed later.
 root:
-  # For example s3://bucket/prefix. If empty, the root is `volume`.
+  # s3://bucket/prefix or az://container/prefix. If empty, the root is `volume`.
   uri: ""
   # Mount options that are not secret, such as endpoint and region.
   options: {}
@@ -80,7 +80,8 @@ worker:
     medium: SSD
   # Slower disk tiers, each with the same keys as `storage`.
   extraTiers: []
-  # The memory request defaults to 1.25 × memory.size + 512Mi.
+  # The memory request defaults to 1.25 × memory.size + 512Mi. A limit must also exceed
+  # 2 × memory.size.
   resources:
     requests: { cpu: 100m }
   # Time to move dirty data from memory to disk, in addition to config.worker.shutdownTimeoutMs.

@@ -52,6 +52,8 @@ function settingsOf(args: string[]): ReleaseSettings {
       "ca-secret": { type: "string" },
       "lifetime-days": { type: "string", default: "365" },
       "gateway-host": { type: "string", multiple: true, default: [] },
+      "master-host": { type: "string", multiple: true, default: [] },
+      "worker-host": { type: "string", multiple: true, default: [] },
       "nats-host": { type: "string", multiple: true, default: [] },
       "nats-route": { type: "string", multiple: true, default: [] },
     },
@@ -70,7 +72,12 @@ function settingsOf(args: string[]): ReleaseSettings {
     lifetimeMs,
     caSecret: supplied ?? `${release}-ca`,
     isCaSupplied: supplied !== undefined,
-    hosts: { gateway: values["gateway-host"], nats: values["nats-host"] },
+    hosts: {
+      gateway: values["gateway-host"],
+      master: values["master-host"],
+      worker: values["worker-host"],
+      nats: values["nats-host"],
+    },
     natsRoutes: values["nats-route"],
   };
 }

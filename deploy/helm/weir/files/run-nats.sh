@@ -7,5 +7,6 @@ while sleep 5; do
   loaded=$current
 done &
 # Advertise a name, because the IP address changes and is not in the certificate.
-exec nats-server --config /etc/weir/certs/nats.conf --name "$POD_NAME" \
+# Take care with other flags: some, such as --name, make every reload fail.
+exec nats-server --config /etc/weir/certs/nats.conf \
   --client_advertise "$POD_HOST:4222" --cluster_advertise "$POD_HOST:6222"

@@ -13,7 +13,7 @@ nats:
 master:
   dataDir: /var/lib/weir/master/data
   rootUri: {{ .Values.root.uri | default "file:///var/lib/weir/root" | toJson }}
-  rootOptions: {{ toJson .Values.root.options }}
+  rootOptions: {{ .Values.root.options | default dict | toJson }}
 worker:
   port: 29999
   scratchDir: /var/tmp/weir
@@ -37,8 +37,10 @@ security: { insecure: false, certsDir: /etc/weir/certs }
 {{- define "weir.defaultConfig" -}}
 clusterName: {{ include "weir.clusterName" . | quote }}
 gateway:
+  {{- if .Values.gateway.replicas }}
   publicUrl: https://{{ include "weir.domain" (list . "gateway") }}:19999
   s3PublicUrl: https://{{ include "weir.domain" (list . "gateway") }}:19990
+  {{- end }}
   shutdownTimeoutMs: 30000
 {{- end }}
 
@@ -61,4 +63,10 @@ gateway:
 {{- define "weir.workerMemoryMiB" -}}
 {{- $tier := .Values.worker.memory.enabled | ternary .Values.worker.memory.size "0" }}
 {{- divf (include "weir.bytes" $tier) 0x1p20 | mulf 1.25 | ceil | add 512 }}
+{{- end }}
+
+{{/* The size of the memory tier's file system, in MiB. A worker uses at most half of it. */}}
+{{- define "weir.tmpfsMiB" -}}
+{{- $tier := .Values.worker.memory.enabled | ternary .Values.worker.memory.size "0" }}
+{{- divf (include "weir.bytes" $tier) 0x1p20 | mulf 2 | ceil | add 16 }}
 {{- end }}

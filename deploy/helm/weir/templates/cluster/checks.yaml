@@ -1,8 +1,9 @@
 {{- /* Rejects values that the schema cannot judge. This file renders no object. */}}
 {{- if .Values.cluster.enabled }}
 
-{{- if not (regexMatch "^[a-z][-a-z0-9]{0,31}$" .Release.Name) }}
-{{- fail "The release name must start with a letter, and have at most 32 characters and no dot" }}
+{{- /* A master is named after its pod, and its name may have 32 characters. */}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,22}$" .Release.Name) }}
+{{- fail "The release name must start with a letter, and have at most 23 characters and no dot" }}
 {{- end }}
 
 {{- range $section, $managed := include "weir.managedConfig" . | fromYaml }}
@@ -30,15 +31,13 @@
 {{- if and .uri .volume.existingClaim }}
 {{- fail "Set root.uri or root.volume.existingClaim, but not both" }}
 {{- end }}
-{{- if hasPrefix "file:" .uri }}
-{{- fail "root.uri cannot be a pod's local directory; use root.volume.existingClaim" }}
-{{- end }}
 {{- end }}
 
 {{- with dig "resources" "limits" "memory" nil .Values.worker }}
-{{- $neededMiB := include "weir.workerMemoryMiB" $ }}
+{{- /* kubelet shrinks a tmpfs to the pod's memory limit. */}}
+{{- $neededMiB := max (include "weir.workerMemoryMiB" $) (include "weir.tmpfsMiB" $) }}
 {{- if lt (include "weir.bytes" . | int64) (mul $neededMiB 1024 1024) }}
-{{- $text := "Raise worker.resources.limits.memory to %sMi, or lower worker.memory.size" }}
+{{- $text := "Raise worker.resources.limits.memory to %dMi, or lower worker.memory.size" }}
 {{- fail (printf $text $neededMiB) }}
 {{- end }}
 {{- end }}

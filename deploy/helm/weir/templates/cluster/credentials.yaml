@@ -36,6 +36,10 @@ template:
           {{- range concat $hosts ($own.gatewayHosts | default list) }}
           - {{ printf "--gateway-host=%s" . | quote }}
           {{- end }}
+          {{- /* Prometheus verifies these names. */}}
+          {{- range list "master" "worker" }}
+          - --{{ . }}-host={{ include "weir.name" (list $ .) }}.{{ $.Release.Namespace }}.svc
+          {{- end }}
           - --nats-host=*.{{ include "weir.domain" (list . "nats") }}
           {{- range include "weir.hosts" (list . "nats") | splitList "," }}
           - --nats-route={{ . }}:6222

@@ -54,7 +54,7 @@ spec:
         - name: memory
           emptyDir:
             medium: Memory
-            sizeLimit: {{ include "weir.bytes" $own.memory.size | mul 2 | quote }}
+            sizeLimit: {{ include "weir.tmpfsMiB" . }}Mi
         {{- end }}
         {{- if not .Values.root.uri }}
         - name: root

@@ -1,0 +1,106 @@
+/** Tests how the chart renders and rejects values. Nothing is installed. */
+import assert from "node:assert/strict";
+import type { KubernetesObject, V1ConfigMap, V1StatefulSet } from "@kubernetes/client-node";
+import { parse, parseAllDocuments } from "yaml";
+import { loadConfig } from "../../../src/lib/config/config.ts";
+import { chart, run, waitMs } from "./support/cluster.ts";
+import { codeBlocks } from "./support/guide.ts";
+import { mergeValues, type Values } from "./support/release.ts";
+
+async function render(values: Values, args: readonly string[] = [], release = "weir") {
+  const command = ["helm", "template", release, chart, "--values=-", ...args];
+  const text = await run(command, JSON.stringify(values));
+  const objects = parseAllDocuments(text).map((each) => each.toJS() as KubernetesObject | null);
+  const find = (kind: string, name: string) =>
+    objects.find((each) => each?.kind === kind && each.metadata!.name === `${release}-${name}`);
+  const settings = (find("ConfigMap", "config") as V1ConfigMap).data!["weir.yaml"]!;
+  return {
+    text,
+    find,
+    config: loadConfig({ file: { path: "weir.yaml", text: settings } }),
+    pod: (name: string) => (find("StatefulSet", name) as V1StatefulSet).spec!.template,
+  };
+}
+
+describe("the chart's values [needs: kubernetes]", function () {
+  this.timeout(waitMs);
+
+  it("have no single point of failure by default, and render the same every time", async () => {
+    const { text, find, config, pod } = await render({});
+    assert.deepEqual([config.masters.length, config.nats.urls.length], [3, 3]);
+    for (const name of ["master", "worker", "nats"]) {
+      assert.ok(find("PodDisruptionBudget", name), name);
+      assert.ok(pod(name).spec!.affinity!.podAntiAffinity, name);
+    }
+    assert.equal((await render({})).text, text);
+  });
+
+  it("give valid objects with the guide's examples and the optional values", async () => {
+    const examples = ["Installing", "Choosing the root UFS"].map(
+      (heading) => parse(codeBlocks("operations/kubernetes.md", heading)[0]!) as Values,
+    );
+    const common = {
+      nodeSelector: { pool: "weir" },
+      tolerations: [{ key: "weir", operator: "Exists" }],
+      podLabels: { team: "1" },
+      env: [{ name: "TZ", value: "UTC" }],
+      extraVolumes: [{ name: "extra", emptyDir: {} }],
+      extraVolumeMounts: [{ name: "extra", mountPath: "/extra" }],
+    };
+    const { text, find } = await render(
+      mergeValues(...examples, {
+        ...{ master: common, worker: common, nats: common, cli: common },
+        gateway: { ...common, tlsSecret: "tls", antiAffinity: "required" },
+        image: { pullSecrets: ["registry"] },
+        root: { options: null, optionsSecret: "root" },
+        networkPolicy: { clients: [{ namespaceSelector: {} }] },
+      }),
+    );
+    await run(["kubectl", "create", "--dry-run=server", "--filename=-"], text);
+    assert.equal(find("PersistentVolumeClaim", "root"), undefined);
+  });
+
+  it("derive a worker's quotas, memory request and grace period", async () => {
+    const { config, pod } = await render({
+      worker: { memory: { size: "1.5Gi" }, storage: { size: "10T" } },
+      config: { worker: { shutdownTimeoutMs: 3_600_000 } },
+    });
+    const { containers, terminationGracePeriodSeconds } = pod("worker").spec!;
+    const quotas = config.worker.tiers.map(({ quotaBytes }) => quotaBytes);
+    assert.deepEqual(quotas, [1.5 * 2 ** 30, 8e12]);
+    assert.equal(containers[0]!.resources!.requests!["memory"], "2432Mi");
+    assert.equal(terminationGracePeriodSeconds, 3720);
+  });
+
+  it("restart no pod when workers are added", async () => {
+    const [before, after] = [await render({}), await render({ worker: { replicas: 5 } })];
+    for (const name of ["master", "worker"]) assert.deepEqual(after.pod(name), before.pod(name));
+  });
+
+  it("leave the uid to OpenShift", async () => {
+    const detected = await render({}, ["--api-versions=security.openshift.io/v1"]);
+    const explicit = await render({ podSecurityContext: null });
+    assert.doesNotMatch(detected.text + explicit.text, /runAsUser|fsGroup:/);
+  });
+
+  it("accept exactly the release names that give valid master names", async () => {
+    await render({}, [], "a".repeat(23));
+    await assert.rejects(render({}, [], "a".repeat(24)), /at most 23 characters/);
+  });
+
+  for (const [setting, message] of Object.entries({
+    "master.replicas=2": /one of.* 1, 3, 5, 7/,
+    "worker.replica=3": /replica'? (is )?not allowed/,
+    "worker.storage.size=10GB": /not match pattern/i,
+    "worker.resources.limits.memory=1Gi": /to 2064Mi/,
+    "podSecurityContext.runAsUser=0": /minimum|greater/,
+    "root.uri=file:///tmp": /not match pattern/i,
+    "root.options.secretKey=x": /use root.optionsSecret/,
+    "config.client.writeType=FAST": /MUST_CACHE/,
+    "config.worker.jobSlot=1": /jobSlot'? (is )?not allowed/,
+    "config.master.dataDir=/tmp": /the chart sets it/,
+    "config.security.insecure=true": /the chart sets it/,
+  })) {
+    it(`reject ${setting}`, () => assert.rejects(render({}, ["--set", setting]), message));
+  }
+});

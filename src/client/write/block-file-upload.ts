@@ -295,7 +295,8 @@ export class BlockFileUpload {
 
   /**
    * Syncs committed data to disk. If the first worker of the chain is gone, it is enough that a
-   * downstream worker or the UFS has the data.
+   * downstream worker or the UFS has the data. If the whole chain is disconnected, as after a
+   * restart, the block file is sealed, and `hasUnsynced` tells the caller to use `syncDirtyData`.
    */
   async sync(): Promise<void> {
     const blockFile = this.#blockFile;
@@ -304,6 +305,10 @@ export class BlockFileUpload {
       await blockFile.writer.flush({ sync: true });
     } catch (error) {
       if (!(await this.#syncHolders(blockFile))) {
+        if (hasCode(error, "Unavailable")) {
+          this.#seal();
+          return;
+        }
         const { persistence } = await this.#targets.getStatus(this.#inode);
         if (persistence !== "persisted") throw error;
       }
@@ -351,6 +356,10 @@ export class BlockFileUpload {
     if (length >= this.#targets.budget.blockFileBytes({ isFirst: this.#isFirst }))
       this.#isFirst = false;
     else if (length < Math.max(minSealBytes, max)) return;
+    this.#seal();
+  }
+
+  #seal(): void {
     this.end();
     this.#isSealed = true;
     this.#sent = this.#published;

@@ -723,15 +723,19 @@ describe("the writer of a file", () => {
     assert.equal(file.content().toString(), "first second");
   });
 
-  it("fails a sync when no holder is left, unless the file is persisted", async () => {
+  it("reports unsynced data after a sync that reached no holder, and remains usable", async () => {
     await writer.write(0, Buffer.from("first"));
     await writer.flush({ release: false, sync: false });
     file.blocks.down.add(1 as WorkerId);
     file.blocks.down.add(2 as WorkerId);
-    file.status = { ...file.status, persistence: "persisted" };
     await writer.flush({ release: false, sync: true });
-    file.status = { ...file.status, persistence: "pending" };
-    await assert.rejects(writer.flush({ release: false, sync: true }), { code: "Unavailable" });
+    assert.equal(writer.isSynced, false);
+    file.blocks.down.clear();
+    file.holders = [2];
+    await writer.write(5, Buffer.from(" second"));
+    await writer.flush({ release: true, sync: true });
+    assert.equal(writer.isSynced, false, "the first block file still needs a sync");
+    assert.equal(file.content().toString(), "first second");
   });
 
   it("fails with NoSpace when successive chains are full [slow]", async () => {

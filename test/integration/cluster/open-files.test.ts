@@ -1,0 +1,52 @@
+/** Tests files that a remote client keeps open while NATS and all workers restart. */
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { mkdtemp, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { buffer } from "node:stream/consumers";
+import { WeirClient } from "../../../src/client/client.ts";
+import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+
+describe("A file that is open for writing", function () {
+  this.timeout(120_000);
+  let cluster: LocalCluster;
+  let client: WeirClient;
+
+  before(async () => {
+    const directory = await mkdtemp(join(tmpdir(), "weir-open-files-"));
+    // With one worker and MUST_CACHE, neither a second replica nor the UFS can hide a failure.
+    const overrides = {
+      client: { shortCircuit: false, writeType: "MUST_CACHE" },
+      master: { workerTimeoutMs: 60_000 },
+    } as const;
+    cluster = await LocalCluster.start({ directory, masters: 1, workers: 1, overrides });
+    client = await WeirClient.connect({ config: cluster.config, logger, name: "test" });
+  });
+  after(async () => {
+    await client.close();
+    await cluster.close();
+    await rm(cluster.directory, { recursive: true, force: true });
+  });
+
+  async function assertSurvives(server: ControlledProcess): Promise<void> {
+    const [path, part] = [`/${server.name}`, randomBytes(300_000)];
+    await client.writeFile(path, []);
+    const file = await client.open(path, "r+");
+    await file.write(0, part);
+    await file.sync();
+    await server.kill();
+    server.start();
+    await file.sync();
+    await file.write(part.length, part);
+    await file.sync();
+    await file.close();
+    assert.ok((await buffer(client.readFile(path))).equals(Buffer.concat([part, part])));
+  }
+
+  it("can be synced and extended while NATS restarts", () => assertSurvives(cluster.nats));
+
+  it("can be synced and extended while its worker restarts", () =>
+    assertSurvives(cluster.workers[0]!));
+});

@@ -72,7 +72,7 @@ export const suites: readonly Suite[] = [
   { name: "hadoop", summary: "the Hadoop file system under Hadoop's contract tests" },
   { name: "r", summary: "the R package and its guide; installs R from conda-forge" },
   { name: "browser", summary: "the dashboard in headless Chromium" },
-  { name: "engines", summary: "jobs on Slurm, Dask and Kubernetes" },
+  { name: "engines", summary: "jobs on Slurm and Dask" },
   { name: "trino", summary: "a Trino join of two mounted buckets; installs Trino" },
   { name: "spark", summary: "Spark over weir:// and s3a://; installs Spark and hadoop-aws" },
   { name: "tooling", summary: "the scripts and the npm package" },

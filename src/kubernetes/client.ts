@@ -75,6 +75,22 @@ export function connectKubernetes(config = loadKubeConfig()): Kubernetes {
   };
 }
 
+/** Like `connectKubernetes`, for a server's URL, its CA in PEM format, and a bearer token. */
+export function connectWithToken(
+  account: Readonly<Record<"server" | "ca" | "token" | "namespace", string>>,
+): Kubernetes {
+  const { server, ca, token, namespace } = account;
+  const name = "weir";
+  const config = new KubeConfig();
+  config.loadFromOptions({
+    clusters: [{ name, server, caData: Buffer.from(ca).toString("base64") }],
+    users: [{ name, token }],
+    contexts: [{ name, cluster: name, user: name, namespace }],
+    currentContext: name,
+  });
+  return connectKubernetes(config);
+}
+
 /** Reads and writes objects of any kind. */
 export class ObjectApi extends KubernetesObjectApi {
   constructor(configuration: Configuration, namespace: string) {

@@ -27,6 +27,8 @@ async function main(): Promise<void> {
   await (await components[name]!()).run(args);
 }
 
+// The Kubernetes client uses deprecated Node APIs, about which a user can do nothing.
+Reflect.set(process, "noDeprecation", true);
 process.on("uncaughtException", dieAsComponent);
 process.on("unhandledRejection", dieAsComponent);
 main().catch(dieAsComponent);

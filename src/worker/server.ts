@@ -140,7 +140,10 @@ export async function startWorker(
   // Workers on one host may share `worker.scratchDir`, so each uses its own subdirectory. Delete
   // what interrupted jobs left there.
   const scratchDir = join(own.scratchDir, `worker-${uuid}`);
-  await removeTrees(scratchDir);
+  // A job on an external engine may still be writing, which must not keep the worker from starting.
+  await removeTrees(scratchDir).catch((error: unknown) =>
+    logger.warn({ error: String(error) }, "cannot remove the files of interrupted jobs"),
+  );
 
   const audit = new AuditLog(
     config.security.audit,

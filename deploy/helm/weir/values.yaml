@@ -143,6 +143,22 @@ backup:
   resources:
     requests: { cpu: 10m, memory: 128Mi }
 
+# Lineage jobs; see docs/operations/jobs.md.
+jobs:
+  # `local` runs a job in the worker's container, and `kubernetes` in a pod of its own. The other
+  # keys apply to `kubernetes`.
+  engine: local
+  # The image with the jobs' programs. Default: Weir's image.
+  image: ""
+  # A volume for the files of running jobs, which workers and jobs share.
+  volume:
+    existingClaim: ""
+    size: 50Gi
+    storageClass: ""
+    accessMode: ReadWriteMany
+  # NetworkPolicy egress rules. By default, a job has no network.
+  egress: []
+
 networkPolicy:
   # Closes the Raft and NATS route ports to all but their peers.
   enabled: true

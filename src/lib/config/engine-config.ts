@@ -55,6 +55,12 @@ const kubernetes = z.strictObject({
     .pipe(objectName),
   /** Labels that a node must have to run jobs. */
   nodeSelector: z.record(z.string(), z.string()).default({}),
+  /** Keys of the node taints that jobs tolerate. */
+  toleratedTaints: z.array(z.string().min(1)).default([]),
+  /** Additional labels of Jobs and their pods, for example for a NetworkPolicy. */
+  labels: z.record(z.string(), z.string()).default({}),
+  /** Names of Secrets with credentials for the image's registry. */
+  pullSecrets: z.array(objectName).default([]),
   /** URL of the API server. Default: the cluster in which the worker's pod runs. */
   server: z.url({ protocol: /^https$/, error: "expected https://HOST:PORT" }).optional(),
   /** Namespace for jobs. Default: the namespace of the worker's pod. */

@@ -1,91 +1,52 @@
-/**
- * Requests to the API server of Kubernetes, within one namespace, over TLS and with a bearer token.
- *
- * Source: "Accessing the Kubernetes API from a Pod" and "Kubernetes API Concepts" of its
- * documentation.
- */
+/** Calls the Kubernetes API with the account in `worker.engine`, and explains failures. */
 import { readFile } from "node:fs/promises";
 import { isIPv6 } from "node:net";
 import { join } from "node:path";
-import type { Dispatcher } from "undici";
-import { timeoutSignal } from "../../lib/clock.ts";
+import type { Kubernetes } from "../../kubernetes/client.ts";
 import type { EngineConfig } from "../../lib/config/engine-config.ts";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
-import { engineTimeoutMs } from "./engine.ts";
 
 export type ApiSettings = Pick<EngineConfig<"kubernetes">, "server" | "namespace" | "accountDir">;
 
-export interface ApiCall {
-  readonly method: "GET" | "POST" | "DELETE";
-  readonly resource: keyof typeof groups;
-  readonly query?: Readonly<Record<string, string>>;
-  readonly body?: object;
-}
-
-const groups = { jobs: "apis/batch/v1", pods: "api/v1" } as const;
-
-/** Connection pools, by trusted CA certificate. */
-const agents = new Map<string, Dispatcher>();
 /** Matches the X.509 verification error codes of Node's TLS module. */
 const certificateErrorCode = /CERT|^UNABLE_TO_|^INVALID_(CA|PURPOSE)$|^PATH_LENGTH_EXCEEDED$/;
 
-/** Hints for the HTTP statuses that a retry cannot fix. */
-const hints: Readonly<Record<number, string>> = {
-  400: "settings that make a valid Job",
-  401: "a valid token in worker.engine.accountDir",
-  403: "an account that may create, list and deletecollection jobs, and list pods, within its quota",
-  404: "a worker.engine.namespace that exists",
-  422: "settings that make a valid Job",
+/** Hints for the failures that a retry cannot fix. */
+const hints: Partial<Record<ErrorCode, string>> = {
+  InvalidArgument: "settings that make a valid Job",
+  Unauthenticated: "a valid token in worker.engine.accountDir",
+  PermissionDenied: "an account that may create, list and deletecollection jobs, and list pods",
+  NotFound: "a worker.engine.namespace that exists",
 };
 
 /**
- * Sends a request and returns the parsed response body.
+ * Runs `call` with a client. `temporary` is an error that is worth a retry for this call.
  * @throws WeirError `ConfigInvalid` for a rejected request or certificate; otherwise `Unavailable`
  */
-export async function callApi(
+export async function callApi<T>(
   settings: ApiSettings,
-  { method, resource, query, body }: ApiCall,
-): Promise<unknown> {
+  call: (api: Kubernetes) => Promise<T>,
+  temporary?: ErrorCode,
+): Promise<T> {
   const server = (settings.server ?? serverOfPod()).replace(/\/$/, "");
   const namespace = settings.namespace ?? (await accountFile(settings, "namespace"));
-  const url = new URL(`${server}/${groups[resource]}/namespaces/${namespace}/${resource}`);
-  url.search = new URLSearchParams(query).toString();
   // Read the token each time, because the kubelet rotates it.
-  const authorization = `Bearer ${await accountFile(settings, "token")}`;
+  const token = await accountFile(settings, "token");
   const ca = await accountFile(settings, "ca.crt");
-  const { Agent, request } = await import("undici");
-  if (!agents.has(ca)) agents.set(ca, new Agent({ connect: { ca } }));
-  const failure = (code: ErrorCode, reason: string, cause?: unknown) =>
-    new WeirError(code, `Cannot use Kubernetes at "${server}" (worker.engine): ${reason}`, {
-      cause,
-    });
-  let status: number;
-  let parsed: { readonly message?: string };
+  // The library is large, and most workers never need it.
+  const { connectWithToken, kubernetesError } = await import("../../kubernetes/client.ts");
   try {
-    const response = await request(url, {
-      method,
-      dispatcher: agents.get(ca)!,
-      headers: { authorization, accept: "application/json", "content-type": "application/json" },
-      body: JSON.stringify(body),
-      signal: timeoutSignal(engineTimeoutMs),
-    });
-    status = response.statusCode;
-    parsed = (await response.body.json()) as typeof parsed;
+    return await call(connectWithToken({ server, namespace, token, ca }));
   } catch (cause) {
-    const { message, code = "" } = cause as NodeJS.ErrnoException;
-    if (!certificateErrorCode.test(code)) throw failure("Unavailable", message, cause);
-    throw failure(
-      "ConfigInvalid",
-      `${message}; expected its ca.crt in worker.engine.accountDir`,
-      cause,
-    );
+    const operation = `Cannot use Kubernetes at "${server}" (worker.engine)`;
+    const { code, message } = kubernetesError(cause, operation);
+    const hint = certificateErrorCode.test(String((cause as { code?: unknown }).code))
+      ? "its ca.crt in worker.engine.accountDir"
+      : hints[code];
+    throw hint === undefined || code === temporary
+      ? new WeirError("Unavailable", message, { cause })
+      : new WeirError("ConfigInvalid", `${message}; expected ${hint}`, { cause });
   }
-  if (status < 300) return parsed;
-  const detail = parsed.message ?? `status ${status}`;
-  const hint = hints[status];
-  throw hint === undefined
-    ? failure("Unavailable", detail)
-    : failure("ConfigInvalid", `${detail}; expected ${hint}`);
 }
 
 function serverOfPod(): string {

@@ -5,9 +5,10 @@
  * Source: the batch/v1 Job and v1 Pod API references; the "restricted" Pod Security Standard.
  */
 import { join, relative } from "node:path";
+import type { V1Job, V1Pod } from "@kubernetes/client-node";
 import type { EngineConfig } from "../../lib/config/engine-config.ts";
 import type { Engine, EngineJob, EngineOwner, EngineState } from "./engine.ts";
-import { type ApiCall, callApi } from "./kubernetes-api.ts";
+import { callApi } from "./kubernetes-api.ts";
 
 export interface KubernetesSettings extends EngineConfig<"kubernetes"> {
   /** The directory at which the worker has mounted the PersistentVolumeClaim named by `claim`. */
@@ -19,21 +20,8 @@ interface Reasoned {
   readonly message?: string;
 }
 
-/** The fields that Weir reads from the status of a Job or pod. */
-interface Status extends Reasoned {
-  readonly phase?: string;
-  readonly conditions?: readonly (Reasoned & { readonly type: string; readonly status: string })[];
-  readonly containerStatuses?: readonly {
-    readonly name: string;
-    readonly state?: {
-      readonly waiting?: Reasoned;
-      readonly terminated?: Reasoned & { readonly exitCode: number };
-    };
-  }[];
-}
-
-const ownerLabel = "weir/worker";
-const jobLabel = "weir/job";
+const ownerLabel = "weir.io/worker";
+const jobLabel = "weir.io/job";
 const containerName = "job";
 
 export class Kubernetes implements Engine {
@@ -63,11 +51,18 @@ export class Kubernetes implements Engine {
   }
 
   async stateOf(name: string): Promise<EngineState> {
-    const pod = await this.#statusOf("pods", name);
-    if (pod !== undefined) return stateOfPod(pod);
-    const job = await this.#statusOf("jobs", name);
-    if (job === undefined) return { kind: "lost", detail: "its Job was deleted" };
-    const end = job.conditions?.find(({ type, status }) => status === "True" && type === "Failed");
+    const labelSelector = `${jobLabel}=${name}`;
+    const pods = await callApi(this.#settings, ({ core, namespace }) =>
+      core.listNamespacedPod({ namespace, labelSelector }),
+    );
+    if (pods.items[0] !== undefined) return stateOfPod(pods.items[0]);
+    const jobs = await callApi(this.#settings, ({ batch, namespace }) =>
+      batch.listNamespacedJob({ namespace, labelSelector }),
+    );
+    if (jobs.items[0] === undefined) return { kind: "lost", detail: "its Job was deleted" };
+    const end = jobs.items[0].status?.conditions?.find(
+      ({ type, status }) => status === "True" && (type === "Failed" || type === "Complete"),
+    );
     if (end !== undefined) return { kind: "lost", detail: `its pod is gone${because(end)}` };
     return { kind: "inFlight", detail: `it has no pod; the events of the Job "${name}" say why` };
   }
@@ -76,27 +71,32 @@ export class Kubernetes implements Engine {
     return this.#delete(`${jobLabel}=${name}`);
   }
 
-  async #create(job: EngineJob, parameters: ApiCall["query"] = {}): Promise<void> {
-    // Without strict validation, the server could silently drop a limit that it does not know.
-    const query = { ...parameters, fieldValidation: "Strict" };
+  async #create(job: EngineJob, options: { dryRun?: "All" } = {}): Promise<void> {
     const body = manifestOf(job, this.#settings, this.#owner);
-    await callApi(this.#settings, { method: "POST", resource: "jobs", query, body });
+    // Without strict validation, the server could silently drop a limit that it does not know.
+    const request = { ...options, body, fieldValidation: "Strict" };
+    await callApi(
+      this.#settings,
+      ({ batch, namespace }) => batch.createNamespacedJob({ namespace, ...request }),
+      // This is also the answer to a full quota, which must not keep a worker from starting.
+      "PermissionDenied",
+    );
   }
 
   async #delete(labelSelector: string): Promise<void> {
     // Delete the Job's pod too. Without a propagation policy, Kubernetes leaves it running.
-    const query = { labelSelector, propagationPolicy: "Background" };
-    await callApi(this.#settings, { method: "DELETE", resource: "jobs", query });
-  }
-
-  async #statusOf(resource: ApiCall["resource"], name: string): Promise<Status | undefined> {
-    const query = { labelSelector: `${jobLabel}=${name}` };
-    const list = await callApi(this.#settings, { method: "GET", resource, query });
-    return (list as { items: { status: Status }[] }).items[0]?.status;
+    const body = { propagationPolicy: "Background" };
+    await callApi(this.#settings, ({ batch, namespace }) =>
+      batch.deleteCollectionNamespacedJob({ namespace, labelSelector, body }),
+    );
   }
 }
 
-function stateOfPod(pod: Status): EngineState {
+function stateOfPod({ metadata, status: pod = {} }: V1Pod): EngineState {
+  if (metadata?.deletionTimestamp !== undefined && pod.phase !== "Succeeded") {
+    const disruption = pod.conditions?.find(({ type }) => type === "DisruptionTarget");
+    return { kind: "lost", detail: `its pod was deleted${because(disruption)}` };
+  }
   const { waiting, terminated } =
     pod.containerStatuses?.find(({ name }) => name === containerName)?.state ?? {};
   if (terminated?.reason === "OOMKilled") return { kind: "outOfMemory" };
@@ -119,14 +119,11 @@ function because({ reason, message }: Reasoned = {}): string {
   return message === undefined ? ` (${reason})` : ` (${reason}: ${message})`;
 }
 
-function manifestOf(
-  job: EngineJob,
-  { image, claim, claimDir, nodeSelector, queueTimeoutMs, heartbeatTimeoutMs }: KubernetesSettings,
-  owner: EngineOwner,
-): object {
+function manifestOf(job: EngineJob, settings: KubernetesSettings, owner: EngineOwner): V1Job {
+  const { image, claim, claimDir, queueTimeoutMs, heartbeatTimeoutMs } = settings;
   const { name, command, root, lifetimeMs, user = owner.user } = job;
   const { cpuMillis, memoryBytes } = job.limits;
-  const labels = { [ownerLabel]: owner.name, [jobLabel]: name };
+  const labels = { ...settings.labels, [ownerLabel]: owner.name, [jobLabel]: name };
   const container = {
     name: containerName,
     image,
@@ -135,8 +132,8 @@ function manifestOf(
     volumeMounts: [{ name: "scratch", mountPath: root, subPath: relative(claimDir, root) }],
     resources: {
       limits: {
-        cpu: cpuMillis === undefined ? undefined : `${cpuMillis}m`,
-        memory: memoryBytes?.toString(),
+        ...(cpuMillis === undefined ? {} : { cpu: `${cpuMillis}m` }),
+        ...(memoryBytes === undefined ? {} : { memory: String(memoryBytes) }),
       },
     },
     securityContext: {
@@ -149,11 +146,17 @@ function manifestOf(
   const pod = {
     containers: [container],
     volumes: [{ name: "scratch", persistentVolumeClaim: { claimName: claim } }],
-    nodeSelector,
+    nodeSelector: settings.nodeSelector,
+    tolerations: settings.toleratedTaints.map((key) => ({ key, operator: "Exists" })),
+    imagePullSecrets: settings.pullSecrets.map((secret) => ({ name: secret })),
     restartPolicy: "Never",
     automountServiceAccountToken: false,
     enableServiceLinks: false,
-    securityContext: { supplementalGroups: user.groups },
+    securityContext: {
+      supplementalGroups: [...(user.groups ?? [])],
+      // OpenShift adds an fsGroup. Each pod would then change the modes of all jobs' files.
+      fsGroupChangePolicy: "OnRootMismatch",
+    },
     // Kill the pod quickly. By the time it is deleted, the job has already been told to stop and
     // has had its grace period.
     terminationGracePeriodSeconds: 1,

@@ -41,7 +41,8 @@ export async function openEngine(
   const { limitsJobs } = await engine.open().catch((error: unknown) => {
     if (!hasCode(error, "Unavailable")) throw error;
     logger.warn({ reason: error.message }, "the job engine is unreachable");
-    return { limitsJobs: false };
+    // Kubernetes always enforces limits. For Slurm, that depends on its configuration.
+    return { limitsJobs: settings.kind === "kubernetes" };
   });
   logger.info(
     { engine: settings.kind, jobNames: `${owner.name}-*` },

@@ -48,7 +48,8 @@ gateway:
 {{- define "weir.config" -}}
 {{- $defaults := include "weir.defaultConfig" . | fromYaml }}
 {{- $managed := include "weir.managedConfig" . | fromYaml }}
-{{- mergeOverwrite $defaults (deepCopy .Values.config) $managed | toYaml }}
+{{- $jobs := include "weir.jobsConfig" . | fromYaml }}
+{{- mergeOverwrite $defaults $jobs (deepCopy .Values.config) $managed | toYaml }}
 {{- end }}
 
 {{/* The list of a worker's disk tiers, each with the `name` of its volume. */}}

@@ -16,6 +16,7 @@ spec:
       {{- include "weir.podMetadata" $worker | nindent 6 }}
     spec:
       {{- include "weir.podSpec" $worker | nindent 6 }}
+      automountServiceAccountToken: {{ eq .Values.jobs.engine "kubernetes" }}
       terminationGracePeriodSeconds: {{ add $writebackSeconds $own.shutdownGraceSeconds }}
       containers:
         - name: worker
@@ -49,7 +50,11 @@ spec:
       volumes:
         {{- include "weir.volumes" $worker | nindent 8 }}
         - name: scratch
+          {{- if eq .Values.jobs.engine "kubernetes" }}
+          persistentVolumeClaim: { claimName: {{ include "weir.jobsClaim" . }} }
+          {{- else }}
           emptyDir: {}
+          {{- end }}
         {{- if $own.memory.enabled }}
         - name: memory
           emptyDir:

@@ -1,29 +1,20 @@
-# A Weir cluster: nats-server, three masters, two workers, a gateway and an optional FUSE mount.
+# A Weir cluster that survives the loss of any one server: three masters, three NATS servers, two
+# workers and two gateways. See docs/operations/compose.md.
 #
-#   docker-compose up -d --build               Start the cluster.
-#   docker-compose exec cli weir status        Show its status, or run any other command as admin.
-#   docker-compose logs cli                    Show the link that signs you in to the dashboard.
-#   docker-compose exec cli weir dashboard     Print a new link.
-#   docker-compose --profile fuse up -d        Also mount Weir at ./mnt on the host.
-#   docker-compose down                        Persist dirty data and stop, keeping the volumes.
-#   docker-compose down --volumes              Stop and delete all data.
-#
-# Each service has a volume with only its own credentials. Every `up` renews the certificates for a
-# year; a running nats-server then needs `docker-compose kill -s HUP nats`.
-#
-# The dashboard is at https://localhost:19999; WEIR_HTTP_PORT selects another port. Browsers warn
-# about its certificate unless they trust the CA: docker-compose exec cli cat /etc/weir/certs/ca.crt
-# The S3 API is at https://localhost:19990; WEIR_S3_API_PORT selects another port.
-#
-# To use another base image: WEIR_BASE=NAME:TAG docker-compose build
+#   docker compose up -d --build               Start the cluster.
+#   docker compose exec cli weir status        Show its status, or run any other command as admin.
+#   docker compose logs cli                    Show the link that signs you in to the dashboard.
+#   docker compose --profile fuse up -d        Also mount Weir at ./shared/weir on the host.
+#   docker compose --profile dask up -d        Also share that mount with a Dask container.
+#   docker compose --profile dask down         Persist dirty data and stop, keeping the volumes.
 
 x-weir: &weir
-  image: weir
+  image: ${WEIR_IMAGE:-weir}
   build:
     context: .
     network: host
     args:
-      BASE: ${WEIR_BASE:-node:20-bookworm-slim}
+      BASE: ${WEIR_BASE:-node:26-bookworm-slim}
   init: true
   restart: unless-stopped
   stop_grace_period: 10s
@@ -47,15 +38,17 @@ services:
     command:
       - |
         [ -e ca/ca.crt ] || weir cert init --dir ca
-        for name in master-* worker-* nats mount admin; do
+        for name in master-* worker-* mount admin; do
           weir cert issue "$${name%-*}" --dir ca --name "$$name" --out "$$name"
           chown -R weir "$$name"
         done
-        weir cert issue gateway --dir ca --out gateway --host gateway localhost 127.0.0.1
-        chown -R weir gateway
-        weir cert nats-config --dir ca > nats/nats.conf
+        weir cert issue gateway --dir ca --out gateway --host gateway-1 gateway-2 localhost 127.0.0.1
+        weir cert issue nats --dir ca --out nats --host nats-1 nats-2 nats-3
+        weir cert nats-config --dir ca --routes nats-1:6222,nats-2:6222,nats-3:6222 > nats/new.conf
+        mv nats/new.conf nats/nats.conf
+        chown -R weir gateway nats
     volumes:
-      - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
+      - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - ca:/certs/ca
       - certs-master-1:/certs/master-1
       - certs-master-2:/certs/master-2
@@ -67,7 +60,7 @@ services:
       - certs-gateway:/certs/gateway
       - certs-admin:/certs/admin
 
-  nats:
+  nats-1: &nats
     <<: *weir
     entrypoint: ["nats-server"]
     command: ["-c", "/etc/weir/certs/nats.conf"]
@@ -77,6 +70,8 @@ services:
       certs: { condition: service_completed_successfully }
     volumes:
       - certs-nats:/etc/weir/certs:ro
+  nats-2: *nats
+  nats-3: *nats
 
   cli:
     <<: *weir
@@ -88,7 +83,7 @@ services:
       WEIR_GATEWAY_S3_PUBLIC_URL: https://localhost:${WEIR_S3_API_PORT:-19990}
     depends_on: *after-certs
     volumes:
-      - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
+      - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - certs-admin:/etc/weir/certs:ro
 
   master-1: &master
@@ -99,21 +94,21 @@ services:
       test: ["CMD", "curl", "-fsS", "--noproxy", "*", "http://127.0.0.1:19300/readyz"]
     depends_on: *after-certs
     volumes:
-      - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
+      - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - certs-master-1:/etc/weir/certs:ro
       - master-1:/var/lib/weir/master
   master-2:
     <<: *master
     command: ["master", "--name", "master-2"]
     volumes:
-      - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
+      - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - certs-master-2:/etc/weir/certs:ro
       - master-2:/var/lib/weir/master
   master-3:
     <<: *master
     command: ["master", "--name", "master-3"]
     volumes:
-      - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
+      - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - certs-master-3:/etc/weir/certs:ro
       - master-3:/var/lib/weir/master
 
@@ -133,9 +128,9 @@ services:
     # Covers worker.shutdownTimeoutMs, plus time to move remaining dirty data to disk.
     stop_grace_period: 3m
     # Services stop in reverse order, so write-back still has the masters and NATS.
-    depends_on: [nats, master-1, master-2, master-3]
+    depends_on: [nats-1, nats-2, nats-3, master-1, master-2, master-3]
     volumes:
-      - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
+      - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - certs-worker-1:/etc/weir/certs:ro
       - worker-1:/var/lib/weir/blocks
       - root:/var/lib/weir/root
@@ -146,15 +141,15 @@ services:
       UV_THREADPOOL_SIZE: "32"
       MALLOC_MMAP_THRESHOLD_: "131072"
     volumes:
-      - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
+      - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - certs-worker-2:/etc/weir/certs:ro
       - worker-2:/var/lib/weir/blocks
       - root:/var/lib/weir/root
 
-  gateway:
+  gateway-1: &gateway
     <<: *weir
     command: ["gateway", "--host", "0.0.0.0"]
-    hostname: gateway
+    hostname: gateway-1
     ports:
       - "127.0.0.1:${WEIR_HTTP_PORT:-19999}:19999"
       - "127.0.0.1:${WEIR_S3_API_PORT:-19990}:19990"
@@ -167,12 +162,18 @@ services:
     stop_grace_period: 1m
     depends_on: [worker-1, worker-2]
     volumes:
-      - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
+      - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - certs-gateway:/etc/weir/certs:ro
+  gateway-2:
+    <<: *gateway
+    hostname: gateway-2
+    ports:
+      - "127.0.0.1:${WEIR_HTTP_PORT_2:-20999}:19999"
+      - "127.0.0.1:${WEIR_S3_API_PORT_2:-20990}:19990"
 
   fuse:
     <<: *weir
-    profiles: [fuse]
+    profiles: [fuse, dask]
     command: ["fuse"]
     user: root
     environment:
@@ -180,6 +181,8 @@ services:
     healthcheck:
       <<: *healthcheck
       test: ["CMD", "curl", "-fsS", "--noproxy", "*", "http://127.0.0.1:19320/readyz"]
+    # Otherwise the kernel reports pid 0 for all callers outside this container.
+    pid: host
     devices: [/dev/fuse]
     cap_add: [SYS_ADMIN]
     security_opt: ["apparmor:unconfined"]
@@ -187,13 +190,28 @@ services:
     stop_grace_period: 1m
     depends_on: [worker-1, worker-2]
     volumes:
-      - ./docs/weir.compose.yaml:/etc/weir/weir.yaml:ro
+      - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - certs-mount:/etc/weir/certs:ro
-      - type: bind
-        source: ./mnt
-        target: /mnt/weir
-        bind:
-          propagation: rshared
+      - ${WEIR_SHARED_DIR:-./shared}:/mnt:rshared
+
+  dask:
+    profiles: [dask]
+    build:
+      context: deploy/compose
+      dockerfile: dask.Dockerfile
+      network: host
+      args:
+        BASE: ${WEIR_BASE:-debian:bookworm-slim}
+    init: true
+    restart: unless-stopped
+    # The owner of Weir's root directory. Unlike root, it cannot write below an absent mount.
+    user: "10001:10001"
+    cap_drop: [ALL]
+    depends_on:
+      fuse: { condition: service_healthy }
+    volumes:
+      # Bind the mount point's parent, so that a new mount appears here when `fuse` restarts.
+      - ${WEIR_SHARED_DIR:-./shared}:/mnt:rslave
 
 volumes:
   # The CA's key and the cluster secret. No long-running service mounts this volume.

@@ -4,7 +4,7 @@ masters:
   - { name: master-2, host: master-2, rpcPort: 19998, raftPort: 19200 }
   - { name: master-3, host: master-3, rpcPort: 19998, raftPort: 19200 }
 nats:
-  urls: ["nats://nats:4222"]
+  urls: ["nats://nats-1:4222", "nats://nats-2:4222", "nats://nats-3:4222"]
 worker:
   port: 29999
   tiers:

@@ -1,0 +1,179 @@
+/** Runs compose.yaml with all profiles. The tests share one cluster and build on each other. */
+import assert from "node:assert/strict";
+import { chmod, mkdtemp, readdir, readFile, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { Agent, fetch } from "undici";
+import { freePorts } from "../../support/free-ports.ts";
+import { docker, example, image, run, shell, statusIn, until } from "./docker.ts";
+
+const project = "weir-compose-test";
+const portVariables = ["HTTP_PORT", "HTTP_PORT_2", "S3_API_PORT", "S3_API_PORT_2"];
+
+describe("compose.yaml [needs: docker] [needs: fuse]", function () {
+  this.timeout(600_000);
+  this.bail(true);
+  let shared: string;
+  let ports: readonly number[];
+  let compose: (...args: string[]) => Promise<string>;
+
+  const idOf = (service: string) =>
+    docker(
+      ...["ps", "-aq", "--filter", `label=com.docker.compose.project=${project}`],
+      ...["--filter", `label=com.docker.compose.service=${service}`],
+    );
+  const on = async (service: string, script: string) => shell(await idOf(service), script);
+  const status = async () => statusIn(await idOf("cli"));
+
+  async function untilHealthy(): Promise<void> {
+    const filters = [
+      `--filter=label=com.docker.compose.project=${project}`,
+      "--filter=health=healthy",
+    ];
+    await until("3 masters, 2 workers, 2 gateways and the mount to be healthy", async () => {
+      return (await docker("ps", "-q", ...filters)).split("\n").length === 8;
+    });
+  }
+
+  async function without(service: string, check: () => Promise<unknown>): Promise<void> {
+    const id = await idOf(service);
+    await docker("kill", id);
+    await check();
+    await docker("start", id);
+  }
+
+  /** Writes through the mount, and reads with a new client, which has no cache. */
+  async function writeAndRead(name: string): Promise<void> {
+    const checksum = await on(
+      "dask",
+      `head -c 3M /dev/urandom > /tmp/data; cp /tmp/data /mnt/weir/${name}; sha256sum < /tmp/data`,
+    );
+    assert.equal(await on("cli", `weir fs cat /${name} | sha256sum`), checksum);
+  }
+
+  async function get(port: number, path: string, headers: Record<string, string> = {}) {
+    const dispatcher = new Agent({
+      connect: { ca: await on("cli", "cat /etc/weir/certs/ca.crt") },
+    });
+    try {
+      return await (
+        await fetch(`https://localhost:${port}${path}`, { dispatcher, headers })
+      ).text();
+    } finally {
+      await dispatcher.close();
+    }
+  }
+
+  async function assertSignsIn(port: number): Promise<void> {
+    const link = new RegExp(`https://localhost:${ports[0]}/#token=([\\w.-]+)`);
+    const cli = await idOf("cli");
+    const token = await until("the link", async () => link.exec(await docker("logs", cli))?.[1]);
+    assert.match(
+      await get(port, "/api/v1/whoami", { authorization: `Bearer ${token}` }),
+      /"admin"/,
+    );
+  }
+
+  before(async function () {
+    this.timeout(1_800_000);
+    shared = await mkdtemp(join(tmpdir(), "weir-compose-"));
+    await chmod(shared, 0o755);
+    await run(["mount", "--bind", "--make-shared", shared, shared]);
+    ports = await freePorts(portVariables.length);
+    const environment = {
+      ...Object.fromEntries(portVariables.map((name, i) => [`WEIR_${name}`, String(ports[i])])),
+      ...{ WEIR_IMAGE: image, WEIR_SHARED_DIR: shared, COMPOSE_HTTP_TIMEOUT: "300" },
+    };
+    const program = await docker("compose", "version").then(
+      () => ["docker", "compose"],
+      () => ["docker-compose"],
+    );
+    compose = (...args) =>
+      run([...program, "-p", project, "--profile", "dask", ...args], environment);
+    await compose("down", "--volumes", "--timeout", "0");
+    await compose("build", "certs", "dask");
+    await compose("up", "-d");
+    await untilHealthy();
+  });
+
+  afterEach(async function () {
+    if (this.currentTest?.state === "failed")
+      process.stderr.write(await compose("logs", "--tail=15"));
+  });
+
+  after(async () => {
+    await compose("down", "--volumes", "--timeout", "0");
+    await run(["umount", "--lazy", shared]);
+    await rm(shared, { recursive: true });
+  });
+
+  it("gives each service only its own credentials", async () => {
+    for (const [service, files] of Object.entries({
+      "master-1": "ca.crt master.pem secret",
+      "worker-1": "ca.crt secret worker.pem",
+      "nats-1": "ca.crt nats.conf nats.pem",
+      "gateway-1": "ca.crt gateway.pem",
+      fuse: "ca.crt mount.pem",
+      cli: "admin.pem ca.crt",
+    })) {
+      assert.equal(await on(service, "ls /etc/weir/certs | xargs"), files);
+    }
+    await until("a status without problems", () => on("cli", "weir status"));
+  });
+
+  it("publishes the dashboard and the S3 API on loopback", async () => {
+    for (const i of [0, 1]) {
+      assert.match(await get(ports[i]!, "/"), /<html/);
+      assert.match(await get(ports[i + 2]!, "/"), /<Code>AccessDenied/);
+      const published = await docker("port", await idOf(`gateway-${i + 1}`));
+      for (const line of published.split("\n")) assert.match(line, /-> 127\.0\.0\.1:/);
+    }
+    await assertSignsIn(ports[0]!);
+  });
+
+  it("shares the mount with Dask and the host", async () => {
+    const code = example("compose", "python");
+    assert.equal(await docker("exec", await idOf("dask"), "python3", "-c", code), "499500");
+    assert.match(await on("cli", "weir fs cat /numbers/1.csv"), /^n\n250\n/);
+    assert.match(await readFile(join(shared, "weir/numbers/1.csv"), "utf8"), /^n\n250\n/);
+  });
+
+  it("elects another leader when the leader is killed", async () => {
+    const leaderNow = () => until("a leader", async () => (await status()).leader);
+    const leader = await leaderNow();
+    await without(leader, async () => {
+      await writeAndRead("no-leader");
+      assert.notEqual(await leaderNow(), leader);
+    });
+  });
+
+  for (const service of ["nats-1", "nats-2", "nats-3", "worker-1"]) {
+    it(`writes and reads when ${service} is killed`, () =>
+      without(service, () => writeAndRead(service)));
+  }
+
+  it("serves HTTP when a gateway is killed", () =>
+    without("gateway-1", () => assertSignsIn(ports[1]!)));
+
+  it("gives Dask the new mount after the mount's container was killed", async () => {
+    await without("fuse", () => assert.rejects(on("dask", "touch /mnt/weir/unmounted")));
+    await untilHealthy();
+    await writeAndRead("remounted");
+  });
+
+  it("loses no dirty data in `down` and `up`", async () => {
+    await on(
+      "cli",
+      `echo dirty | weir fs put --write-type MUST_CACHE - /cached
+      echo input | weir fs put - /input
+      weir run --in /input --out /output -- cp '{in}' '{out}'`,
+    );
+    await compose("down");
+    assert.deepEqual(await readdir(join(shared, "weir")), []);
+    const withUfs = ["run", "--rm", "--network=none", `--volume=${project}_root:/ufs`];
+    assert.equal(await docker(...withUfs, "--entrypoint=cat", image, "/ufs/output"), "input");
+    await compose("up", "-d");
+    await untilHealthy();
+    assert.equal(await on("dask", "cat /mnt/weir/cached"), "dirty");
+  });
+});

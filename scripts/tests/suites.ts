@@ -84,6 +84,13 @@ export const suites: readonly Suite[] = [
     needs: ["venv", "s3", "torch"],
   },
   {
+    name: "deployment",
+    summary: "compose.yaml and the systemd units on a real Docker engine",
+    runsAlone: true,
+    wrapper: ["bash", "scripts/docker-engine.sh", "run"],
+    needs: ["docker"],
+  },
+  {
     name: "kubernetes",
     summary: "the chart, the CSI driver, the operator, jobs and Spark on a real Kubernetes",
     runsAlone: true,

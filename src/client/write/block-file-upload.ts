@@ -305,7 +305,9 @@ export class BlockFileUpload {
       await blockFile.writer.flush({ sync: true });
     } catch (error) {
       if (!(await this.#syncHolders(blockFile))) {
-        if (hasCode(error, "Unavailable")) {
+        // A restarted worker answers a short-circuit writer with `NotFound`.
+        if (hasCode(error, "Unavailable", "NotFound")) {
+          blockFile.unsynced = true;
           this.#seal();
           return;
         }

@@ -165,7 +165,7 @@ export class BlockFileWriters {
 
   /** Aborts all writers, preserving their flushed data. */
   async close(): Promise<void> {
-    await Promise.allSettled([...this.#sinks.values()].map((sink) => sink.abort()));
+    await Promise.allSettled([...this.#sinks.values()].map((sink) => sink.stop()));
   }
 
   async #serialized<T>(key: string, open: () => Promise<T>): Promise<T> {
@@ -259,6 +259,7 @@ class StoreSink implements BlockFileSink, LentBlockFile {
   /** Space reserved after `#length`, which a short-circuit client may already have written. */
   #lentBytes = 0;
   #ended = false;
+  #isStopped = false;
   /** Operations run one after the other. */
   #queue: Promise<unknown> = Promise.resolve();
 
@@ -383,11 +384,20 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     });
   }
 
+  /** Like `abort`, but later calls fail with an error that makes the client try another worker. */
+  stop(): Promise<void> {
+    this.#isStopped = true;
+    return this.abort();
+  }
+
   get #operation(): string {
     return `Cannot write block file "${this.#blockFile.key}"`;
   }
 
   #check(): void {
+    if (this.#ended && this.#isStopped) {
+      throw new WeirError("Unavailable", `${this.#operation}: the worker is stopping`);
+    }
     if (this.#ended) {
       throw new WeirError(
         "LeaseLost",

@@ -27,13 +27,12 @@ describe("A pod with checksummed files on a volume [needs: kubernetes]", functio
   /** Waits until all of the workload's loops have completed more rounds, or it has failed. */
   async function assertProgress(): Promise<void> {
     let first: number | undefined;
-    await until("the workload to advance", async () => {
-      if ((await phase()) !== "Running") return true;
-      const { rounds } = JSON.parse(await lastLines(1)) as Progress;
-      first ??= rounds;
-      return rounds >= first + 5;
+    const { failure } = await until("the workload to advance", async () => {
+      const progress = JSON.parse(await lastLines(1)) as Progress;
+      first ??= progress.rounds;
+      return (progress.failure !== undefined || progress.rounds >= first + 5) && progress;
     });
-    assert.equal(await phase(), "Running", await lastLines(25));
+    assert.equal(failure, undefined);
   }
 
   async function replace(release: Release, ...pods: string[]): Promise<void> {

@@ -49,4 +49,17 @@ describe("A file that is open for writing", function () {
 
   it("can be synced and extended while its worker restarts", () =>
     assertSurvives(cluster.workers[0]!));
+
+  it("cannot be synced if its only replica is gone after the restart", async () => {
+    await client.writeFile("/lost", []);
+    const file = await client.open("/lost", "r+");
+    await file.write(0, randomBytes(300_000));
+    await client.inodes.commits.commitWrites(file.status.inode);
+    const [worker] = cluster.workers;
+    await worker!.kill();
+    await rm(join(cluster.directory, worker!.name, "mem"), { recursive: true });
+    worker!.start();
+    await assert.rejects(file.sync(), { code: /^(Lost|Unavailable)$/ });
+    await file.close();
+  });
 });

@@ -151,6 +151,14 @@ describe("block store", () => {
     );
   });
 
+  it("fails open writes with a retryable error when the worker stops", async () => {
+    const { writers } = await openWith([16 * MiB, 16 * MiB]);
+    const sink = await writers.open(blockFileOf(1), { resumeAt: 0 });
+    await writers.stop();
+    await assert.rejects(sink.append(randomBytes(1000)), { code: "Unavailable" });
+    await assert.rejects(sink.flush({ sync: false }), { code: "Unavailable" });
+  });
+
   it("lets the latest writer win", async () => {
     const { blockStore, writers } = await openWith([16 * MiB, 16 * MiB]);
     const id = blockFileOf(1);

@@ -1,7 +1,8 @@
 /**
  * A program for a pod that has one Weir directory mounted twice, at /a and /b. It writes files
  * through each mount and verifies their checksums through the other. It retries nothing: the first
- * failed call or wrong byte ends it with an error.
+ * failed call or wrong byte is reported. It keeps running then, because the logs of its mount pods
+ * would disappear with it.
  *
  * It prints a `Progress` line every second. On SIGTERM it verifies all files and exits with 0.
  */
@@ -15,6 +16,7 @@ export interface Progress {
   readonly rounds: number;
   readonly verifiedBytes: number;
   readonly slowestRoundMs: number;
+  readonly failure: string | undefined;
 }
 
 const sizes = [100, 20_000, 300_000, 3_000_000];
@@ -26,6 +28,7 @@ const uncached = fs.constants.O_RDONLY | fs.constants.O_DIRECT;
 const rounds: number[] = [];
 let verifiedBytes = 0;
 let slowestRoundMs = 0;
+let failure: string | undefined;
 let isStopping = false;
 
 const checksumOf = (data: Uint8Array) => createHash("sha256").update(data).digest("hex");
@@ -90,15 +93,25 @@ async function openFiles(from: string, to: string): Promise<void> {
 }
 
 function report(): void {
-  const progress: Progress = { rounds: Math.min(...rounds), verifiedBytes, slowestRoundMs };
+  const progress: Progress = {
+    rounds: Math.min(...rounds),
+    verifiedBytes,
+    slowestRoundMs,
+    failure,
+  };
   console.log(JSON.stringify(progress));
 }
 
+const reporting = setInterval(report, 1000);
 process.on("SIGTERM", () => {
   isStopping = true;
+  clearInterval(reporting);
 });
-setInterval(report, 1000).unref();
 await Promise.all(
   [wholeFiles, openFiles].flatMap((work) => [work("/a/x", "/b/x"), work("/b/y", "/a/y")]),
-);
+).catch((error: unknown) => {
+  failure = `${new Date().toISOString()} ${String(error)}`;
+  isStopping = true;
+  process.exitCode = 1;
+});
 report();

@@ -113,7 +113,7 @@ export class BlockFileCopier {
 
   /** Resolves when the copies of a block file that are now in flight have succeeded or failed. */
   async settled(inode: InodeId, writeId: WriteId): Promise<void> {
-    await Promise.all(this.#inFlight.get(nameOf(inode, writeId))?.values() ?? []);
+    await Promise.all(Array.from(this.#inFlight.get(nameOf(inode, writeId))?.values() ?? []));
   }
 
   /**

@@ -75,7 +75,7 @@ describe("the Helm chart [needs: kubernetes]", function () {
     const stored = "sha256sum < /var/lib/weir/root/persisted";
     assert.equal(await namespace.shell("weir-worker-0", stored), checksums.get("/persisted"));
     for (const { metadata, status } of await namespace.pods()) {
-      assert.equal(status!.containerStatuses![0]!.restartCount, 0, metadata!.name!);
+      assert.equal(status!.containerStatuses![0]!.restartCount, 0, metadata!.name);
     }
   });
 

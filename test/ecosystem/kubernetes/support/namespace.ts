@@ -165,6 +165,7 @@ export function restrictedPod(
   container: Partial<V1Container> = {},
   spec: Partial<V1PodSpec> = {},
 ): V1Pod {
+  const security: object = spec.securityContext ?? {};
   return {
     apiVersion: "v1",
     kind: "Pod",
@@ -178,7 +179,7 @@ export function restrictedPod(
         runAsUser: arbitraryId,
         fsGroup: arbitraryId,
         seccompProfile: { type: "RuntimeDefault" },
-        ...spec.securityContext,
+        ...security,
       },
       containers: [
         {

@@ -16,6 +16,7 @@ import {
   setHeaderOptions,
   type V1Secret,
 } from "@kubernetes/client-node";
+import { timeoutSignal } from "../lib/clock.ts";
 import { type ErrorCode, WeirError } from "../lib/errors.ts";
 
 const requestTimeoutMs = 30_000;
@@ -57,7 +58,7 @@ export function connectKubernetes(config = loadKubeConfig()): Kubernetes {
         getName: () => config.getName(),
         // Unlike middleware, this hook cannot be replaced by the options of a single call.
         applySecurityAuthentication: (request) => {
-          request.setSignal(AbortSignal.timeout(requestTimeoutMs));
+          request.setSignal(timeoutSignal(requestTimeoutMs));
           return config.applySecurityAuthentication(request);
         },
       },

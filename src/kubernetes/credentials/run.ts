@@ -104,7 +104,7 @@ export async function ensureSecrets(
       const data = Object.fromEntries(
         Object.entries(files).map(([key, text]) => [key, Buffer.from(text).toString("base64")]),
       );
-      await api.objects.apply({ ...emptySecret(settings, role), data }, fieldManager);
+      await api.objects.apply(Object.assign(emptySecret(settings, role), { data }), fieldManager);
     }
     return [...changes.keys()];
   } catch (error) {
@@ -127,7 +127,7 @@ async function ensureAuthority(
   const created = await api.objects.apply(emptySecret(settings, "ca"), fieldManager);
   if (created.data !== undefined) return created;
   try {
-    const body = { ...created, stringData };
+    const body = Object.assign(created, { stringData });
     return await api.core.replaceNamespacedSecret({ namespace: api.namespace, name, body });
   } catch (error) {
     if (!hasStatus(error, 409)) throw error;

@@ -21,7 +21,7 @@ describe("the Kubernetes job engine [needs: kubernetes]", function () {
     });
     await namespace.wait("pod/suite");
     const command = ["sh", "-c", "cat > suite.mjs && node --test-reporter=spec suite.mjs"];
-    const report = await namespace.exec("suite", command, outputFiles![0]!.text);
+    const report = await namespace.exec("suite", command, outputFiles[0]!.text);
     assert.match(report, /✔ leaves no pods/);
   });
 });

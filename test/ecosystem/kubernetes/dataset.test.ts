@@ -157,7 +157,7 @@ describe("A Dataset [needs: kubernetes]", function () {
     );
     const { spec } = await namespace.get<V1Pod>("pod/writer");
     assert.ok(JSON.stringify(spec?.affinity ?? {}).includes(label));
-    await assert.rejects(weir.weir("fs", "ls", "--as=7:7", "/datasets/photos"), /permission/i);
+    await assert.rejects(weir.weir("fs", "ls", "--as=7:7", "/datasets/photos"), /may not read/);
   });
 
   it("attracts pods away from emptier nodes, unless its node is too busy", async () => {

@@ -116,6 +116,7 @@ describe("A Dataset [needs: kubernetes]", function () {
     await shows(/photos +True +Bound +4.00MB +75% +1 /);
     await patch({ pin: {} });
     await shows(/ 100% +1 /);
+    await namespace.wait("dataset/photos", "condition=Preloaded");
     await patch({ pin: null });
     await namespace.wait("dataset/photos", "jsonpath={.status.observedGeneration}=3");
     await weir.weir("fs", "free", "/datasets/photos");
@@ -204,6 +205,7 @@ describe("A Dataset [needs: kubernetes]", function () {
     await s3.start("ROTATED_KEY");
     await namespace.kubectl("delete", "pod/writer");
     await reports(/^Busy/);
+    await reports(/^WritebackFailing: .*"late"/, "WritebackHealthy");
     await assert.rejects(s3.request("GET", "photos/late"), /NoSuchKey/);
     await namespace.apply(secret.replace("YOUR_SECRET_KEY", "ROTATED_KEY"));
     await namespace.wait("dataset/photos", "delete");

@@ -10,7 +10,7 @@ import { type Admin, withAdmin } from "../admin.ts";
 import { pollMs, runController } from "../controller.ts";
 import type { OperatorContext } from "../resource.ts";
 import { labelNodes, measureCache } from "./cache.ts";
-import { ensureMount, findMount, removeMount } from "./mount.ts";
+import { ensureMount, findMount, removeMount, reportWriteback } from "./mount.ts";
 import { ensurePin, ensurePreload } from "./preload.ts";
 import { type DatasetPass, datasetPlural, pathOf, warn } from "./resource.ts";
 import {
@@ -58,6 +58,7 @@ function reportAs(pass: DatasetPass, type: string) {
 async function reconcile(pass: DatasetPass, admin: Admin, settings: Settings): Promise<number> {
   const { client } = admin;
   await ensureToken(pass, admin);
+  await reportWriteback(pass, client);
   await ensureMount(pass, client);
   const isBound = await ensureClaim(pass, settings.driver);
   await ensurePin(pass, client);
@@ -110,6 +111,7 @@ async function release(pass: DatasetPass, admin: Admin, isUnused: boolean): Prom
       reportAs(pass, "MountUpdated"),
     );
   }
+  await reportWriteback(pass, client);
   if (!isUnused) return await ensureToken(pass, admin);
   await removeMount(client, pass.resource);
   await removeUser(client, pass.resource);

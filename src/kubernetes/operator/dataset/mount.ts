@@ -1,10 +1,11 @@
 /** Mounts a Dataset's UFS in Weir, keeps its options current, and unmounts it without loss. */
 import type { WeirClient } from "../../../client/client.ts";
 import { WeirError } from "../../../lib/errors.ts";
+import type { WritebackOpId } from "../../../lib/ids.ts";
 import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
 import { secretText, undefinedIfNotFound } from "../../client.ts";
 import { runningJobs } from "./preload.ts";
-import { type Dataset, type DatasetPass, datasetsDirectory, pathOf } from "./resource.ts";
+import { type Dataset, type DatasetPass, datasetsDirectory, pathOf, warn } from "./resource.ts";
 
 /**
  * Only Secrets of this type are used. Otherwise the right to create a Dataset would be enough to
@@ -83,6 +84,19 @@ async function readCredentials({ context, resource }: DatasetPass) {
     ([key, value]) => [key, value.replace(/\r?\n$/, "")] as const,
   );
   return { credentials: Object.fromEntries(entries), version: secret.metadata!.resourceVersion! };
+}
+
+/** Sets the condition `WritebackHealthy` from the oldest operations, where stuck ones collect. */
+export async function reportWriteback(pass: DatasetPass, client: WeirClient): Promise<void> {
+  const mount = await findMount(client, pass.resource);
+  if (mount === undefined || mount.readOnly) return;
+  const after = { mountId: mount.id, op: 0 as WritebackOpId };
+  const { writeback } = await client.writeback.page({ after, onlyFailed: false, limit: 100 });
+  const message = writeback.find(
+    ({ mountId, error }) => mountId === mount.id && error !== undefined,
+  )?.error;
+  if (message === undefined) pass.condition("WritebackHealthy", true, "NoErrors");
+  else await warn(pass, "WritebackHealthy", { code: "WritebackFailing", message });
 }
 
 /**

@@ -31,7 +31,12 @@ export async function ensurePreload(pass: DatasetPass, client: WeirClient): Prom
   const { preload } = resource.spec;
   const revision = JSON.stringify([preload, resource.metadata.annotations?.[reloadAnnotation]]);
   const isCurrent = status.preload?.revision === revision;
-  if (isCurrent && status.preload?.finished === true) return;
+  const result = status.conditions?.find(({ type }) => type === "Preloaded");
+  if (isCurrent && status.preload?.finished === true && result !== undefined) {
+    // Restate the result, because `kubectl wait` ignores a condition of an older generation.
+    pass.condition("Preloaded", result.status === "True", result.reason, result.message);
+    return;
+  }
   const known = (await client.treeOps.all()).find(
     ({ id, path }) => id === status.preload?.job && path === pathOf(resource),
   );

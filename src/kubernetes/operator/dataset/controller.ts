@@ -112,7 +112,10 @@ async function release(pass: DatasetPass, admin: Admin, isUnused: boolean): Prom
     );
   }
   await reportWriteback(pass, client);
-  if (!isUnused) return await ensureToken(pass, admin);
+  if (!isUnused) {
+    await ensureToken(pass, admin);
+    return;
+  }
   await removeMount(client, pass.resource);
   await removeUser(client, pass.resource);
 }

@@ -47,7 +47,7 @@ export async function runWebhook(context: OperatorContext, name: string): Promis
   server.post<{ Body: AdmissionReview }>("/pods", ({ body }) => answer(body, known));
   // Listen on both IP families, unless the node has no IPv6.
   await server.listen({ host: "::", port }).catch(() => server.listen({ host: "0.0.0.0", port }));
-  for (; !signal.aborted; await sleepOn(systemClock, refreshMs, signal)) {
+  while (!signal.aborted) {
     try {
       const datasets = await listResources(context, datasetPlural);
       known = new Set(datasets.map(({ metadata }) => nodeLabelOf(metadata)));
@@ -55,6 +55,7 @@ export async function runWebhook(context: OperatorContext, name: string): Promis
     } catch (err) {
       logger.warn({ err }, "cannot refresh the locality webhook");
     }
+    await sleepOn(systemClock, refreshMs, signal);
   }
   await server.close();
 }

@@ -87,7 +87,8 @@ describe("A Dataset [needs: kubernetes]", function () {
     const keys = [namespace.name, "node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
     const tolerations = keys.map((key) => ({ key, operator: "Exists" }));
     const pod = restrictedPod(name, container, { tolerations });
-    await namespace.apply({ ...pod, metadata: { name, ...metadata } });
+    pod.metadata = { name, ...metadata };
+    await namespace.apply(pod);
     await namespace.wait(`pod/${name}`, "condition=PodScheduled");
     const { spec } = await namespace.get<V1Pod>(`pod/${name}`);
     await namespace.kubectl("delete", `pod/${name}`, "--force");

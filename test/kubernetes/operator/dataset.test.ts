@@ -73,7 +73,10 @@ describe("The affinity for Datasets", () => {
     assert.deepEqual(termsFor(pod), ["zone 1", `${a} 50`, `${a} 10`]);
     const affinity = affinityFor(pod, "team", known)!;
     assert.deepEqual(affinity.podAntiAffinity, {});
-    assert.equal(affinity.nodeAffinity?.requiredDuringSchedulingIgnoredDuringExecution, required);
+    assert.deepEqual(
+      affinity.nodeAffinity?.requiredDuringSchedulingIgnoredDuringExecution,
+      required,
+    );
     assert.equal(termsFor(podWith({ affinity })), undefined);
   });
 });

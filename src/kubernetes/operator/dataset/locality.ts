@@ -57,11 +57,8 @@ export function affinityFor(
       })),
     );
   if (added.length === 0) return undefined;
-  return {
-    ...affinity,
-    nodeAffinity: {
-      ...affinity?.nodeAffinity,
-      preferredDuringSchedulingIgnoredDuringExecution: [...own, ...added],
-    },
-  };
+  const result: V1Affinity = structuredClone(affinity ?? {});
+  result.nodeAffinity ??= {};
+  result.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution = [...own, ...added];
+  return result;
 }

@@ -87,7 +87,10 @@ export async function ensureToken(
   if (Object.entries(stringData).every(([key, value]) => old[key] === value)) return;
   const metadata = secret?.metadata ?? { ...names.secret, labels: names.labels };
   const annotations = { ...secret?.metadata?.annotations, [tokenIdAnnotation]: id };
-  const request = { ...names.secret, body: { metadata: { ...metadata, annotations }, stringData } };
+  const request = {
+    ...names.secret,
+    body: { metadata: Object.assign(metadata, { annotations }), stringData },
+  };
   try {
     await (secret ? core.replaceNamespacedSecret(request) : core.createNamespacedSecret(request));
   } catch (thrown) {

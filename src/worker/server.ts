@@ -319,7 +319,7 @@ export async function startWorker(
     secretFingerprint: secretFingerprint(secret),
     masters,
     blockStore,
-    identity: { uuid, host: hostname(), address: `${own.host}:${rpc.port}` },
+    identity: { uuid, host: own.machine ?? hostname(), address: `${own.host}:${rpc.port}` },
     heartbeatMs: own.heartbeatMs,
     execute: (task, attempt) => executor.execute(task, attempt),
     slots: ufsTaskSlots,

@@ -22,8 +22,7 @@ type Heartbeat = Infer<typeof heartbeat>;
 export class FakeMaster {
   readonly port: number;
   readonly beats: Heartbeat[] = [];
-  readonly registrations: { uuid: string; address: string; blockSizeBytes?: number | undefined }[] =
-    [];
+  readonly registrations: Infer<typeof masterApi.registerWorker.request>[] = [];
   readonly results: TaskResult[] = [];
   /** The block files that the worker has reported, keyed by "inode.writeId". */
   readonly holds = new Map<string, BlockFileReport>();
@@ -38,6 +37,8 @@ export class FakeMaster {
   /** Tasks to return in the next heartbeat response only. */
   tasks: Task[] = [];
   resync = false;
+  /** Answers every report by asking for a full one. */
+  rejectsReports = false;
   register = false;
   /** Inodes whose block files are released as soon as they are reported as dirty. */
   released = new Set<InodeId>();
@@ -56,8 +57,8 @@ export class FakeMaster {
   private constructor(server: RpcServer) {
     this.#server = server;
     this.port = server.port;
-    server.handle(masterApi.registerWorker, async ({ uuid, address, blockSizeBytes: own }) => {
-      this.registrations.push({ uuid, address, blockSizeBytes: own });
+    server.handle(masterApi.registerWorker, async (request) => {
+      this.registrations.push(request);
       if (this.refusal !== undefined) throw this.refusal;
       this.register = false;
       const { worker, clusterId, blockSizeBytes } = this;
@@ -67,6 +68,7 @@ export class FakeMaster {
       this.beats.push(beat);
       if (beat.full && beat.sequence === 0) this.holds.clear();
       else if (beat.sequence !== this.#nextSequence) this.resync = true;
+      this.resync ||= this.rejectsReports;
       this.#nextSequence = beat.sequence + 1;
       for (const each of beat.changed) this.holds.set(`${each.inode}.${each.writeId}`, each);
       for (const { inode, writeId } of beat.removed) this.holds.delete(`${inode}.${writeId}`);

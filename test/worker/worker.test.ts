@@ -18,6 +18,7 @@ import {
   rootMountId,
 } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
+import { Monitor } from "../../src/metrics/monitor.ts";
 import type { Extent, FileLayout, Job, Segment } from "../../src/rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../src/rpc/protocol/tasks.ts";
 import { type RunningWorker, startWorker } from "../../src/worker/server.ts";
@@ -560,6 +561,37 @@ describe("worker", () => {
     await until(() => master.holds.get("5.100")?.length === MiB + 7, "its length is reported");
     const { complete, jobs } = master.beats.at(-1)!;
     assert.deepEqual([complete, jobs], [true, true]);
+  });
+
+  it("is ready only once a leader has accepted its block report", async () => {
+    const follower = await extraMaster();
+    follower.leader = false;
+    master.rejectsReports = true;
+    const config = configOf("one", [master, follower]);
+    config.metrics.enabled = false;
+    const monitor = new Monitor({
+      role: "worker",
+      config,
+      logger: silentLogger,
+      credentials: undefined,
+    });
+    workers.push(await startWorker(config, silentLogger, { monitor }));
+    const hasAnswered = ({ beats }: FakeMaster) => beats.filter((each) => each.complete).length > 1;
+    await until(() => [master, follower].every(hasAnswered), "both have answered a report");
+    assert.equal(await monitor.whyNotReady(), "reporting its replicas to the leader");
+    master.rejectsReports = false;
+    await until(async () => (await monitor.whyNotReady()) === undefined, "it is ready");
+  });
+
+  it("reports worker.machine as its host, and keeps its identity on another one", async () => {
+    const first = await start();
+    await first.stop();
+    const config = configOf("one");
+    config.worker.machine = "node-b";
+    workers.push(await startWorker(config, silentLogger));
+    await workers.at(-1)!.registered;
+    const { host, uuid } = master.registrations.at(-1)!;
+    assert.deepEqual([host, uuid], ["node-b", first.uuid]);
   });
 
   it("reports its tasks until a leader accepts their results", async () => {

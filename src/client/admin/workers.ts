@@ -8,14 +8,19 @@ export function stateOf({ state, draining }: Pick<WorkerInfo, "state" | "drainin
   return state === "live" && draining === true ? "draining" : state;
 }
 
+/** Returns the first label of a worker's address, such as its pod's name. An IP address has none. */
+export function shortNameOf({ address }: Pick<WorkerInfo, "address">): string | undefined {
+  return /^([a-z][\w-]*)(\.|:\d+$)/i.exec(address)?.[1];
+}
+
 /**
- * Finds a worker by id, address or host.
+ * Finds a worker by id, address, host or short name.
  * @throws WeirError `NotFound` if none matches, `InvalidArgument` if several do
  */
 export function findNamedWorker(name: string, workers: readonly WorkerInfo[]): WorkerInfo {
   const exact = workers.find(({ id, address }) => String(id) === name || address === name);
   if (exact !== undefined) return exact;
-  const onHost = workers.filter(({ host }) => host === name);
+  const onHost = workers.filter((each) => each.host === name || shortNameOf(each) === name);
   const [only] = onHost;
   if (only === undefined) {
     throw new WeirError(

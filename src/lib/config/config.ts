@@ -169,6 +169,11 @@ export const configSchema = z
       .strictObject({
         /** Host name or IP address at which other processes reach this worker. */
         host: host.default("127.0.0.1"),
+        /**
+         * The host that this worker reports, by default the system's host name. Replicas go to
+         * different hosts if possible, so in a container, set it to the name of the machine.
+         */
+        machine: host.optional(),
         /** TCP port for control requests. 0 selects a free port. */
         port: port.default(0),
         /** Cache tiers, fastest first. */

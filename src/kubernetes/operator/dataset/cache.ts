@@ -1,6 +1,7 @@
 /** Publishes how much of a Dataset is cached: in its status, and as labels on nodes. */
 import { LRUCache } from "lru-cache";
 import { CacheSurvey } from "../../../client/admin/cache-survey.ts";
+import { shortNameOf } from "../../../client/admin/workers.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { mergePatch, undefinedIfNotFound } from "../../client.ts";
@@ -61,8 +62,8 @@ async function bytesByNode(
   });
   const nodeOfPod = new Map(items.map((pod) => [pod.metadata?.name, pod.spec?.nodeName]));
   const sums = new Map<string, number>();
-  for (const { id, host } of await client.replicas.workers()) {
-    const node = nodeOfPod.get(host);
+  for (const { id, address } of await client.replicas.workers()) {
+    const node = nodeOfPod.get(shortNameOf({ address }));
     if (node !== undefined) sums.set(node, (sums.get(node) ?? 0) + (bytesByWorker.get(id) ?? 0));
   }
   return sums;

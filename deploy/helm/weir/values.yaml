@@ -27,7 +27,8 @@ cluster:
   # replaced pod has a new IP address, so this must cover the time for which DNS answers are cached.
   minReadySeconds: 30
 
-# The UFS that a new cluster mounts at "/". It cannot be changed later.
+# The UFS that a new cluster mounts at "/". It cannot be changed later, so there is no default:
+# set `uri`, or the volume's existingClaim, storageClass or accessMode.
 root:
   # s3://bucket/prefix or az://container/prefix. If empty, the root is `volume`.
   uri: ""
@@ -41,8 +42,8 @@ root:
     size: 100Gi
     # Here and below, "" selects the default class.
     storageClass: ""
-    # ReadWriteOnce is enough if all workers run on one node.
-    accessMode: ReadWriteMany
+    # Default: ReadWriteMany. ReadWriteOnce, for a trial, puts all workers on one node.
+    accessMode: ""
 
 # Additional weir.yaml settings; see docs/reference/configuration.md.
 config: {}
@@ -73,7 +74,8 @@ worker:
   memory:
     enabled: true
     size: 1Gi
-  # The disk tier. Four fifths of the volume hold cached data.
+  # The disk tier, at least twice memory.size. Up to four fifths of it hold cached data. The rest
+  # leaves room to save the memory tier when the pod stops.
   storage:
     size: 50Gi
     storageClass: ""
@@ -150,12 +152,13 @@ jobs:
   engine: local
   # The image with the jobs' programs. Default: Weir's image.
   image: ""
-  # A volume for the files of running jobs, which workers and jobs share.
+  # A volume for the files of running jobs, which workers and jobs share. Choose it like
+  # root.volume. ReadWriteOnce works only if Kubernetes has one node.
   volume:
     existingClaim: ""
     size: 50Gi
     storageClass: ""
-    accessMode: ReadWriteMany
+    accessMode: ""
   # NetworkPolicy egress rules. By default, a job has no network.
   egress: []
 

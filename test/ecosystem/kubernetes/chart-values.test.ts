@@ -9,7 +9,8 @@ import { mergeValues, type Values } from "./support/release.ts";
 
 async function render(values: Values, args: readonly string[] = [], release = "weir") {
   const command = ["helm", "template", release, chart, "--values=-", ...args];
-  const text = await run(command, JSON.stringify(values));
+  const root = { volume: { storageClass: "nfs" } };
+  const text = await run(command, JSON.stringify(mergeValues({ root }, values)));
   const objects = parseAllDocuments(text).map((each) => each.toJS() as KubernetesObject | null);
   const find = (kind: string, name: string) =>
     objects.find((each) => each?.kind === kind && each.metadata!.name === `${release}-${name}`);
@@ -72,6 +73,28 @@ describe("the chart's values [needs: kubernetes]", function () {
     assert.equal(terminationGracePeriodSeconds, 3720);
   });
 
+  it("leave room for the memory tier beside a full disk tier", async () => {
+    const { config } = await render({ worker: { memory: { size: "20Gi" } } });
+    const [memory, disk] = config.worker.tiers.map(({ quotaBytes }) => quotaBytes / 2 ** 30);
+    assert.deepEqual([memory, disk], [20, 20]);
+  });
+
+  it("keep workers together only if they share a ReadWriteOnce volume", async () => {
+    const trial = await render({ root: { volume: { accessMode: "ReadWriteOnce" } } });
+    assert.ok(trial.pod("worker").spec!.affinity!.podAffinity);
+    assert.equal(trial.pod("master").spec!.affinity!.podAffinity, undefined);
+    assert.equal(trial.find("PodDisruptionBudget", "worker"), undefined);
+    const { text } = await render({});
+    assert.match(text, /accessModes: \[ReadWriteMany\]/);
+    assert.doesNotMatch(text, /podAffinity:/);
+  });
+
+  it("use the backup volume at once, so that its claim is bound", async () => {
+    const { text } = await render({ backup: { schedule: "0 2 * * *" } });
+    const jobs = text.split("\n---").filter((each) => each.includes("\nkind: Job\n"));
+    assert.match(jobs.join(), /claimName: weir-backup/);
+  });
+
   it("restart no pod when workers are added", async () => {
     const [before, after] = [await render({}), await render({ worker: { replicas: 5 } })];
     for (const name of ["master", "worker"]) assert.deepEqual(after.pod(name), before.pod(name));
@@ -94,6 +117,11 @@ describe("the chart's values [needs: kubernetes]", function () {
     "worker.storage.size=10GB": /not match pattern/i,
     "worker.resources.limits.memory=1Gi": /to 2064Mi/,
     "podSecurityContext.runAsUser=0": /minimum|greater/,
+    "worker.memory.size=26Gi": /at least twice/,
+    "root.volume.storageClass=": /Set one of:\s+root.volume.storageClass/,
+    "jobs.engine=kubernetes": /Set one of:\s+jobs.volume.storageClass/,
+    "root.volume.accessMode=ReadWriteOnce,worker.antiAffinity=required": /needs a ReadWriteMany/,
+    "gateway.tlsSecret=weir-gateway": /Rename your Secret/,
     "root.uri=file:///tmp": /not match pattern/i,
     "root.options.secretKey=x": /use root.optionsSecret/,
     "config.client.writeType=FAST": /MUST_CACHE/,

@@ -70,6 +70,10 @@ describe("the Helm chart [needs: kubernetes]", function () {
   it("runs at the restricted level with an arbitrary uid, and no container crashes", async () => {
     const { masters, workers } = await healthy();
     assert.deepEqual([masters.length, workers.length], [3, 2]);
+    const nodes = (await namespace.pods(release.selector("worker"))).map(
+      ({ spec }) => spec!.nodeName,
+    );
+    assert.deepEqual(new Set(workers.map(({ host }) => host)), new Set(nodes));
     assert.match(await follow(commands("Running commands")[1]!), /^hello$/m);
     await write("/persisted", "--write-type THROUGH");
     const stored = "sha256sum < /var/lib/weir/root/persisted";
@@ -98,6 +102,7 @@ describe("the Helm chart [needs: kubernetes]", function () {
     await assert.rejects(upgrade("worker.replicas=1"), /Drain workers/);
     await assert.rejects(upgrade("master.replicas=1"), /needs manual steps/);
     await assert.rejects(upgrade("root.uri=s3://other"), /cannot be changed/);
+    await assert.rejects(upgrade("root.volume.existingClaim=other"), /copy them first/);
   });
 
   it("keeps an unpersisted file with one replica readable while every pod is replaced", async () => {

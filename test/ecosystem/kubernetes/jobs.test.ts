@@ -33,7 +33,8 @@ describe("lineage jobs of a Helm release [needs: kubernetes]", function () {
 
   before(async () => {
     const guide = parse(codeBlocks("operations/jobs.md", "With the Helm chart")[0]!) as Values;
-    const values = mergeValues(guide, { jobs: { image: image() } });
+    const volume = { storageClass: "", accessMode: "ReadWriteMany" };
+    const values = mergeValues(guide, { jobs: { image: image(), volume } });
     release = await installWeir(namespace, { values });
   });
 

@@ -115,7 +115,7 @@ function isRolledOut({ kind, metadata, spec, status }: Workload): boolean {
 
 /**
  * Installs the chart with `smallValues` and `values`, and waits until it is ready. The release is
- * uninstalled with its namespace. `size: "default"` leaves out `smallValues`.
+ * uninstalled with its namespace. `size: "default"` takes only the root from `smallValues`.
  */
 export async function installWeir(
   namespace: Namespace,
@@ -123,7 +123,7 @@ export async function installWeir(
 ): Promise<Release> {
   const release = new Release(namespace, options.name);
   namespace.defer(() => release.uninstall());
-  const base = options.size === "default" ? {} : smallValues;
+  const base = options.size === "default" ? { root: smallValues["root"] } : smallValues;
   await release.upgrade(mergeValues(base, options.values ?? {}));
   return release;
 }

@@ -1,6 +1,6 @@
 # The smallest useful installation.
 cluster: { minReadySeconds: 0 }
-root: { volume: { size: 1Gi } }
+root: { volume: { size: 1Gi, accessMode: ReadWriteMany } }
 master:
   replicas: 1
   storage: { size: 1Gi }

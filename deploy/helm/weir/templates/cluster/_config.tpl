@@ -26,7 +26,10 @@ worker:
     {{- range include "weir.diskTiers" . | fromYamlArray }}
     - medium: {{ .medium }}
       directories: [/var/lib/weir/tiers/{{ .name }}/blocks]
-      quotaBytes: {{ include "weir.bytes" .size | mulf 0.8 | int64 }}
+      {{- /* The memory tier dies with the pod, so a full first disk must still have room for it. */}}
+      {{- $bytes := include "weir.bytes" .size }}
+      {{- $saved := eq .name "data" | ternary (include "weir.memoryTierBytes" $) 0 | mulf 1.25 }}
+      quotaBytes: {{ subf (mulf $bytes 0.9) $saved | minf (mulf $bytes 0.8) | int64 }}
     {{- end }}
 gateway: { port: 19999, s3Port: 19990 }
 metrics: { masterPort: 19300, workerPort: 19310, tokenFile: /etc/weir/metrics/token }
@@ -60,14 +63,16 @@ gateway:
 {{- end }}
 {{- end }}
 
+{{- define "weir.memoryTierBytes" -}}
+{{ include "weir.bytes" (.Values.worker.memory.enabled | ternary .Values.worker.memory.size "0") }}
+{{- end }}
+
 {{/* The memory that a worker needs, in MiB. Deleted files take space until they are compacted. */}}
 {{- define "weir.workerMemoryMiB" -}}
-{{- $tier := .Values.worker.memory.enabled | ternary .Values.worker.memory.size "0" }}
-{{- divf (include "weir.bytes" $tier) 0x1p20 | mulf 1.25 | ceil | add 512 }}
+{{- divf (include "weir.memoryTierBytes" .) 0x1p20 | mulf 1.25 | ceil | add 512 }}
 {{- end }}
 
 {{/* The size of the memory tier's file system, in MiB. A worker uses at most half of it. */}}
 {{- define "weir.tmpfsMiB" -}}
-{{- $tier := .Values.worker.memory.enabled | ternary .Values.worker.memory.size "0" }}
-{{- divf (include "weir.bytes" $tier) 0x1p20 | mulf 2 | ceil | add 16 }}
+{{- divf (include "weir.memoryTierBytes" .) 0x1p20 | mulf 2 | ceil | add 16 }}
 {{- end }}

@@ -27,9 +27,34 @@ serviceAccountName: {{ include "weir.name" . }}
 {{- if $own.antiAffinity }}
 {{- $affinity = merge $affinity (include "weir.antiAffinity" . | fromYaml) }}
 {{- end }}
+{{- if include "weir.needsOneNode" . }}
+{{- $peers := dict "matchLabels" (include "weir.selectorLabels" . | fromYaml) }}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $peers }}
+{{- $together := dict "requiredDuringSchedulingIgnoredDuringExecution" (list $term) }}
+{{- $affinity = merge $affinity (dict "podAffinity" $together) }}
+{{- end }}
 {{- with $affinity }}
 affinity:
   {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* Whether a component's pods share a ReadWriteOnce volume: "true" or "". */}}
+{{- define "weir.needsOneNode" -}}
+{{- $modes := list }}
+{{- range include "weir.sharedVolumes" (first .) | fromYaml }}
+{{- $modes = append $modes .accessMode }}
+{{- end }}
+{{- and (eq (last .) "worker") (has "ReadWriteOnce" $modes) | ternary "true" "" }}
+{{- end }}
+
+{{/* Takes `$`. The values of the volumes that all workers mount, by their section. */}}
+{{- define "weir.sharedVolumes" -}}
+{{- if not .Values.root.uri }}
+root: {{ toJson .Values.root.volume }}
+{{- end }}
+{{- if eq .Values.jobs.engine "kubernetes" }}
+jobs: {{ toJson .Values.jobs.volume }}
 {{- end }}
 {{- end }}
 
@@ -137,4 +162,8 @@ resources: { requests: { storage: {{ .size }} } }
 {{- with .storageClass }}
 storageClassName: {{ quote . }}
 {{- end }}
+{{- end }}
+
+{{- define "weir.sharedClaimSpec" -}}
+{{ include "weir.claimSpec" (merge (deepCopy .) (dict "accessMode" "ReadWriteMany")) }}
 {{- end }}

@@ -1,3 +1,22 @@
+{{- /*
+Most storage classes bind a claim only when a pod uses it. Without this pod, `helm install --wait`
+would wait for the first backup.
+*/}}
+{{- define "weir.backupVolumePod" -}}
+{{ include "weir.podSpec" (list . "backup") }}
+restartPolicy: Never
+containers:
+  - name: check
+    {{- include "weir.restrictedContainer" . | nindent 4 }}
+    command: [test, -w, /backups]
+    resources: {{ toJson .Values.backup.resources }}
+    volumeMounts:
+      - { name: backups, mountPath: /backups }
+volumes:
+  - name: backups
+    persistentVolumeClaim: { claimName: {{ include "weir.name" (list . "backup") }} }
+{{- end }}
+
 {{- if and .Values.cluster.enabled .Values.backup.schedule }}
 {{- $backup := list . "backup" }}
 {{- $own := .Values.backup }}
@@ -57,5 +76,18 @@ metadata:
     argocd.argoproj.io/sync-options: Delete=false,Prune=false
 spec:
   {{- include "weir.claimSpec" $own.volume | nindent 2 }}
+{{- $pod := include "weir.backupVolumePod" . }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ include "weir.name" (list . "backup-volume") }}-{{ sha256sum $pod | trunc 8 }}
+  namespace: {{ quote .Release.Namespace }}
+  labels:
+    {{- include "weir.labels" (list . "backup-volume") | nindent 4 }}
+spec:
+  template:
+    spec:
+      {{- $pod | nindent 6 }}
 {{- end }}
 {{- end }}

@@ -33,6 +33,35 @@
 {{- end }}
 {{- end }}
 
+{{- range $section, $volume := include "weir.sharedVolumes" . | fromYaml }}
+{{- if not (or .storageClass .existingClaim .accessMode) }}
+{{- $lines := list "All workers share %[1]s.volume, which few default storage classes allow. Set one of:"
+  "%[1]s.volume.storageClass=NAME         a class with ReadWriteMany volumes, such as NFS"
+  "%[1]s.volume.existingClaim=NAME        a ReadWriteMany claim"
+  "%[1]s.volume.accessMode=ReadWriteOnce  any class, for a trial on one node" }}
+{{- if eq $section "root" }}
+{{- $lines = append $lines "root.uri=s3://BUCKET/PREFIX           a bucket instead of a volume" }}
+{{- end }}
+{{- fail (printf (join "\n  " $lines) $section) }}
+{{- end }}
+{{- if and (eq (toString .accessMode) "ReadWriteOnce") (eq $.Values.worker.antiAffinity "required") }}
+{{- fail (printf "worker.antiAffinity=required needs a ReadWriteMany %s.volume" $section) }}
+{{- end }}
+{{- end }}
+
+{{- $diskBytes := include "weir.bytes" .Values.worker.storage.size | int64 }}
+{{- if lt $diskBytes (mul (include "weir.memoryTierBytes" .) 2) }}
+{{- $reason := "a stopping worker saves its memory tier there" }}
+{{- fail (printf "worker.storage.size must be at least twice worker.memory.size: %s" $reason) }}
+{{- end }}
+
+{{- $generated := printf "^%s-(ca|master|worker|mount|gateway|admin|nats|metrics)$" .Release.Name }}
+{{- range compact (list .Values.gateway.tlsSecret .Values.root.optionsSecret) }}
+{{- if and $.Values.credentials.generate (regexMatch $generated .) }}
+{{- fail (printf "Rename your Secret %q: the chart generates one with that name" .) }}
+{{- end }}
+{{- end }}
+
 {{- with dig "resources" "limits" "memory" nil .Values.worker }}
 {{- /* kubelet shrinks a tmpfs to the pod's memory limit. */}}
 {{- $neededMiB := max (include "weir.workerMemoryMiB" $) (include "weir.tmpfsMiB" $) }}
@@ -59,6 +88,14 @@
 {{- if and (gt (int .spec.replicas) (int $own.replicas)) (not $own.allowScaleDown) }}
 {{- $text := "Drain workers before removing them %s, then set worker.allowScaleDown=true" }}
 {{- fail (printf $text $guide) }}
+{{- end }}
+{{- $claim := $.Values.root.volume.existingClaim | default (include "weir.name" (list $ "root")) }}
+{{- range .spec.template.spec.volumes }}
+{{- $old := dig "persistentVolumeClaim" "claimName" $claim . }}
+{{- if and (eq .name "root") (ne $old $claim) }}
+{{- $text := "The cluster's files are in the claim %q. To use %q, uninstall and copy them first" }}
+{{- fail (printf $text $old $claim) }}
+{{- end }}
 {{- end }}
 {{- end }}
 

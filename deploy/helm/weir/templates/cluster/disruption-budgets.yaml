@@ -1,6 +1,7 @@
 {{- if .Values.cluster.enabled }}
 {{- range list "master" "worker" "nats" "gateway" }}
-{{- if (get $.Values .).replicas }}
+{{- /* Pods that need one node can only move together, so a budget would block every drain. */}}
+{{- if and (get $.Values .).replicas (not (include "weir.needsOneNode" (list $ .))) }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -64,7 +64,7 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
 spec:
-  {{- include "weir.claimSpec" .Values.jobs.volume | nindent 2 }}
+  {{- include "weir.sharedClaimSpec" .Values.jobs.volume | nindent 2 }}
 {{- end }}
 {{- else if and .Values.cluster.enabled .Values.jobs.image }}
 {{- fail "jobs.image needs jobs.engine=kubernetes" }}

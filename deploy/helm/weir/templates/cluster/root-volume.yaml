@@ -7,5 +7,5 @@ metadata:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Delete=false,Prune=false
 spec:
-  {{- include "weir.claimSpec" .Values.root.volume | nindent 2 }}
+  {{- include "weir.sharedClaimSpec" .Values.root.volume | nindent 2 }}
 {{- end }}

@@ -25,6 +25,7 @@ spec:
           {{- include "weir.environment" $worker | nindent 10 }}
             - { name: WEIR_METRICS_HOST, value: $(POD_IP) }
             - { name: WEIR_WORKER_HOST, value: $(POD_NAME).{{ include "weir.domain" $worker }} }
+            - { name: WEIR_WORKER_MACHINE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
             - { name: WEIR_WORKER_CONTAINER_READS, value: "true" }
             # Each hanging UFS call occupies a thread.
             - { name: UV_THREADPOOL_SIZE, value: "32" }

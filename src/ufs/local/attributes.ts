@@ -54,17 +54,21 @@ export async function applyToEntry(
       if ((before & bits) !== before) await ignoreEperm(chmod(path, before & bits));
       await ignoreEperm(setOwner(path, uid, gid));
     }
-    if (mode !== undefined && !stat.isSymbolicLink()) await chmod(path, mode & bits);
-    if (mtime !== undefined) {
+    const setModeAndTime = async () => {
+      if (mode !== undefined && !stat.isSymbolicLink()) await chmod(path, mode & bits);
+      if (mtime === undefined) return;
       await setTimes(path, secondsOf(timestampOf(stat.atimeNs)), secondsOf(mtime));
-    }
+    };
+    // A writable directory may belong to another user, as is common on a shared file system.
+    // A failure here would block the write-back of everything below it.
+    await (stat.isDirectory() ? ignoreEperm(setModeAndTime()) : setModeAndTime());
     return await statNow();
   } finally {
     await opened?.handle.close();
   }
 }
 
-/** Ignores EPERM: only root can change owners, and the data matters more than its owner. */
+/** Ignores EPERM, because the data matters more than attributes that this user may not set. */
 async function ignoreEperm(change: Promise<void>): Promise<void> {
   await ignoring(change, "EPERM");
 }

@@ -294,6 +294,21 @@ describe("a local directory as UFS", () => {
     assert.equal(ended.status, 0, ended.stderr);
   });
 
+  it("skips the attributes of another user's directory [needs: root] [slow]", async () => {
+    const directory = await freshDirectory();
+    const script = `
+      import { openUfs } from ${JSON.stringify(new URL("../../../src/ufs/open.ts", import.meta.url))};
+      process.setuid(65534);
+      const uri = ${JSON.stringify(pathToFileURL(directory).href)};
+      const store = await openUfs({ uri, readOnly: false, options: {} });
+      await store.setAttributes("", { mode: 0o1777 });
+      await store.setAttributes("", { mtime: { sec: 1, nsec: 0 } });`;
+    await chmod(directory, 0o777);
+    const args = ["--import=tsx", "--input-type=module", "--eval", script];
+    const ended = spawnSync(process.execPath, args, { encoding: "utf8" });
+    assert.equal(ended.status, 0, ended.stderr);
+  });
+
   it("changes directories that are its own and have no write bit, and restores their modes [slow]", async () => {
     const directory = await freshDirectory();
     const script = `

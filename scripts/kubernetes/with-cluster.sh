@@ -11,8 +11,8 @@ if [ -n "${WEIR_TEST_KUBECONFIG:-}" ]; then
   : "${WEIR_TEST_IMAGE:?Set it to the REPOSITORY:TAG of a Weir image that the cluster can run}"
   export KUBECONFIG=$WEIR_TEST_KUBECONFIG
   { kubectl version && helm version --short; } >&2
-  # Helm installs CRDs, but never removes them.
-  crds=(--filename "$scripts/../deploy/helm/weir/crds" --ignore-not-found)
+  # Uninstalling the chart keeps its CRDs.
+  crds=(--filename "$scripts/../deploy/helm/weir/files/crds" --ignore-not-found)
   existing=$(kubectl get "${crds[@]}" --output name)
   [ -n "$existing${WEIR_TEST_KEEP:-}" ] || trap 'kubectl delete "${crds[@]}" --timeout 1m >&2' EXIT
   "$@"

@@ -70,6 +70,8 @@ master:
 worker:
   # Host name or IP address at which other processes reach this worker.
   host: 127.0.0.1
+  # In a container, the name of the machine. Replicas go to different machines if possible.
+  # machine: node-1
   # TCP port for control requests. 0 selects a free port.
   port: 0
   # Cache tiers, fastest first.

@@ -126,6 +126,7 @@ describe("the chart's values [needs: kubernetes]", function () {
     "root.options.secretKey=x": /use root.optionsSecret/,
     "config.client.writeType=FAST": /MUST_CACHE/,
     "config.worker.jobSlot=1": /jobSlot'? (is )?not allowed/,
+    "config.worker.engine.nodeSelector.pool=a": /needs jobs.engine/,
     "config.master.dataDir=/tmp": /the chart sets it/,
     "config.security.insecure=true": /the chart sets it/,
   })) {

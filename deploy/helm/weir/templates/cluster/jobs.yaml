@@ -68,4 +68,8 @@ spec:
 {{- end }}
 {{- else if and .Values.cluster.enabled .Values.jobs.image }}
 {{- fail "jobs.image needs jobs.engine=kubernetes" }}
+{{- else if hasKey (.Values.config.worker | default dict) "engine" }}
+{{- if eq (.Values.config.worker.engine.kind | default "kubernetes") "kubernetes" }}
+{{- fail "config.worker.engine needs jobs.engine=kubernetes" }}
+{{- end }}
 {{- end }}

@@ -36,8 +36,10 @@ function metastoreKeys(): [string, string][] {
     });
 }
 
-function stringsOf(module: object): [string, string][] {
-  return Object.entries(module).filter(([, value]) => typeof value === "string");
+function stringsOf(module: Record<string, unknown>): [string, string][] {
+  return Object.entries(module).filter(
+    (entry): entry is [string, string] => typeof entry[1] === "string",
+  );
 }
 
 export async function derivedValues(): Promise<Record<string, string>> {

@@ -124,7 +124,8 @@ services:
     healthcheck:
       <<: *healthcheck
       test: ["CMD", "curl", "-fsS", "--noproxy", "*", "http://127.0.0.1:19310/readyz"]
-    shm_size: 512m
+    # A memory tier uses at most half of its file system.
+    shm_size: 640m
     # Covers worker.shutdownTimeoutMs, plus time to move remaining dirty data to disk.
     stop_grace_period: 3m
     # Services stop in reverse order, so write-back still has the masters and NATS.

@@ -24,6 +24,7 @@ rules:
   - { apiGroups: [""], resources: [configmaps, services, serviceaccounts], verbs: {{ $manage }} }
   - { apiGroups: [apps], resources: [statefulsets, deployments], verbs: {{ $manage }} }
   - { apiGroups: [batch], resources: [jobs, cronjobs], verbs: {{ $manage }} }
+  - { apiGroups: [batch], resources: [jobs], verbs: [deletecollection] }
   - { apiGroups: [policy], resources: [poddisruptionbudgets], verbs: {{ $manage }} }
   - { apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: {{ $manage }} }
   - apiGroups: [rbac.authorization.k8s.io]

@@ -64,12 +64,15 @@ describe("The operator [needs: kubernetes]", function () {
     await installWeir(system, { values: { cluster: { enabled: false }, operator } });
   });
 
-  it("installs a cluster, but does not take over another owner's objects", async () => {
+  it("reports a name conflict and a missing image, and installs a cluster once they are fixed", async () => {
     await tenant.kubectl("create", "configmap", "weir-config");
-    await tenant.apply(manifest);
+    const missing = { image: { tag: "absent", pullPolicy: "Never" } };
+    await tenant.apply(mergeValues(manifest, { spec: missing }));
     assert.match(await reaches("AlreadyExists"), /ConfigMap "weir-config"/);
     await tenant.kubectl("delete", "configmap", "weir-config");
     await change({ worker: { replicas: 2 } });
+    await until("the image's error", async () => /ErrImageNeverPull/.test(await reaches("Waiting")));
+    await change({ image: null });
     await reaches("Ready");
     assert.match(await follow("Creating a cluster"), /weir +Ready +3\/3 +2\/2 +weir-master-\d/);
   });

@@ -80,7 +80,7 @@ export async function drainWorkers(
     }
     const progress = leaving.map(({ id, pod, isLive, unpersisted }) => {
       const name = `Worker ${id} (${pod}${isLive ? "" : ", down"})`;
-      return `${name} holds ${unpersisted?.bytes ?? "uncounted"} unpersisted bytes`;
+      return `${name} ${unpersisted ? `holds ${unpersisted.bytes} unpersisted bytes` : "is draining"}`;
     });
     return { reason, message: progress.join(". ") };
   });
@@ -92,7 +92,7 @@ export async function rollOut(
   state: ClusterState,
 ): Promise<Activity | undefined> {
   const step = planRollout(state);
-  const reason = "Upgrading";
+  const reason = state.hasFormed ? "Upgrading" : "Waiting";
   if (step.kind === "done") return undefined;
   if (step.kind === "wait") return { reason, message: step.reason };
   const { name, uid } = step.pod;

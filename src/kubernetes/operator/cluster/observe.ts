@@ -49,6 +49,20 @@ export async function observeWorkloads(
   ];
 }
 
+/** Returns why the pod that creates the Secrets is not running. All other pods wait for them. */
+export async function credentialsProblem(
+  { core }: Kubernetes,
+  cluster: ClusterName,
+): Promise<string | undefined> {
+  const { items } = await core.listNamespacedPod({
+    namespace: cluster.namespace,
+    labelSelector: selectorOf(cluster, "credentials"),
+    fieldSelector: "status.phase!=Succeeded",
+  });
+  const pod = items.map((each) => podStateOf(each)).find(({ problem }) => problem !== undefined);
+  return pod && `Pod ${pod.name} has not created the Secrets: ${pod.problem!}`;
+}
+
 function podStateOf({ metadata = {}, status = {} }: V1Pod, revision?: string): PodState {
   const condition = (type: string) => status.conditions?.find((each) => each.type === type);
   const containers = status.containerStatuses ?? [];

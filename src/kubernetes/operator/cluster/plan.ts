@@ -27,7 +27,6 @@ export interface PodState {
 export interface Workload {
   readonly component: string;
   readonly replicas: number;
-  /** The number of pods that have been ready for `cluster.minReadySeconds`. */
   readonly availableCount: number;
   /** False until Kubernetes has processed the latest change. `isCurrent` is stale until then. */
   readonly isObserved: boolean;
@@ -69,7 +68,7 @@ export type RolloutStep =
 const rolloutOrder = ["nats", "worker", "master"];
 
 /** A pod that has not been ready for this long is not expected to recover by itself. */
-export const stuckMs = 60_000;
+export const stuckMs = 120_000;
 
 export function workloadOf({ workloads }: ClusterState, component: string): Workload | undefined {
   return workloads.find((each) => each.component === component);

@@ -12,7 +12,7 @@ import type { ClusterName } from "../admin.ts";
 export interface ClusterSpec {
   readonly image?: object;
   readonly cluster?: object;
-  readonly master?: { readonly allowResize?: boolean };
+  readonly master?: { readonly allowResize?: boolean; readonly maintenance?: boolean };
   readonly [key: string]: unknown;
 }
 
@@ -79,6 +79,9 @@ export async function renderCluster(
 export function valuesOf(spec: ClusterSpec, defaults: ClusterSpec): ClusterSpec {
   const reserved = ["csi", "operator"].find((key) => key in spec);
   if (reserved !== undefined) throw invalid(`remove "${reserved}", which only Helm can install`);
+  if (spec.master?.maintenance === true) {
+    throw invalid("remove master.maintenance; see docs/operations/operator.md to restore a backup");
+  }
   return {
     ...defaults,
     ...spec,

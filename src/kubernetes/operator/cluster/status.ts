@@ -1,7 +1,7 @@
 /** The status of a WeirCluster, and the events that accompany its changes. */
 import type { WorkerId } from "../../../lib/ids.ts";
 import type { Pass } from "../resource.ts";
-import { selectorOf } from "./observe.ts";
+import { credentialsProblem, selectorOf } from "./observe.ts";
 import { type ClusterState, stuckMs, unhealthyReason, workloadOf } from "./plan.ts";
 import type { ClusterSpec } from "./render.ts";
 
@@ -52,7 +52,9 @@ export async function reportReadiness(
   state: ClusterState,
   activity: Activity | undefined,
 ): Promise<boolean> {
-  const message = activity?.message ?? unhealthyReason(state);
+  const { context, resource } = pass;
+  const cause = state.hasFormed ? undefined : await credentialsProblem(context.kubernetes, resource.metadata);
+  const message = cause ?? activity?.message ?? unhealthyReason(state);
   if (message === undefined) {
     const text = "All pods are up to date and healthy";
     if (pass.condition("Ready", true, "Ready", text)) await pass.event("Normal", "Ready", text);

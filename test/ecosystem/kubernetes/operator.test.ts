@@ -21,6 +21,8 @@ describe("The operator [needs: kubernetes]", function () {
     parse(codeBlocks(guide, "Creating a cluster")[0]!) as Values,
     { spec: smallValues },
     { spec: { master: { replicas: 3 }, backup: { volume: { size: "1Gi" } } } },
+    // The chart's widest Role, which the operator must be allowed to grant.
+    { spec: { jobs: { engine: "kubernetes", volume: { size: "1Gi" } } } },
     // A long election timeout, so that a loaded machine does not change the leader.
     { spec: { config: { master: { tickMs: 250 } } } },
   );
@@ -71,7 +73,9 @@ describe("The operator [needs: kubernetes]", function () {
     assert.match(await reaches("AlreadyExists"), /ConfigMap "weir-config"/);
     await tenant.kubectl("delete", "configmap", "weir-config");
     await change({ worker: { replicas: 2 } });
-    await until("the image's error", async () => /ErrImageNeverPull/.test(await reaches("Waiting")));
+    await until("the image's error", async () =>
+      /ErrImageNeverPull/.test(await reaches("Waiting")),
+    );
     await change({ image: null });
     await reaches("Ready");
     assert.match(await follow("Creating a cluster"), /weir +Ready +3\/3 +2\/2 +weir-master-\d/);

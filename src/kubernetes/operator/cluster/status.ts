@@ -53,7 +53,9 @@ export async function reportReadiness(
   activity: Activity | undefined,
 ): Promise<boolean> {
   const { context, resource } = pass;
-  const cause = state.hasFormed ? undefined : await credentialsProblem(context.kubernetes, resource.metadata);
+  const cause = state.hasFormed
+    ? undefined
+    : await credentialsProblem(context.kubernetes, resource.metadata);
   const message = cause ?? activity?.message ?? unhealthyReason(state);
   if (message === undefined) {
     const text = "All pods are up to date and healthy";

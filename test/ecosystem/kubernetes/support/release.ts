@@ -1,6 +1,7 @@
 /** Installs the chart and runs the CLI against the result. */
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
+import type { KubernetesObject } from "@kubernetes/client-node";
 import { parse } from "yaml";
 import { chart, image, run, until } from "./cluster.ts";
 import type { Namespace } from "./namespace.ts";
@@ -122,8 +123,18 @@ export async function installWeir(
   options: { name?: string; values?: Values; size?: "small" | "default" } = {},
 ): Promise<Release> {
   const release = new Release(namespace, options.name);
+  if (options.values?.["operator"]) namespace.defer(() => removeDefinitions(namespace));
   namespace.defer(() => release.uninstall());
   const base = options.size === "default" ? { root: smallValues["root"] } : smallValues;
   await release.upgrade(mergeValues(base, options.values ?? {}));
   return release;
+}
+
+/** Deletes the CRDs that a release in this namespace has created, since uninstalling keeps them. */
+async function removeDefinitions(namespace: Namespace): Promise<void> {
+  const { items } = await namespace.get<{ items: KubernetesObject[] }>("crds");
+  for (const { metadata } of items) {
+    if (metadata?.annotations?.["meta.helm.sh/release-namespace"] !== namespace.name) continue;
+    await namespace.kubectl("delete", "crd", metadata.name!, "--timeout=1m");
+  }
 }

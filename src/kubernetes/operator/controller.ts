@@ -53,7 +53,9 @@ export async function runController<Spec, Status>(
 ): Promise<void> {
   const { plural } = controller;
   const schedules = new Map<string, Schedule>();
-  for (; !context.signal.aborted; await sleepOn(systemClock, pollMs, context.signal)) {
+  for (;;) {
+    await sleepOn(systemClock, pollMs, context.signal);
+    if (context.signal.aborted) return;
     const listedMs = performance.now();
     const resources = await listResources<Spec, Status>(context, plural).catch((err: unknown) =>
       context.logger.warn({ err, plural }, "cannot list resources"),

@@ -12,6 +12,7 @@ import { useNamespace } from "./support/namespace.ts";
 import { installWeir, mergeValues, Release, smallValues, type Values } from "./support/release.ts";
 
 const guide = "operations/operator.md";
+const ownEvents = "--field-selector=involvedObject.kind=WeirCluster";
 
 describe("The operator [needs: kubernetes]", function () {
   const system = useNamespace(this, "operator");
@@ -51,7 +52,7 @@ describe("The operator [needs: kubernetes]", function () {
   }
 
   async function events(...reasons: string[]): Promise<string[]> {
-    const query = ["--field-selector=involvedObject.kind=WeirCluster", "--sort-by=.lastTimestamp"];
+    const query = [ownEvents, "--sort-by=.lastTimestamp"];
     const { items } = await tenant.get<CoreV1EventList>("events", ...query);
     return items.filter(({ reason }) => reasons.includes(reason!)).map(({ message }) => message!);
   }
@@ -112,6 +113,7 @@ describe("The operator [needs: kubernetes]", function () {
   });
 
   it("halts a broken upgrade, and after a restart finishes a corrected one, leader last", async () => {
+    await tenant.kubectl("delete", "events", ownEvents);
     const before = await uids("master");
     await change({ master: { nodeSelector: { "weir.io/absent": "true" } } });
     await until("an unschedulable master", async () => /nodes/.test(await reaches("Upgrading")));

@@ -32,9 +32,11 @@ export async function applyObjects(
   const apply = (manifest: Manifest, options: { dryRun: boolean }) => {
     const owned = { [ownerLabel]: cluster.name, "app.kubernetes.io/managed-by": fieldManager };
     const metadata = { ...manifest.metadata, labels: { ...manifest.metadata.labels, ...owned } };
-    return objects.apply({ ...manifest, metadata }, fieldManager, options).catch((thrown) => {
-      throw kubernetesError(thrown, `Cannot apply the ${keyOf(manifest)}`);
-    });
+    return objects
+      .apply({ ...manifest, metadata }, fieldManager, options)
+      .catch((thrown: unknown) => {
+        throw kubernetesError(thrown, `Cannot apply the ${keyOf(manifest)}`);
+      });
   };
   const existing = new Map((await listOwned(kubernetes, cluster)).map((it) => [keyOf(it), it]));
   for (const manifest of manifests) {

@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { KubernetesObject, V1ObjectMeta } from "@kubernetes/client-node";
 import { parseAllDocuments } from "yaml";
-import { WeirError } from "../../../lib/errors.ts";
+import { toWeirError, WeirError } from "../../../lib/errors.ts";
 import { packageRoot } from "../../../lib/package.ts";
 import type { ClusterName } from "../admin.ts";
 
@@ -18,7 +18,7 @@ export interface ClusterSpec {
 
 export interface Manifest extends KubernetesObject {
   readonly kind: string;
-  readonly metadata: V1ObjectMeta & { name: string };
+  readonly metadata: Pick<V1ObjectMeta, "namespace" | "labels"> & { name: string };
   readonly spec?: { readonly replicas?: number };
   readonly data?: Readonly<Record<string, string>>;
 }
@@ -114,17 +114,10 @@ function helm(args: readonly string[], input: string): Promise<string> {
   const options = { env, timeout: 60_000, maxBuffer: 4 * 2 ** 20 };
   return new Promise((resolve, reject) => {
     const child = execFile("helm", args, options, (error, stdout, stderr) => {
+      const reason = stderr.replace(/^Error: |Use --debug.*/g, "").replace(/\s+/g, " ");
       if (error === null) resolve(stdout);
-      else if (error.code !== 1) reject(error);
-      else
-        reject(
-          invalid(
-            stderr
-              .replace(/^Error: |Use --debug.*/g, "")
-              .replace(/\s+/g, " ")
-              .trim(),
-          ),
-        );
+      else if (error.code !== 1) reject(toWeirError(error, "Cannot run Helm"));
+      else reject(invalid(reason.trim()));
     });
     child.stdin?.on("error", () => {}).end(input);
   });

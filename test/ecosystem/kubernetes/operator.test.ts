@@ -23,7 +23,11 @@ describe("The operator [needs: kubernetes]", function () {
     { spec: smallValues },
     { spec: { master: { replicas: 3 }, backup: { volume: { size: "1Gi" } } } },
     // The chart's widest Role, which the operator must be allowed to grant.
-    { spec: { jobs: { engine: "kubernetes", volume: { size: "1Gi" } } } },
+    {
+      spec: {
+        jobs: { engine: "kubernetes", volume: { size: "1Gi", accessMode: "ReadWriteMany" } },
+      },
+    },
     // A long election timeout, so that a loaded machine does not change the leader.
     { spec: { config: { master: { tickMs: 250 } } } },
   );

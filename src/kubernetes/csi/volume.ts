@@ -8,7 +8,7 @@ import { decodeJwt } from "jose/jwt/decode";
 import { loadConfig } from "../../lib/config/config.ts";
 import { settingsOfMasters, settingsOfOptions } from "../../lib/config/mount-options.ts";
 import { type VolumeSecret, volumeSecretKeys } from "../../lib/config/volume-secret.ts";
-import { partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
+import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { type PublishRequest, readerOnlyModes } from "./protocol.ts";
 
 export interface Volume {
@@ -98,7 +98,7 @@ function configText(settings: Readonly<Record<string, unknown>>): string {
   try {
     loadConfig({ flags: settings });
   } catch (error) {
-    throw invalid(partsOf(toWeirError(error, "").message).reason);
+    throw invalid(toWeirError(error, "").message);
   }
   return JSON.stringify(tree);
 }

@@ -1,0 +1,113 @@
+import assert from "node:assert/strict";
+import fc from "fast-check";
+import { mountName } from "../../../src/kubernetes/csi/mount-pods.ts";
+import type { PublishRequest } from "../../../src/kubernetes/csi/protocol.ts";
+import { parseVolume } from "../../../src/kubernetes/csi/volume.ts";
+import { loadConfig } from "../../../src/lib/config/config.ts";
+import { volumeSecretData } from "../../../src/lib/config/volume-secret.ts";
+
+const cluster = loadConfig({
+  flags: {
+    clusterName: "prod",
+    masters: ["a.weir.svc", "10.0.0.2", "fd00::3"].map((host, index) => ({
+      name: `master-${index + 1}`,
+      host,
+      rpcPort: 1000 + index,
+    })),
+    "nats.urls": ["nats://a:4222", "nats://b:4222"],
+  },
+});
+const token = `e30.${Buffer.from('{"sub":"ann"}').toString("base64url")}.c2ln`;
+
+type Changes = Partial<PublishRequest>;
+
+const capability = (mode: number, ...mountFlags: string[]): Changes => ({
+  volumeCapability: { mount: { mountFlags }, accessMode: { mode } },
+});
+
+function volumeOf(changes: Changes = {}) {
+  return parseVolume({
+    volumeId: "reports",
+    targetPath: "/target",
+    readonly: false,
+    volumeCapability: { mount: { mountFlags: [] }, accessMode: { mode: 5 } },
+    ...changes,
+    secrets: { ...volumeSecretData({ config: cluster, token, ca: "CA" }), ...changes.secrets },
+    volumeContext: { path: "/reports", ...changes.volumeContext },
+  });
+}
+
+const configOf = (changes?: Changes) =>
+  loadConfig({ file: { path: "weir.yaml", text: volumeOf(changes).config } });
+
+describe("a CSI volume", () => {
+  it("reaches the cluster that its Secret was made for", () => {
+    const fuse = { ...cluster.fuse, subdirectory: "/reports" };
+    assert.deepEqual(configOf(), { ...cluster, fuse });
+  });
+
+  it("is read-only if the pod, the access mode or an option says so", () => {
+    for (const changes of [{ readonly: true }, capability(2), capability(3), capability(5, "ro")]) {
+      assert.equal(configOf(changes).fuse.readOnly, true);
+    }
+  });
+
+  it("refuses options that name files or servers, or that lift a restriction", () => {
+    const options = [
+      ...["rw", "suid", "dev", "insecure", "certs=/etc", "token_file=x", "subdir=/", "cluster=x"],
+      ...["read_ahead=99999", "passthrough=always", "uid=1,insecure", 'uid="1', "uid=1\ninsecure"],
+    ];
+    for (const mountOptions of options) {
+      assert.throws(() => volumeOf({ volumeContext: { mountOptions } }), /is not allowed/);
+      assert.throws(() => volumeOf(capability(5, mountOptions)), /is not allowed/);
+    }
+  });
+
+  it("lets no path change another setting", () => {
+    const expected = configOf();
+    const unit = fc.constantFrom('"', "\\", "\n", "}", ",", ": ", "#", "$(A)", "\u2028", "a");
+    fc.assert(
+      fc.property(fc.string({ unit }), (name) => {
+        const fuse = { ...expected.fuse, subdirectory: `/${name}` };
+        assert.deepEqual(configOf({ volumeContext: { path: `/${name}` } }), { ...expected, fuse });
+      }),
+    );
+  });
+
+  it("names the mistake in a bad request", () => {
+    const cases: [Changes, RegExp][] = [
+      [{ volumeCapability: { mount: null, accessMode: null } }, /only file system volumes/],
+      [{ volumeContext: { path: "reports" } }, /absolute path/],
+      [{ volumeContext: { subdir: "/a" } }, /"subdir" is unknown/],
+      [capability(5, "write_type=FAST"), /writeType/],
+      [{ secrets: { token: "" } }, /key "token".*--volume-secret/],
+      [{ secrets: { token: "password" } }, /not a Weir token/],
+      [{ secrets: { "ca.crt": "x".repeat(40_000) } }, /exceeds/],
+      [{ secrets: { masters: "/run/docker.sock" } }, /masters/],
+      [{ secrets: { nats: "host:4222" } }, /nats:\/\/HOST:PORT/],
+    ];
+    for (const [changes, message] of cases) {
+      assert.throws(() => volumeOf(changes), { code: "InvalidArgument", message });
+    }
+  });
+
+  it("shares a mount only with the same volume, namespace, credentials and image", () => {
+    const options = { driverName: "csi.weir.io", nodeName: "a", template: {} };
+    const nameOf = (changes?: Changes) => mountName(volumeOf(changes), options);
+    const volumeContext = { "csi.storage.k8s.io/pod.name": "other" };
+    assert.equal(nameOf({ targetPath: "/other", volumeContext }), nameOf());
+    const template = { spec: { containers: [{ name: "mount", image: "weir:new" }] } };
+    const names = [
+      nameOf(),
+      nameOf({ volumeId: "other" }),
+      nameOf({ readonly: true }),
+      nameOf({ volumeContext: { path: "/" } }),
+      nameOf({ volumeContext: { "csi.storage.k8s.io/pod.namespace": "other" } }),
+      nameOf({ secrets: { token: `${token}forged` } }),
+      nameOf({ secrets: { "ca.crt": "other" } }),
+      mountName(volumeOf(), { ...options, nodeName: "b" }),
+      mountName(volumeOf(), { ...options, template }),
+    ];
+    assert.equal(new Set(names).size, names.length);
+  });
+});

@@ -143,7 +143,8 @@ function failureOf(pod: V1Pod | undefined): string | undefined {
   // The message is the end of the log. The log is JSON, except for a fatal error.
   const fatal = exit.message?.split("\n").findLast((line) => line.startsWith("Cannot "));
   if (fatal !== undefined || state?.running !== undefined) return fatal;
-  return `its mount pod exited with status ${exit.exitCode} (${exit.reason ?? "no reason"})`;
+  const detail = [exit.reason, exit.message?.slice(-600)].filter(Boolean).join(": ");
+  return `its mount pod exited with status ${exit.exitCode} (${detail})`;
 }
 
 function delayOf({ status }: V1Pod): string {

@@ -111,7 +111,9 @@ describe("the CSI driver [needs: kubernetes]", function () {
 
   it("passes csi-sanity for its capabilities", async () => {
     const secret = secretText(await team.get<V1Secret>("secret/ann"));
-    assert.match(await runCsiSanity(driver, { path: "/reports", secret }), /11 Passed \| 0 Failed/);
+    const { identity, node } = await runCsiSanity(driver, { path: "/reports", secret });
+    assert.match(identity, / 3 Passed \| 0 Failed/);
+    assert.match(node, / 8 Passed \| 0 Failed/);
   });
 
   it("cannot start pods on other nodes, or with other credentials", async () => {

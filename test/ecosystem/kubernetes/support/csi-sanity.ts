@@ -25,11 +25,11 @@ server.bindAsync("unix:///tmp/controller.sock", grpc.ServerCredentials.createIns
     .on("exit", (status) => process.exit(status ?? 1));
 });`;
 
-/** Checks the Identity and Node services, and returns the report. Rejects if a check fails. */
+/** Checks the Identity and Node services, and returns the reports. Rejects if a check fails. */
 export async function runCsiSanity(
   driver: Release,
   volume: { path: string; secret: Readonly<Record<string, string>> },
-): Promise<string> {
+): Promise<{ identity: string; node: string }> {
   const { namespace } = driver;
   const pod = (await namespace.pods(driver.selector("csi")))[0]!.metadata!.name!;
   const upload = (file: string, content: string | Uint8Array) =>
@@ -39,14 +39,19 @@ export async function runCsiSanity(
   await upload("/tmp/secrets.yaml", JSON.stringify({ NodePublishVolumeSecret: volume.secret }));
   // kubelet removes directories that belong to no pod, so the target is in the driver pod's own.
   const uid = await namespace.kubectl("get", "pod", pod, "--output=jsonpath={.metadata.uid}");
-  return namespace.exec(pod, [
-    ...["node", "--input-type=commonjs", "--eval", withStaticVolume, volume.path],
+  const sanity = [
     "/tmp/csi-sanity",
     `--csi.endpoint=unix:///var/lib/kubelet/plugins/${driverName(namespace)}/csi.sock`,
-    "--csi.controllerendpoint=unix:///tmp/controller.sock",
     `--csi.mountdir=/var/lib/kubelet/pods/${uid}/sanity`,
     "--csi.secrets=/tmp/secrets.yaml",
-    "--ginkgo.focus=Identity Service|Node Service",
     "--ginkgo.no-color",
-  ]);
+  ];
+  return {
+    identity: await namespace.exec(pod, [...sanity, "--ginkgo.focus=Identity Service"]),
+    node: await namespace.exec(pod, [
+      ...["node", "--input-type=commonjs", "--eval", withStaticVolume, volume.path, ...sanity],
+      "--csi.controllerendpoint=unix:///tmp/controller.sock",
+      "--ginkgo.focus=Node Service",
+    ]),
+  };
 }

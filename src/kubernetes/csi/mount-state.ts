@@ -3,6 +3,7 @@
  *
  *   config/       weir.yaml, token and ca.crt
  *   fuse/volume   the FUSE mount point
+ *   session/      lets a restarted mount release the locks and leases of a killed one
  *   targets/      a symbolic link to each directory at which a pod uses the mount
  *   volume.json   the volume without its credentials
  *
@@ -27,7 +28,7 @@ import { removeMountPoint } from "./binds.ts";
 import type { Volume } from "./volume.ts";
 
 /** The subdirectories that a mount pod gets, as volumes of the same names. */
-export const sharedDirectories = ["config", "fuse", "targets"] as const;
+export const sharedDirectories = ["config", "fuse", "session", "targets"] as const;
 
 export class MountState {
   /** Also the name of the mount pod. */

@@ -1,8 +1,9 @@
 /** The CSI driver, with the commands and manifests of its guide. The tests build on each other. */
 import assert from "node:assert/strict";
-import type { V1ConfigMap, V1Pod, V1Secret, V1Volume } from "@kubernetes/client-node";
+import type { V1Pod, V1Secret, V1Volume } from "@kubernetes/client-node";
 import { parse } from "yaml";
 import { secretText } from "../../../src/kubernetes/client.ts";
+import { sleep } from "../../../src/lib/clock.ts";
 import { image, kubectl, run, until } from "./support/cluster.ts";
 import { runCsiSanity } from "./support/csi-sanity.ts";
 import { createVolumeSecret, driverName, inlineVolume, installDriver } from "./support/driver.ts";
@@ -26,6 +27,7 @@ describe("the CSI driver [needs: kubernetes]", function () {
       text
         .replaceAll("team", team.name)
         .replaceAll("-n weir ", `-n ${servers.name} `)
+        .replaceAll(".weir.svc", `.${servers.name}.svc`)
         .replaceAll("csi.weir.io", driverName(system))
         .replaceAll(/image: .*/g, `image: ${image()}`),
     );
@@ -151,6 +153,8 @@ describe("the CSI driver [needs: kubernetes]", function () {
         await team.kubectl("annotate", "--overwrite", "pod/writer", `changed=${Date.now()}`);
         return (await system.shell(shared, "cat /etc/weir/token")) === token;
       });
+      // docs/security.md requires the two tokens to overlap by a few seconds.
+      await sleep(5000);
       await cluster.weir("token", "revoke", old!.id);
     });
   });
@@ -166,6 +170,8 @@ describe("the CSI driver [needs: kubernetes]", function () {
     for (const pod of ["writer", "second"]) {
       await until(`a new mount in ${pod}`, async () => (await deviceIn(pod)) !== before);
     }
+    // Otherwise the dead mount's locks and leases would remain until its session expired.
+    assert.match(await system.kubectl("logs", shared), /ending the session of a mount/);
     await whileWriting("unpublish", async () => {
       await team.kubectl("delete", "pod", "second");
     });
@@ -200,15 +206,11 @@ describe("the CSI driver [needs: kubernetes]", function () {
   });
 
   it("is not needed for the guide's hostPath volume", async () => {
-    const { data } = await servers.get<V1ConfigMap>("configmap/weir-config");
     await createVolumeSecret(cluster, { user: "ann", namespace: system });
     servers.defer(() =>
       system.kubectl("delete", "daemonset/weir-fuse", "--cascade=foreground", "--ignore-not-found"),
     );
-    await system.apply(
-      { apiVersion: "v1", kind: "ConfigMap", metadata: { name: "weir-config" }, data },
-      ...guide("Without the driver"),
-    );
+    await system.apply(...guide("Without the driver"));
     await system.wait("pod/host-reader", "jsonpath={.status.phase}=Succeeded");
     assert.equal(await system.kubectl("logs", "host-reader"), "hello\n");
   });

@@ -20,7 +20,7 @@ terminationMessagePolicy: FallbackToLogsOnError
 securityContext: { privileged: true, runAsUser: 0, runAsGroup: 0 }
 {{- end }}
 
-{{/* A mount pod. The driver adds its name, its node, and the volumes config, fuse and targets. */}}
+{{/* A mount pod. The driver adds its name, its node and its volumes. */}}
 {{- define "weir.csi.mountPod" -}}
 metadata:
   labels:
@@ -65,5 +65,6 @@ spec:
       volumeMounts:
         - { name: config, mountPath: /etc/weir, readOnly: true }
         - { name: fuse, mountPath: /mnt/weir, mountPropagation: Bidirectional }
+        - { name: session, mountPath: /run/weir }
         - { name: targets, mountPath: /targets, readOnly: true }
 {{- end }}

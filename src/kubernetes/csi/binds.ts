@@ -10,7 +10,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
 import { timeoutSignal } from "../../lib/clock.ts";
-import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { isWeirMount, mountAt } from "../../lib/os/mount-table.ts";
 
 const timeoutMs = 20_000;
@@ -66,7 +66,7 @@ export async function removeMountPoint(directory: string): Promise<void> {
     rmdirSync(directory);
   } catch (thrown) {
     const error = toWeirError(thrown, `Cannot remove "${directory}"`);
-    if (!hasCode(error, "NotFound")) throw error;
+    if (error.code !== "NotFound") throw error;
   }
 }
 

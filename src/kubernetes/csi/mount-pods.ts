@@ -123,7 +123,7 @@ export class MountPods {
           { apiVersion: "v1", kind: "Node", name: nodeName, uid, controller: true },
         ],
       },
-      spec: { ...spec!, nodeName, volumes },
+      spec: Object.assign({}, spec!, { nodeName, volumes }),
     };
   }
 }

@@ -43,10 +43,11 @@ export class Mounts {
   async publish(volume: Volume, target: string): Promise<void> {
     const { stateDir, pods, logger } = this.#options;
     const current = this.#mountOf(target);
-    if (current !== undefined) {
-      if (isWeirMount(mountAt(target))) return renew(current, volume);
-      await this.unpublish(target);
+    if (current !== undefined && isWeirMount(mountAt(target))) {
+      renew(current, volume);
+      return;
     }
+    if (current !== undefined) await this.unpublish(target);
     const mount = new MountState(stateDir, pods.nameOf(volume));
     await this.#change(mount, async () => {
       if (!mount.isUsed()) {

@@ -107,7 +107,10 @@ function registerToken(program: Command, context: CliContext): void {
         }
         const created = await client.users.createToken(name, { ttlMs: options.ttl });
         const { token } = created;
-        if (options.volumeSecret === undefined) return printResult(output, created, () => token);
+        if (options.volumeSecret === undefined) {
+          printResult(output, created, () => token);
+          return;
+        }
         const stringData = volumeSecretData({ config: configOf(context, options), token, ca: ca! });
         const metadata = { name: options.volumeSecret };
         const secret = { apiVersion: "v1", kind: "Secret", metadata, stringData };

@@ -119,7 +119,8 @@ describe("dirty data", function () {
         async () => (await client.replicas.unpersistedOn(holder)).blockFiles === 0,
       );
       const drained = cluster.workers[(await workerIds()).indexOf(holder)]!;
-      await rm(join(directory, drained.name, "SSD", "block-files"), { recursive: true });
+      // A recursive delete would race with the running worker, which still creates files here.
+      await rename(join(directory, drained.name, "SSD", "block-files"), join(directory, "lost"));
 
       await reboot("kill");
       await client.replicas.drain(holder, { end: true });

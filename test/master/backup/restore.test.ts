@@ -10,8 +10,10 @@ import { checkRestored, restoreBackup } from "../../../src/master/backup/restore
 import { clockOf, inodeOf } from "../../../src/master/state/core/queries.ts";
 import { freshSinceMs } from "../../../src/master/state/mounts/sync-interval.ts";
 import { openMetastore } from "../../../src/master/metastore/level-store.ts";
+import { formatVersion } from "../../../src/lib/codec/format-version.ts";
+import { fixturesOf } from "../../compat/releases.ts";
 
-const backup = new URL("../../compat/fixtures/small.weirbackup", import.meta.url).pathname;
+const backup = join(fixturesOf(formatVersion), "small.weirbackup");
 const text = "masters: [{name: master-1, rpcPort: 1, raftPort: 2}]\n";
 const config = loadConfig({ file: { path: "/weir.yaml", text } });
 

@@ -12,7 +12,7 @@ import type { Configuration, NodeId } from "../../src/raft/types.ts";
 import { calm } from "./faults.ts";
 import { decide } from "./operator.ts";
 import type { RaftSimulation } from "./raft-simulation.ts";
-import type { SimulatedNode } from "./environment/simulated-node.ts";
+import { type SimulatedNode, tickMs } from "./environment/simulated-node.ts";
 import { require } from "./violation.ts";
 
 /** Number of commands that the healed core must commit. */
@@ -146,7 +146,7 @@ function soundMembers({ operator, nodes }: RaftSimulation): readonly SimulatedNo
 }
 
 async function demandQuiet(simulation: RaftSimulation): Promise<void> {
-  const { clients, invariants, world, operator, nodes } = simulation;
+  const { clients, invariants, world, operator, nodes, network } = simulation;
   clients.areEnding = true;
   const areEqual = () => {
     const members = soundMembers(simulation);
@@ -157,6 +157,8 @@ async function demandQuiet(simulation: RaftSimulation): Promise<void> {
   };
   // A leader may still step down over a write from the fault phase, causing an election.
   const areLed = () => {
+    // A delayed leadership transfer also causes one.
+    if (world.timeline.nowMs <= network.lastTransferMs + tickMs) return false;
     const cores = soundMembers(simulation)?.map(({ core }) => core);
     const [leader, term] = [cores?.[0]?.leader, cores?.[0]?.term];
     return (

@@ -12,6 +12,8 @@ export class Network {
   readonly #cloggedUntilMs = new Map<string, number>();
   /** The last arrival time on each link, used to preserve order. */
   readonly #lastArrivalMs = new Map<string, number>();
+  /** When the last TimeoutNow message arrives, which can be long after the network has healed. */
+  lastTransferMs = 0;
 
   constructor(world: World, deliver: (message: Message) => void) {
     this.#world = world;
@@ -76,6 +78,7 @@ export class Network {
       this.#lastArrivalMs.set(link, atMs);
     } else if (atMs < last) this.#world.count("reordered");
     else this.#lastArrivalMs.set(link, atMs);
+    if (message.kind === "timeoutNow") this.lastTransferMs = Math.max(this.lastTransferMs, atMs);
     timeline.after(atMs - timeline.nowMs, () => {
       if (this.#cut.size > 0 && this.#cut.has(link)) {
         this.#world.count("cut off");

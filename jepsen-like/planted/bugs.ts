@@ -78,10 +78,9 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "expires all sessions after a leader change",
-      file: "src/master/runtime/housekeeping.ts",
+      file: "src/master/sessions/expiry.ts",
       find: "(session.closing || session.expiresAtMs <= now)",
-      replace:
-        "(session.closing || this.#options.clock.monotonicMs() - this.#options.leaderTerm.sinceMs < 1000)",
+      replace: "(session.closing || context.clock.monotonicMs() - leaderTerm.sinceMs < 1000)",
     },
     workload: "sessions",
     nemesis: "kill-leader",

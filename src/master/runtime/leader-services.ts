@@ -19,7 +19,7 @@ import { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
 import { reclaimEarly } from "../gc/early-reclaim.ts";
 import { fencedOps } from "../writeback/fence.ts";
 import { BlockFileCollector } from "../gc/block-file-gc.ts";
-import { Housekeeping } from "./housekeeping.ts";
+import { startHousekeeping } from "./housekeeping.ts";
 import { InputExpander } from "../lineage/inputs/expander.ts";
 import { isCapable, type JobHost } from "../lineage/job-scheduler.ts";
 import { Layouts } from "../reads/layouts.ts";
@@ -305,7 +305,7 @@ export class LeaderServices {
         }),
     });
     void persistOpenFiles(shared);
-    new Housekeeping({ ...shared, repair: copier.repair.bind(copier) });
+    startHousekeeping({ ...shared, repair: copier.repair.bind(copier) });
     const isRetained = (inode: InodeId) =>
       this.recovery.isInput(inode) || this.checkpoints.isNeeded(inode);
     const isShortOfSpace = ({ id, tiers }: Worker) =>

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { type InodeId, rootInodeId, type SessionId, type WriteId } from "../../../src/lib/ids.ts";
-import { Housekeeping } from "../../../src/master/runtime/housekeeping.ts";
+import { startHousekeeping } from "../../../src/master/runtime/housekeeping.ts";
 import { graceMs, Reaper } from "../../../src/master/gc/reaper.ts";
 import { inodeOf, sessionOf, workerOf } from "../../../src/master/state/core/queries.ts";
 import { eventually } from "../../support/eventually.ts";
@@ -79,7 +79,7 @@ describe("Housekeeping", () => {
       busyMs: () => 0,
       requestsTaken: () => 0,
     });
-    new Housekeeping({
+    startHousekeeping({
       repair: () => false,
       reader,
       appliedIndex: () => machine.index,

@@ -1,0 +1,126 @@
+/**
+ * Deletes orphaned block files: those that a worker stores but the metadata does not reference.
+ * A block file counts as orphaned only after the log entry that issued its write id was applied.
+ */
+import { timeoutSignal } from "../../lib/clock.ts";
+import { indexOfPosition, type WorkerId } from "../../lib/ids.ts";
+import type { LeaderContext } from "../runtime/leader-loop.ts";
+import type { BlockFileName } from "../state/content/block-files.ts";
+import { blockFileKey, inodeKey } from "../state/core/keys.ts";
+import { blockFileUse, workerOf } from "../state/core/queries.ts";
+import type { Locations } from "../workers/locations.ts";
+import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+
+/**
+ * The scan for orphaned block files checks `sweepLimit` inodes per batch, and `sweepsPerStep`
+ * batches per cleanup round.
+ */
+const sweepLimit = 200;
+const sweepsPerStep = 10;
+/**
+ * Maximum replicas per batch of the scan for orphaned block files. The limit on inodes is not
+ * enough, because one file can have very many replicas.
+ */
+const maxSweptReplicas = 1000;
+/**
+ * After a complete scan, the next one is postponed by a round for each batch since the last orphan,
+ * up to this many rounds. Otherwise an idle leader would scan continuously.
+ */
+const maxSweepPauseRounds = 60;
+
+interface Replica extends BlockFileName {
+  readonly worker: WorkerId;
+}
+
+export interface OrphanSweeperOptions extends LeaderContext {
+  readonly appliedIndex: () => number;
+  readonly locations: Locations;
+  readonly dispatcher: TaskDispatcher;
+}
+
+export class OrphanSweeper {
+  readonly #options: OrphanSweeperOptions;
+  #sweep: Iterator<readonly Replica[], void> | undefined;
+  /** Batches that the current scan has checked since it last found an orphan. */
+  #cleanBatches = 0;
+  #sweepPauseRounds = 0;
+  /** Workers with an outstanding request to delete orphaned block files. */
+  readonly #dropping = new Set<WorkerId>();
+
+  constructor(options: OrphanSweeperOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Checks the next batches of block files that workers have reported, and tells the workers to
+   * delete those that the metadata does not reference.
+   */
+  async step(): Promise<void> {
+    const { reader, locations, dispatcher, leaderTerm, logger } = this.#options;
+    if (this.#sweepPauseRounds > 0 && --this.#sweepPauseRounds > 0) return;
+    this.#sweep ??= replicasIn(locations);
+    const orphans = new Map<WorkerId, BlockFileName[]>();
+    for (let i = 0; i < sweepsPerStep; i++) {
+      const next = this.#sweep.next();
+      if (next.done === true) {
+        this.#sweep = undefined;
+        this.#sweepPauseRounds = Math.min(this.#cleanBatches, maxSweepPauseRounds);
+        this.#cleanBatches = 0;
+        break;
+      }
+      const found = await this.#orphansAmong(next.value);
+      this.#cleanBatches = found.length === 0 ? this.#cleanBatches + 1 : 0;
+      for (const { worker, ...blockFile } of found) {
+        const known = orphans.get(worker);
+        if (known === undefined) orphans.set(worker, [blockFile]);
+        else known.push(blockFile);
+      }
+    }
+    for (const [worker, blockFiles] of orphans) {
+      if (this.#dropping.has(worker) || workerOf(reader, worker)?.state !== "live") continue;
+      this.#dropping.add(worker);
+      logger.debug({ worker, blockFiles: blockFiles.length }, "dropping orphans");
+      dispatcher
+        .run(
+          { kind: "dropBlockFiles", blockFiles, kept: true },
+          { only: worker, urgent: true },
+          AbortSignal.any([leaderTerm.signal, timeoutSignal(30_000)]),
+        )
+        // After a failure, the next scan finds these orphans again.
+        .catch(() => undefined)
+        .finally(() => this.#dropping.delete(worker));
+    }
+  }
+
+  /** Returns the unreferenced replicas. Prefetches their rows, which are rarely cached. */
+  async #orphansAmong(replicas: readonly Replica[]): Promise<readonly Replica[]> {
+    const { reader } = this.#options;
+    const rows = replicas.flatMap(({ inode, writeId }) => [
+      blockFileKey(inode, writeId),
+      inodeKey(inode),
+    ]);
+    await reader.readAhead([...new Set(rows)]);
+    const appliedIndex = this.#options.appliedIndex();
+    return replicas.filter((each) => {
+      return (
+        indexOfPosition(each.writeId) <= appliedIndex && blockFileUse(reader, each) === "unknown"
+      );
+    });
+  }
+}
+
+/** Yields all reported replicas in batches. */
+function* replicasIn(locations: Locations): Generator<readonly Replica[], void> {
+  let replicas: Replica[] = [];
+  let inodes = 0;
+  for (const inode of locations.inodes()) {
+    if (inode !== undefined) {
+      for (const blockFile of locations.blockFilesOf(inode)) replicas.push({ inode, ...blockFile });
+      while (replicas.length > maxSweptReplicas) yield replicas.splice(0, maxSweptReplicas);
+      if (++inodes % sweepLimit !== 0) continue;
+    }
+    yield replicas;
+    replicas = [];
+  }
+  yield replicas;
+}

@@ -1,0 +1,67 @@
+/** Closes the sessions, and revokes the write leases, of clients that have stopped responding. */
+import { batchesOf } from "../../lib/collections/batches.ts";
+import type { SessionId } from "../../lib/ids.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import { recalledPage, sessionsPage } from "../reads/listings.ts";
+import type { LeaderContext } from "../runtime/leader-loop.ts";
+import type { Leadership } from "../runtime/leadership.ts";
+import type { Session } from "../state/core/model.ts";
+import { inodeOf, sessionOf } from "../state/core/queries.ts";
+
+const pageLimit = 500;
+/**
+ * Maximum sessions closed, and leases revoked, by one log entry. The limits are small because
+ * applying an entry blocks the event loop.
+ */
+const sessionsPerEntry = 16;
+const leasesPerEntry = 64;
+/**
+ * How long a client has to commit its writes after it is asked to give up a write lease. Measured
+ * on the replicated cluster clock.
+ */
+const recallGraceMs = 5000;
+
+export interface ExpiryContext extends LeaderContext {
+  readonly leadership: Pick<Leadership, "clusterTimeMs">;
+}
+
+/** Closes the sessions that were not renewed in time, and those whose closing is unfinished. */
+export async function closeExpiredSessions(context: ExpiryContext): Promise<void> {
+  const { reader, leadership, leaderTerm } = context;
+  const now = leadership.clusterTimeMs();
+  const isExpired = (session: Session | undefined) =>
+    session !== undefined && (session.closing || session.expiresAtMs <= now);
+  let after: SessionId | undefined;
+  for (;;) {
+    const page = await sessionsPage(reader, { after, limit: pageLimit });
+    const expired = page.filter(({ session }) => isExpired(session)).map(({ id }) => id);
+    for (const ids of batchesOf(expired, sessionsPerEntry)) {
+      // Recheck: a session may have been renewed while earlier batches were closed.
+      const batch = ids.filter((id) => isExpired(sessionOf(reader, id)));
+      await context.propose(
+        batch.map((session) => ({ kind: "closeSession", session })),
+        leaderTerm.signal,
+      );
+    }
+    if (page.length < pageLimit) return;
+    after = page[page.length - 1]!.id;
+  }
+}
+
+/** Revokes the write leases that clients were asked to give up over `recallGraceMs` ago. */
+export async function revokeOverdueLeases(context: ExpiryContext): Promise<void> {
+  const { reader, leadership, leaderTerm, logger } = context;
+  const now = leadership.clusterTimeMs();
+  const commands: Command[] = [];
+  for (const inode of await recalledPage(reader, pageLimit)) {
+    const lease = inodeOf(reader, inode)?.lease;
+    if (lease?.recalledAtMs === undefined || lease.recalledAtMs + recallGraceMs > now) continue;
+    logger.info(
+      { inode, session: lease.session },
+      "revoking a recalled lease that was not released",
+    );
+    commands.push({ kind: "fenceLease", inode, writeId: lease.writeId });
+  }
+  for (const batch of batchesOf(commands, leasesPerEntry))
+    await context.propose(batch, leaderTerm.signal);
+}

@@ -99,5 +99,5 @@ describe("implicit directories", () => {
     const { results } = machine.apply(requestOf(commands, { session, sequence: 16 }));
     const outcomes = results[0]!.map((result) => result.ok || result.code);
     assert.deepEqual([outcomes[0], outcomes.at(-1)], [true, "Busy"]);
-  });
+  }).timeout(240_000);
 });

@@ -24,8 +24,11 @@ export function verdictOf(options: Pick<RunOptions, "faults">, judged: Judged): 
     .flatMap(({ kind, unhealed }) => (unhealed === undefined ? [] : `after ${kind}: ${unhealed}`))
     .concat(judged.wrong);
   if (count("ok") === 0) wrong.push("inconclusive: no operation succeeded");
-  if (options.faults.length > 0 && faults.length === 0)
-    wrong.push("inconclusive: no fault was injected");
+  const reachedClients = faults.some(({ beganNs }) =>
+    history.some(({ client, returnedNs }) => client >= 0 && returnedNs > beganNs),
+  );
+  if (options.faults.length > 0 && !reachedClients)
+    wrong.push("inconclusive: no fault was injected while the clients were running");
   const spared = options.faults.filter((kind) => !faults.some((fault) => fault.kind === kind));
   const unavailableMs = longestUnavailableMs(shown);
   const parts = [

@@ -93,11 +93,12 @@ async function search({ bug, workload, nemesis }: PlantedBug) {
       if (verdict < 0)
         throw new Error(`Cannot test "${bug.name}": ${output.slice(-errorTailBytes)}`);
       // A failure to start the cluster or inject a fault does not count as detection.
-      if (!/ \d+ violations; /.test(lines[verdict]!)) {
+      const by = lines[verdict + 1]!.trim();
+      if (!/ \d+ violations; /.test(lines[verdict]!) || by.startsWith("inconclusive")) {
         process.stderr.write(`${lines[verdict]!}\n`);
         continue;
       }
-      return { seconds, by: lines[verdict + 1]!.trim() };
+      return { seconds, by };
     }
     return undefined;
   } finally {

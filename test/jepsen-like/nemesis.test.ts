@@ -71,6 +71,11 @@ describe("the verdict of a run", () => {
     assert(!judge({ ...good, faults: [] }).isGood);
   });
 
+  it("is a failure if the faults began only after the clients had finished", () => {
+    const late = { ...fault, beganNs: 10n ** 12n, endedNs: 10n ** 13n };
+    assert.match(judge({ ...good, faults: [late] }).details.join(), /^inconclusive/);
+  });
+
   it("counts cluster problems as violations", () => {
     const { isGood, summary } = judge(good, ["masters diverge"]);
     assert(!isGood);

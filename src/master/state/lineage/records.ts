@@ -67,7 +67,10 @@ export function setVersions(context: Context, id: LineageId, now: JobVersions | 
   const live = idsOf(now);
   for (const each of idsOf(versionsOf(state, id, record))) {
     const { name, replacedBy } = lineageOf(state, each)!;
-    if (name !== undefined) state.delete(jobNameKey(record.owner, name));
+    // After a rename, the record has its new name, which may still belong to another job.
+    if (name !== undefined && state.read(storedId, jobNameKey(record.owner, name)) === origin) {
+      state.delete(jobNameKey(record.owner, name));
+    }
     const successor = each === live.at(-1) ? undefined : live.at(-1);
     if (successor !== replacedBy) patchLineage(context, each, { replacedBy: successor });
     if (live.includes(each)) continue;

@@ -83,6 +83,16 @@ describe("publishing a job's outputs", () => {
     return jobs.record([output], { inputs: [{ path, inode, version }] });
   };
 
+  it("refuses to give a job the name of another", () => {
+    const lineage = jobs.record(["other"], { name: "other" });
+    const result = machine.run({
+      ...{ kind: "configureLineage", lineage, name: "split", labels: {}, timeoutMs: 2000 },
+      ...{ attempts: undefined, checkpoint: "lazy" },
+    });
+    assert.equal(result.ok || result.code, "AlreadyExists");
+    assert.equal(named(), first);
+  });
+
   it("shows the old outputs until an update commits, and then only the new ones", async () => {
     const second = update();
     jobs.stage(second, ["failed"]);

@@ -1,7 +1,8 @@
 /** Manages write-back operations: namespace changes not yet applied to the UFS. */
 import { sleep } from "../../lib/clock.ts";
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
-import { type WritebackEntry, masterApi } from "../../rpc/protocol/master-api.ts";
+import type { WritebackEntry } from "../../rpc/protocol/master/storage.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { ConflictInfo } from "../../rpc/protocol/conflicts.ts";
 import type { Paths } from "../paths.ts";
 

@@ -1,6 +1,7 @@
 /** RPC handlers for inspecting pending write-back. Only the leader knows its progress. */
 import type { WritebackOpId } from "../../lib/ids.ts";
-import { type WritebackEntry, masterApi } from "../../rpc/protocol/master-api.ts";
+import type { WritebackEntry } from "../../rpc/protocol/master/storage.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type Mount, type WritebackOp, writebackOp } from "../state/core/model.ts";

@@ -14,7 +14,7 @@ import type { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { RateLimitedCalls } from "../../lib/event-loop.ts";
 import type { RaftStatus } from "../../raft/host/node.ts";
-import type { Election } from "../../rpc/protocol/master-api.ts";
+import type { Election } from "../../rpc/protocol/master/cluster.ts";
 import { notLeader } from "../../rpc/transport/wire.ts";
 import { abortError } from "./signals.ts";
 

@@ -4,7 +4,7 @@ import type { CoreV1EventList, V1Pod } from "@kubernetes/client-node";
 import { parse } from "yaml";
 import type { ClusterStatus } from "../../../src/kubernetes/operator/cluster/status.ts";
 import type { Resource } from "../../../src/kubernetes/operator/resource.ts";
-import type { ClusterMember } from "../../../src/rpc/protocol/master-api.ts";
+import type { ClusterMember } from "../../../src/rpc/protocol/master/cluster.ts";
 import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
 import { image, run, until } from "./support/cluster.ts";
 import { codeBlocks } from "./support/guide.ts";

@@ -3,7 +3,7 @@ import { cp, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
-import type { ClusterMember } from "../../../src/rpc/protocol/master-api.ts";
+import type { ClusterMember } from "../../../src/rpc/protocol/master/cluster.ts";
 import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
 import { eventually } from "../../support/eventually.ts";
 import { ListingWorker, MasterCluster, TestSession } from "../support/master-cluster.ts";

@@ -3,7 +3,7 @@ import type { Command } from "commander";
 import { withAbsolutePaths } from "../../../client/admin/writeback.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
-import type { WritebackEntry } from "../../../rpc/protocol/master-api.ts";
+import type { WritebackEntry } from "../../../rpc/protocol/master/storage.ts";
 import {
   type CliContext,
   type CommonOptions,

@@ -2,7 +2,7 @@
 import { withAbsolutePaths } from "../../../client/admin/writeback.ts";
 import { httpStatusOf, WeirError, withOutcomeUnknown } from "../../../lib/errors.ts";
 import type { MountId, WritebackOpId } from "../../../lib/ids.ts";
-import type { WritebackEntry } from "../../../rpc/protocol/master-api.ts";
+import type { WritebackEntry } from "../../../rpc/protocol/master/storage.ts";
 import type { Api } from "../api.ts";
 import { fromApiPath, toApiMessage, toApiPath } from "../paths.ts";
 import { pathQuery } from "../schemas/common.ts";

@@ -7,7 +7,7 @@
  */
 import type { Unpersisted } from "../../../client/admin/replicas.ts";
 import type { WorkerId } from "../../../lib/ids.ts";
-import type { ClusterMember } from "../../../rpc/protocol/master-api.ts";
+import type { ClusterMember } from "../../../rpc/protocol/master/cluster.ts";
 
 export interface PodState {
   readonly name: string;

@@ -1,0 +1,166 @@
+/** The master's RPC methods for status, membership, backups and the change feed. */
+import type { Position } from "../../../lib/ids.ts";
+import {
+  appended,
+  boolean,
+  type Infer,
+  list,
+  optional,
+  pair,
+  struct,
+  text,
+  union,
+  unsigned,
+  word,
+} from "../../../lib/codec/schema.ts";
+import { backupItem } from "../backup-items.ts";
+import { leaseRecall } from "../directory-leases.ts";
+import { fsckItem } from "../fsck-items.ts";
+import { inodeId as inode } from "../ids.ts";
+import { method, streamMethod } from "../../transport/method.ts";
+import { nothing, optionalCaller } from "./fields.ts";
+
+const namedAddress = { name: text, host: text, raftPort: unsigned(), rpcPort: unsigned() };
+
+/** A Raft member. An `outgoing` member votes only until the current membership change ends. */
+export const clusterMember = struct({
+  nodeId: text,
+  ...namedAddress,
+  role: word("voter", "learner", "outgoing"),
+  promote: boolean,
+  isLeader: boolean,
+  /** Highest log index known to be replicated to the member; absent until it responds. */
+  matchIndex: optional(unsigned()),
+  /** Whether the leader heard from the member within an election timeout. */
+  isActive: optional(boolean),
+});
+export type ClusterMember = Infer<typeof clusterMember>;
+
+/** A term's leader, and when a master first saw it, in milliseconds since 1970. */
+const election = struct({ term: unsigned(), leader: text, atMs: unsigned() });
+export type Election = Infer<typeof election>;
+
+export const clusterMethods = {
+  status: method(
+    "status",
+    /** `exact` flushes the metastore first, so that `hashIndex` covers all applied entries. */
+    struct({ exact: optional(boolean) }),
+    struct({
+      clusterId: text,
+      clusterName: text,
+      nodeId: text,
+      role: word("leader", "follower", "candidate", "learner"),
+      leader: optional(text),
+      leaderAddress: optional(text),
+      term: unsigned(),
+      commitIndex: unsigned(),
+      appliedIndex: unsigned(),
+      flushedIndex: unsigned(),
+      /** Hex hash of the state at `hashIndex`. All masters agree at the same index. */
+      stateHash: text,
+      inodes: unsigned(),
+      masters: list(struct({ name: text, address: text })),
+      natsUrl: text,
+      /** The master's software version. */
+      version: optional(text),
+      /** The log index that `stateHash` belongs to. */
+      hashIndex: unsigned(),
+      /** Longest event loop stall in the last two to three seconds. */
+      longestPauseMs: appended(unsigned()),
+      /**
+       * Like `longestPauseMs`, but without the time that the process spent waiting for a CPU (in
+       * the kernel's run queue, or stolen by the hypervisor).
+       */
+      longestTurnMs: appended(unsigned()),
+      /** The latest leaders that this master has seen since it started, oldest first. */
+      elections: appended(list(election)),
+    }),
+  ),
+  /** Waits up to `waitMs` for a leader whose address differs from `than`. Any master can answer. */
+  otherLeader: method(
+    "otherLeader",
+    struct({ than: text, waitMs: unsigned() }),
+    struct({ leaderAddress: optional(text) }),
+  ),
+  /** Issues a NATS login that expires no later than the caller's credential. Needs no leader. */
+  natsLogin: method("natsLogin", nothing, struct({ connectionId: text, jwt: text })),
+  /** Returns the leader's active Raft configuration and each member's replication progress. */
+  clusterMembers: method(
+    "clusterMembers",
+    nothing,
+    struct({
+      clusterId: text,
+      term: unsigned(),
+      lastIndex: unsigned(),
+      commitIndex: unsigned(),
+      members: list(clusterMember),
+    }),
+  ),
+  /**
+   * Adds an empty master as a learner. With `promote`, it becomes a voter once it has caught up.
+   * Responds when the change is committed. Only the superuser may change membership.
+   */
+  addMember: method(
+    "addMember",
+    struct({ ...namedAddress, promote: boolean, caller: optionalCaller }),
+    struct({ nodeId: text }),
+  ),
+  /** Removes a member, which may be the leader. Responds once it is out of the quorum. */
+  removeMember: method("removeMember", struct({ name: text, caller: optionalCaller }), nothing),
+  /** Makes a learner a voter, when it has caught up. */
+  promoteMember: method("promoteMember", struct({ name: text, caller: optionalCaller }), nothing),
+  /** Replaces a master that lost its data with an empty one of the same name. */
+  replaceMember: method(
+    "replaceMember",
+    struct({ ...namedAddress, caller: optionalCaller }),
+    struct({ nodeId: text }),
+  ),
+  /** Transfers leadership to `to` or the most up-to-date member. Responds after stepping down. */
+  transferLeadership: method(
+    "transferLeadership",
+    struct({ to: optional(text), caller: optionalCaller }),
+    struct({ from: text }),
+  ),
+  /** Streams a consistent metadata backup, with credentials, from any master. Superuser only. */
+  backup: streamMethod("backup", struct({ caller: optionalCaller }), backupItem),
+  /**
+   * Checks a snapshot of the state online, on any master. Reads at most `rowsPerSecond` (0:
+   * unlimited) and returns at most `limit` findings. Superuser only.
+   */
+  fsck: streamMethod(
+    "fsck",
+    struct({ rowsPerSecond: unsigned(), limit: unsigned(), caller: optionalCaller }),
+    fsckItem,
+  ),
+  /**
+   * Streams metadata change notifications. An ordinary user is notified only of inodes whose parent
+   * directories that user may traverse.
+   */
+  subscribe: streamMethod(
+    "subscribe",
+    struct({ after: unsigned() }),
+    union({
+      /** The inodes whose attributes or content changed in the log entries up to `index`. */
+      change: {
+        index: unsigned(),
+        inodes: list(inode),
+        /**
+         * Inodes that another client is waiting to write. The writer must commit and release its
+         * lease.
+         */
+        recalled: appended(list(inode)),
+        /** (directory, inode) for each directory entry that was added or removed. */
+        links: appended(list(pair(inode, inode))),
+        /**
+         * The queued lock requests that were granted or cancelled, identified by their log
+         * positions.
+         */
+        endedWaits: appended(list(unsigned<Position>())),
+        /** Directory leases that must be given up. A client ignores those of other sessions. */
+        leaseRecalls: appended(list(leaseRecall)),
+      },
+      /** Some changes were missed. Drop all caches; the stream resumes at `index`. */
+      gap: { index: unsigned() },
+    }),
+  ),
+};

@@ -1,0 +1,23 @@
+/** Fields that many of the master's RPC methods share. */
+import { appended, struct, unsigned, word } from "../../../lib/codec/schema.ts";
+import { sessionId as session } from "../ids.ts";
+import { caller } from "../namespace.ts";
+
+/**
+ * `linearizable` reads see all acknowledged writes. `stale` reads use whatever state the contacted
+ * master has, which may lag behind the leader.
+ */
+export const consistency = word("linearizable", "stale");
+
+/** The log index that a read's response reflects. */
+export const appliedIndex = unsigned();
+
+export const nothing = struct({});
+
+/** The calling user; absent for the superuser. */
+export const optionalCaller = appended(caller);
+/**
+ * The reading client's session, if it uses directory leases. It is sent so that a client's own
+ * reads never make the masters ask for its leases back.
+ */
+export const holder = appended(session);

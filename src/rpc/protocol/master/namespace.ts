@@ -1,0 +1,220 @@
+/** The master's RPC methods that read the namespace and locate file data. */
+import type { Position } from "../../../lib/ids.ts";
+import {
+  appended,
+  boolean,
+  bytes,
+  list,
+  name,
+  optional,
+  struct,
+  text,
+  unsigned,
+} from "../../../lib/codec/schema.ts";
+import { leaseGrant, leaseMode } from "../directory-leases.ts";
+import { blockFileId, inodeId as inode, sessionId as session, writeId } from "../ids.ts";
+import { fileLock } from "../../posix/locks.ts";
+import { method } from "../../transport/method.ts";
+import { fileLayout, fileStatus } from "../namespace.ts";
+import { blockToken } from "../../../security/block-tokens.ts";
+import { consistency, appliedIndex, optionalCaller, holder } from "./fields.ts";
+
+export const namespaceMethods = {
+  lookup: method(
+    "lookup",
+    struct({ parent: inode, name, consistency, caller: optionalCaller, holder }),
+    struct({ appliedIndex, status: fileStatus }),
+  ),
+  /**
+   * Resolves an absolute path. If `follow` is set, a symbolic link in the last component is
+   * followed. The response has no `parent` for the root.
+   */
+  resolve: method(
+    "resolve",
+    struct({
+      path: name,
+      consistency,
+      caller: optionalCaller,
+      follow: appended(boolean),
+      holder,
+      /** Also checks read permission, which saves a round trip when opening a file. */
+      forReading: appended(boolean),
+      /** With `forReading`, the leader adds the file's complete layout if that is short. */
+      withLayout: appended(boolean),
+      /** Follows no symbolic link. One before the last component fails with `NotDirectory`. */
+      noSymlinks: appended(boolean),
+      /** Names of extended attributes to read together with the status. */
+      xattrs: appended(list(name)),
+    }),
+    struct({
+      appliedIndex,
+      status: fileStatus,
+      parent: optional(inode),
+      layout: appended(fileLayout),
+      /** The requested attributes that exist and that the caller may read. */
+      xattrs: appended(list(struct({ name, value: bytes }))),
+    }),
+  ),
+  /** Returns an inode's status, after checking the `access` permission bits if given. */
+  getStatus: method(
+    "getStatus",
+    struct({ inode, consistency, caller: optionalCaller, access: appended(unsigned()), holder }),
+    struct({
+      appliedIndex,
+      status: fileStatus,
+      /**
+       * Log index of the latest event on the `subscribe` stream. A client that has received that
+       * event has seen every change up to `appliedIndex`.
+       */
+      feedIndex: unsigned(),
+    }),
+  ),
+  /** Reads an extended attribute. `NoData` if it is missing or hidden from the caller. */
+  getXattr: method(
+    "getXattr",
+    struct({ inode, name, consistency, caller: optionalCaller, holder }),
+    struct({ appliedIndex, value: bytes }),
+  ),
+  /** Lists the extended attributes visible to the caller, in byte order. */
+  listXattrs: method(
+    "listXattrs",
+    struct({ inode, consistency, caller: optionalCaller, holder }),
+    struct({ appliedIndex, names: list(name) }),
+  ),
+  /**
+   * Returns a lock that conflicts with `lock`, if any. Also reports whether `lock` has been
+   * granted, and whether the blocked request with id `wait` is still queued.
+   */
+  testLock: method(
+    "testLock",
+    struct({ inode, lock: fileLock, wait: optional(unsigned<Position>()) }),
+    struct({
+      appliedIndex,
+      status: fileStatus,
+      obstacle: optional(fileLock),
+      isHeld: boolean,
+      isWaiting: boolean,
+    }),
+  ),
+  /** Returns a session's held locks and queued lock requests on a file. */
+  sessionLocks: method(
+    "sessionLocks",
+    struct({ inode, session }),
+    struct({ appliedIndex, held: list(fileLock), waits: list(unsigned<Position>()) }),
+  ),
+  /** Lists a directory in byte order, starting after `after`. A page has at most 500 names. */
+  list: method(
+    "list",
+    struct({
+      directory: inode,
+      after: optional(name),
+      limit: unsigned(),
+      consistency,
+      caller: optionalCaller,
+      /** Do not fetch attributes that would cost a UFS request for each name. */
+      namesOnly: appended(boolean),
+      /** Also return `layouts` and `token`. Only the leader can do this. */
+      withLayouts: appended(boolean),
+      holder,
+      /**
+       * Requests a lease on the directory for the session in `holder`. Only the leader can grant
+       * it.
+       */
+      lease: appended(leaseMode),
+      /** An extended attribute to return with each entry, if it is readable and at most 1 KiB. */
+      xattr: appended(name),
+      /** A listing starts at `after`, so the directory is synced with the UFS if that is due. */
+      isFirstPage: appended(boolean),
+    }),
+    struct({
+      appliedIndex,
+      entries: list(struct({ name, status: fileStatus, xattr: appended(bytes) })),
+      more: boolean,
+      /**
+       * The data locations of the listed files that the caller may read, limited to their first
+       * extents. The client calls `layout` for any file or range that is not included.
+       */
+      layouts: appended(list(fileLayout)),
+      /** A block token that authorizes reading all the data in `layouts` from the workers. */
+      token: appended(blockToken),
+      /** The requested lease, if it was granted. It covers this page and `status`. */
+      lease: appended(leaseGrant),
+      /** The directory's own status. Present with `lease`. */
+      status: appended(fileStatus),
+    }),
+  ),
+  /**
+   * Returns the locations of a file's bytes [offset, offset + length), up to `max` extents.
+   *
+   * If every worker with the data is lost, the call waits for the file to be recomputed or fails
+   * with `Lost`. If it is still waiting after `attemptTimeoutMs`, the response sets `waitsFor`; the
+   * client must then ignore the layout and call again.
+   *
+   * A non-empty range needs read permission, except for an owner who already `opened` the file. If
+   * a worker no longer found the expected object version in the UFS, the client passes that
+   * fingerprint as `changed`, and the master checks the file against the UFS again.
+   */
+  layout: method(
+    "layout",
+    struct({
+      inode,
+      offset: unsigned(),
+      length: unsigned(),
+      consistency,
+      caller: optionalCaller,
+      opened: appended(boolean),
+      changed: appended(text),
+      max: appended(unsigned()),
+      /** Permission bits to check, as in `getStatus`. Saves a round trip when opening a file. */
+      access: appended(unsigned()),
+      /**
+       * How long to wait for lost data to be recovered before responding with `waitsFor`. By
+       * default, the call waits until its deadline.
+       */
+      attemptTimeoutMs: appended(unsigned()),
+      holder,
+    }),
+    struct({ appliedIndex, layout: fileLayout, waitsFor: appended(text) }),
+  ),
+  /**
+   * Renews a block token that was issued to this client, even if it has expired. A write token is
+   * renewed only while its write lease still exists.
+   */
+  renewBlockToken: method(
+    "renewBlockToken",
+    struct({ token: blockToken }),
+    struct({ token: blockToken }),
+  ),
+  /** Tells a worker whether a block file's write lease exists, and how much of it is committed. */
+  writeState: method(
+    "writeState",
+    blockFileId,
+    struct({ isLeased: boolean, committedBytes: unsigned() }),
+  ),
+  /**
+   * Issues a token that lets a client send workers the data of files that it has not created yet,
+   * using inode ids that it has reserved.
+   */
+  reservationToken: method(
+    "reservationToken",
+    struct({ writeId }),
+    struct({ token: optional(blockToken) }),
+  ),
+  /**
+   * Returns whether all these block files have inode ids that are reserved for files not yet
+   * created. Workers use it to validate writes that arrive before their file exists.
+   */
+  areReserved: method(
+    "areReserved",
+    struct({ blockFiles: list(blockFileId) }),
+    struct({ areReserved: boolean }),
+  ),
+  /** Returns whether a name is free, checking the UFS whenever an exclusive `create` would. */
+  checkName: method(
+    "checkName",
+    struct({ parent: inode, name, caller: optionalCaller }),
+    struct({ isFree: boolean }),
+  ),
+  /** Returns an inode's path. For a file with several hard links, returns the primary one. */
+  pathOf: method("pathOf", struct({ inode, caller: optionalCaller }), struct({ path: name })),
+};

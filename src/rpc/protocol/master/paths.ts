@@ -1,0 +1,178 @@
+/** The master's RPC methods for directory trees: usage, caching, policies and problems. */
+import type { WorkerId } from "../../../lib/ids.ts";
+import {
+  appended,
+  boolean,
+  list,
+  name,
+  optional,
+  signed,
+  struct,
+  text,
+  unsigned,
+} from "../../../lib/codec/schema.ts";
+import { conflictInfo } from "../conflicts.ts";
+import { inodeId as inode, workerId } from "../ids.ts";
+import { problem } from "../problems.ts";
+import { method } from "../../transport/method.ts";
+import {
+  cacheState,
+  dataPolicyInfo,
+  fileReplicas,
+  inodeUsage,
+  medium,
+  treeOpInfo,
+} from "../namespace.ts";
+import { effectivePolicy, pathPolicy } from "../path-policy.ts";
+import { consistency, appliedIndex, nothing, optionalCaller } from "./fields.ts";
+
+export const pathMethods = {
+  /**
+   * Lists the running and recent background jobs over directory trees that the caller may see,
+   * oldest first.
+   */
+  treeOps: method(
+    "treeOps",
+    struct({ caller: optionalCaller }),
+    struct({ appliedIndex, treeOps: list(treeOpInfo) }),
+  ),
+  /** Lists the data policies, each with the outcome of its latest run. Superuser only. */
+  dataPolicies: method(
+    "dataPolicies",
+    struct({ caller: optionalCaller }),
+    struct({ appliedIndex, policies: list(dataPolicyInfo) }),
+  ),
+
+  /** Returns the usage of each file or subtree, omitting inodes that do not exist. */
+  usageOf: method(
+    "usageOf",
+    struct({ inodes: list(inode), consistency, caller: optionalCaller }),
+    struct({ appliedIndex, usages: list(inodeUsage) }),
+  ),
+  /**
+   * Caches up to `maxBulkLoadFiles` small files of a directory, preferably on a worker in `near`.
+   * Returns those that were read from the UFS. Skips files that fail or have `NO_CACHE`.
+   */
+  prefetch: method(
+    "prefetch",
+    struct({
+      directory: inode,
+      inodes: list(inode),
+      near: list(unsigned<WorkerId>()),
+      caller: optionalCaller,
+    }),
+    struct({ loaded: list(inode) }),
+  ),
+  /**
+   * Caches the next few partitions, after the file `after`, of the data set that contains
+   * `samples`. Returns those that were read from the UFS, in order, which total at most `maxBytes`.
+   */
+  prefetchPartitions: method(
+    "prefetchPartitions",
+    struct({
+      samples: list(inode),
+      after: inode,
+      maxBytes: unsigned(),
+      workers: list(unsigned<WorkerId>()),
+      caller: optionalCaller,
+    }),
+    struct({ loaded: list(struct({ inode, size: unsigned() })) }),
+  ),
+  /** Returns the cache state of up to 500 inodes, omitting those that do not exist. */
+  cacheStates: method(
+    "cacheStates",
+    struct({ inodes: list(inode) }),
+    struct({ states: list(cacheState) }),
+  ),
+  /**
+   * Sums the cached bytes of one page of a directory's files, without contacting the UFS. If there
+   * are more entries, `next` is the `after` of the next page. A missing directory counts as empty.
+   */
+  cacheUsage: method(
+    "cacheUsage",
+    struct({ directory: inode, after: optional(name) }),
+    struct({
+      bytes: unsigned(),
+      cachedBytes: unsigned(),
+      workers: list(struct({ worker: workerId, bytes: unsigned() })),
+      subdirectories: list(inode),
+      /** False if the directory has not been listed from the UFS yet. */
+      loaded: boolean,
+      next: optional(name),
+    }),
+  ),
+  /** Returns an inode's own policy and its effective policy after inheritance. */
+  policyOf: method(
+    "policyOf",
+    struct({ inode, consistency, caller: optionalCaller }),
+    struct({
+      appliedIndex,
+      own: pathPolicy,
+      effective: effectivePolicy,
+      /** Present only for non-empty files. */
+      replicas: appended(fileReplicas),
+      /** The reason why the UFS rejects the file, if it does. */
+      refusal: appended(text),
+    }),
+  ),
+  /** Lists the conditions that need an operator. Only the leader answers. */
+  problems: method(
+    "problems",
+    struct({
+      caller: optionalCaller,
+      /** First test every UFS from every worker. Ignored unless the caller is an admin. */
+      thorough: appended(boolean),
+    }),
+    struct({ problems: list(problem) }),
+  ),
+  /** Lists the problems of the called master's own disk. Needs no leader. */
+  ownProblems: method("ownProblems", nothing, struct({ problems: list(problem) })),
+  /** Lists one page of conflicts between write-back and external UFS changes. Superuser only. */
+  conflicts: method(
+    "conflicts",
+    struct({ after: optional(name), caller: optionalCaller }),
+    struct({ conflicts: list(conflictInfo), next: optional(name) }),
+  ),
+  /** Counts known under-replicated files. The superuser also gets details of up to `limit`. */
+  underReplicatedPaths: method(
+    "underReplicatedPaths",
+    struct({ limit: unsigned(), caller: optionalCaller }),
+    struct({
+      count: unsigned(),
+      files: list(struct({ path: name, replicas: fileReplicas, reason: text })),
+    }),
+  ),
+  /**
+   * Reports whether the wall clock is reliable enough to expire files by TTL. `driftMs` is how much
+   * further it has advanced than the cluster's monotonic time since the two were last aligned.
+   */
+  ttlClock: method(
+    "ttlClock",
+    nothing,
+    struct({ trusted: boolean, driftMs: signed, toleranceMs: unsigned() }),
+  ),
+  /**
+   * Returns which of `inodes` must not be evicted, because they are pinned or have only their
+   * minimum number of replicas. `any` is false if no file in the cluster can be protected that way.
+   */
+  pinned: method(
+    "pinned",
+    struct({ inodes: list(inode) }),
+    struct({
+      any: boolean,
+      pinned: list(inode),
+      /** The required medium, if any, for each entry of `pinned`. */
+      media: appended(list(optional(medium))),
+    }),
+  ),
+  /** Inodes that have a policy of their own, in the order of their ids. */
+  policies: method(
+    "policies",
+    struct({ after: optional(inode), limit: unsigned(), caller: optionalCaller }),
+    struct({
+      appliedIndex,
+      policies: list(struct({ inode, path: name, policy: pathPolicy })),
+      more: boolean,
+    }),
+  ),
+};

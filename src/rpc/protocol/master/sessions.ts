@@ -1,0 +1,65 @@
+/** The master's RPC methods for client sessions and the commands that are sent in them. */
+import type { Position } from "../../../lib/ids.ts";
+import {
+  appended,
+  boolean,
+  list,
+  optional,
+  struct,
+  text,
+  unsigned,
+} from "../../../lib/codec/schema.ts";
+import { clientCommand } from "../client-commands.ts";
+import { commandResult } from "../command-result.ts";
+import { leaseGrant, leaseRecall } from "../directory-leases.ts";
+import { sessionId as session } from "../ids.ts";
+import { method } from "../../transport/method.ts";
+import { postOpAttributes } from "../namespace.ts";
+import { formatMark } from "../../../lib/codec/format-version.ts";
+import { blockToken } from "../../../security/block-tokens.ts";
+import { appliedIndex, nothing, optionalCaller } from "./fields.ts";
+
+export const sessionMethods = {
+  openSession: method(
+    "openSession",
+    struct({ format: formatMark, clientName: text }),
+    struct({ session, timeoutMs: unsigned() }),
+  ),
+  /** Renews a session; call every third of its timeout. Fails with `SessionExpired` if late. */
+  keepSession: method("keepSession", struct({ session }), nothing),
+  /** Closes a session. To close another process's session, pass its matching `clientName`. */
+  closeSession: method("closeSession", struct({ session, clientName: appended(text) }), nothing),
+  /** Executes commands exactly once: a repeated (session, sequence) gets the original results. */
+  mutate: method(
+    "mutate",
+    struct({
+      session,
+      sequence: unsigned(),
+      acknowledgedBelow: unsigned(),
+      atomic: boolean,
+      commands: list(clientCommand),
+      caller: optionalCaller,
+    }),
+    struct({
+      position: unsigned<Position>(),
+      results: list(commandResult),
+      postOpAttributes: appended(postOpAttributes),
+      /**
+       * For each result that grants a write lease, the token that authorizes sending data to
+       * workers.
+       */
+      writeTokens: appended(list(optional(blockToken))),
+      /** The directory leases that the commands asked for and that the session now holds. */
+      leases: appended(list(leaseGrant)),
+    }),
+  ),
+  /**
+   * Returns all directory leases of a session, for a client that has missed some change
+   * notifications. Linearizable. A lease with an unchanged id has been held without interruption.
+   */
+  directoryLeases: method(
+    "directoryLeases",
+    struct({ session }),
+    struct({ appliedIndex, leases: list(leaseGrant), recalls: list(leaseRecall) }),
+  ),
+};

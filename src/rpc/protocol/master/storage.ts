@@ -1,0 +1,179 @@
+/** The master's RPC methods for capacity, mounts, write-back and metadata sync with the UFS. */
+import type { MountId, WritebackOpId, WorkerId } from "../../../lib/ids.ts";
+import {
+  appended,
+  boolean,
+  type Infer,
+  list,
+  name,
+  optional,
+  signed,
+  struct,
+  text,
+  unsigned,
+  word,
+} from "../../../lib/codec/schema.ts";
+import { inodeId as inode } from "../ids.ts";
+import { method } from "../../transport/method.ts";
+import { fileStatus, mountInfo, spaceOutlook, workerInfo, writeType } from "../namespace.ts";
+import { consistency, appliedIndex, nothing, optionalCaller } from "./fields.ts";
+
+const syncCounts = {
+  added: unsigned(),
+  changed: unsigned(),
+  removed: unsigned(),
+  kept: unsigned(),
+};
+
+/** An unfinished write-back operation. */
+export const writebackEntry = struct({
+  op: unsigned<WritebackOpId>(),
+  mountId: unsigned<MountId>(),
+  /** The mount point. `path` is relative to it. */
+  mount: name,
+  kind: word("persist", "delete", "rename", "mkdir", "symlink", "migrate", "setAttributes"),
+  path: name,
+  /** The target of a rename. */
+  to: optional(name),
+  state: word("waiting", "inFlight", "failed"),
+  /** Failed attempts in this leader term, or before the operation was marked failed. */
+  attempts: unsigned(),
+  /** The error of the last attempt. */
+  error: optional(text),
+  /** Time since the operation was queued. */
+  ageMs: optional(unsigned()),
+});
+export type WritebackEntry = Infer<typeof writebackEntry>;
+
+export const storageMethods = {
+  workers: method(
+    "workers",
+    struct({ consistency }),
+    struct({ appliedIndex, workers: list(workerInfo) }),
+  ),
+  /** Counts the dirty block files that a worker holds, up to 100,000. */
+  unpersistedOn: method(
+    "unpersistedOn",
+    struct({ worker: unsigned<WorkerId>() }),
+    struct({
+      blockFiles: unsigned(),
+      bytes: unsigned(),
+      /** How many of these block files no other live worker is required to keep. */
+      soleReplicas: unsigned(),
+      /** Counting stopped at the limit. */
+      more: boolean,
+    }),
+  ),
+  mounts: method("mounts", nothing, struct({ mounts: list(mountInfo) })),
+  /**
+   * Evicts a persisted file's cached replicas, keeping only as many as its replication policy
+   * requires. Needs write permission. Returns the number of block files scheduled for eviction.
+   */
+  free: method(
+    "free",
+    struct({ inode, caller: optionalCaller }),
+    struct({ blockFiles: unsigned() }),
+  ),
+  /** Counts queued and running write-back operations, in total or under one inode. */
+  pendingWritebackOps: method(
+    "pendingWritebackOps",
+    struct({ inode: optional(inode) }),
+    struct({ count: unsigned() }),
+  ),
+  /** Reports whether a writer that is blocked by full workers can expect space to be freed. */
+  spaceOutlook: method("spaceOutlook", struct({ inode }), spaceOutlook),
+  /** Returns a file's write-back progress. Linearizable. */
+  persistProgress: method(
+    "persistProgress",
+    struct({ inode }),
+    struct({
+      appliedIndex,
+      status: fileStatus,
+      /** The latest persisted version, or 0 if there is none. */
+      storedVersion: unsigned(),
+      /**
+       * The file's last write-back error under the current leader, or the error that made
+       * write-back fail permanently. Absent while an attempt is running.
+       */
+      error: optional(text),
+      /** How long this file has been waiting without any write-back to its UFS succeeding. */
+      quietMs: unsigned(),
+    }),
+  ),
+  /** Lists write-back operations by mount and id, starting after `after`. */
+  writeback: method(
+    "writeback",
+    struct({
+      after: optional(struct({ mountId: unsigned<MountId>(), op: unsigned<WritebackOpId>() })),
+      /** List only failed operations. */
+      onlyFailed: boolean,
+      limit: unsigned(),
+      caller: optionalCaller,
+    }),
+    struct({
+      writeback: list(writebackEntry),
+      /** Cursor for the next page; absent on the last page. */
+      next: optional(struct({ mountId: unsigned<MountId>(), op: unsigned<WritebackOpId>() })),
+    }),
+  ),
+  /**
+   * Syncs a directory with its UFS, unless a sync began at or after cluster time `since` (default:
+   * now; -1: sync only if never loaded). Responds within `waitMs`. Until `done`, call again with
+   * the returned `since`.
+   */
+  syncDirectory: method(
+    "syncDirectory",
+    struct({
+      directory: inode,
+      since: optional(signed),
+      waitMs: unsigned(),
+      caller: optionalCaller,
+    }),
+    struct({ since: signed, done: boolean, names: unsigned(), ...syncCounts }),
+  ),
+  /** As `syncDirectory`, for one name in a directory. */
+  syncName: method(
+    "syncName",
+    struct({ parent: inode, name, caller: optionalCaller }),
+    struct(syncCounts),
+  ),
+  /**
+   * Lists the subdirectories that the master has loaded for a directory. Unlike `list`, it does not
+   * return the files, of which there may be millions.
+   */
+  subdirectories: method(
+    "subdirectories",
+    struct({ directory: inode, after: optional(name), limit: unsigned(), caller: optionalCaller }),
+    struct({ entries: list(struct({ name, inode })), after: optional(name) }),
+  ),
+  /** Returns a directory's sync interval, where it is set, and the age of the last sync. */
+  syncInterval: method(
+    "syncInterval",
+    struct({ directory: inode, caller: optionalCaller }),
+    struct({
+      intervalMs: signed,
+      /** The directory or mount root that sets the interval; absent if the configuration does. */
+      from: optional(inode),
+      /** Time since the last complete listing began, if known. */
+      ageMs: optional(unsigned()),
+    }),
+  ),
+  /**
+   * Returns the capacity and usage of worker storage. With `inode`, returns the quota that applies
+   * there, or else the space available to new files of `writeType` (a path policy may override the
+   * type). Evictable cached data counts as free space.
+   */
+  statFs: method(
+    "statFs",
+    struct({ inode: appended(inode), caller: optionalCaller, writeType: appended(writeType) }),
+    struct({
+      inodes: unsigned(),
+      capacityBytes: unsigned(),
+      usedBytes: unsigned(),
+      /** Remaining inodes, if a quota limits them. */
+      freeInodes: appended(unsigned()),
+      /** Remaining bytes, if a quota limits them. */
+      freeQuotaBytes: appended(unsigned()),
+    }),
+  ),
+};

@@ -1,0 +1,94 @@
+/** The master's RPC methods that workers call, and those that flush their unpersisted data. */
+import type { WorkerId, WriteId } from "../../../lib/ids.ts";
+import {
+  appended,
+  list,
+  name,
+  optional,
+  struct,
+  text,
+  unsigned,
+} from "../../../lib/codec/schema.ts";
+import { inodeId as inode } from "../ids.ts";
+import { method } from "../../transport/method.ts";
+import { medium, stagedObject } from "../namespace.ts";
+import { heartbeat, heartbeatReply, mountTarget, taskResult } from "../tasks.ts";
+import { formatMark } from "../../../lib/codec/format-version.ts";
+import { dirtyFiles, flushProgress } from "../durability.ts";
+import { nothing } from "./fields.ts";
+
+export const workerMethods = {
+  registerWorker: method(
+    "registerWorker",
+    struct({
+      format: formatMark,
+      uuid: text,
+      host: text,
+      address: text,
+      tiers: list(struct({ medium, quotaBytes: unsigned() })),
+      /** The worker's block size. A mismatch fails with `ConfigInvalid` and assigns no id. */
+      blockSizeBytes: optional(unsigned()),
+      /**
+       * A fingerprint of the worker's cluster secret, which lets the master detect a worker
+       * configured with the wrong secret. It does not authenticate the worker.
+       */
+      secretFingerprint: appended(text),
+    }),
+    struct({
+      worker: unsigned<WorkerId>(),
+      clusterId: text,
+      /** The cluster's block size, fixed at bootstrap. Every worker must use it. */
+      blockSizeBytes: optional(unsigned()),
+      /** The leader's term. The worker must ignore tasks from earlier terms. */
+      term: appended(unsigned()),
+    }),
+  ),
+  /** Long poll served by every master. Responds when there are tasks, or after `waitMs`. */
+  heartbeat: method("heartbeat", heartbeat, heartbeatReply),
+  taskResults: method(
+    "taskResults",
+    struct({ worker: unsigned<WorkerId>(), results: list(taskResult) }),
+    nothing,
+  ),
+  /** Registers a hidden UFS path to which a worker will upload a job output. Returns the mount. */
+  stageOutput: method(
+    "stageOutput",
+    struct({ inode, writeId: unsigned<WriteId>(), path: name }),
+    struct({ mount: mountTarget }),
+  ),
+  /**
+   * Returns the temporary UFS object (staging object) to which a block file was uploaded, if any.
+   * Only workers may call this.
+   */
+  stagedObject: method(
+    "stagedObject",
+    struct({ inode, writeId: unsigned<WriteId>() }),
+    struct({ staged: optional(stagedObject) }),
+  ),
+  /**
+   * Queues write-back of all dirty files, or only those on `worker`, except MUST_CACHE files.
+   * Returns the id of the last queued operation, to pass to `flushProgress`.
+   */
+  beginFlush: method(
+    "beginFlush",
+    struct({ worker: optional(unsigned<WorkerId>()) }),
+    struct({ lastOp: unsigned() }),
+  ),
+  /**
+   * Counts the write-back operations that are still queued, optionally only those up to `lastOp`.
+   */
+  flushProgress: method("flushProgress", struct({ lastOp: optional(unsigned()) }), flushProgress),
+  dirtyFiles: method("dirtyFiles", struct({ worker: optional(unsigned<WorkerId>()) }), dirtyFiles),
+  /**
+   * Counts the temporary UFS copies of dirty data that are no longer needed but not yet deleted.
+   */
+  obsoleteStaging: method("obsoleteStaging", nothing, struct({ count: unsigned() })),
+  /** Copies the dirty block files that only this worker holds to other workers. */
+  handOff: method(
+    "handOff",
+    struct({ worker: unsigned<WorkerId>() }),
+    struct({ copied: unsigned(), failed: unsigned() }),
+  ),
+  /** Returns all mounts including their UFS credentials. Only workers may call this. */
+  mountTargets: method("mountTargets", nothing, struct({ mounts: list(mountTarget) })),
+};

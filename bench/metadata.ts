@@ -23,7 +23,7 @@ import { measureEtcd } from "./etcd.ts";
 import { compare, type Figure, figure, percentile } from "./figure.ts";
 import type { BenchOptions } from "./main.ts";
 import { cpuUs } from "./process-figures.ts";
-import { loadCredentials } from "../src/security/credentials.ts";
+import { loadCredentials } from "../src/security/tls/credentials.ts";
 import { configOfUser } from "../test/support/users.ts";
 import { WeirClient } from "../src/client/client.ts";
 

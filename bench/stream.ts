@@ -12,7 +12,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import type { NatsConnection } from "nats";
 import { createBlockClient } from "../src/blocks/client.ts";
-import type { BlockConnection } from "../src/blocks/connection.ts";
+import type { BlockConnection } from "../src/blocks/nats/connection.ts";
 import type { BlockClient, BlockRead, BlockFileId } from "../src/blocks/types.ts";
 import { WeirClient } from "../src/client/client.ts";
 import { WeirError } from "../src/lib/errors.ts";
@@ -28,7 +28,7 @@ import type { BenchOptions } from "./main.ts";
 import { connectBare, peerSubject, sendAll, source } from "./nats-peer.ts";
 import { cpuUs, memoryOf } from "./process-figures.ts";
 import { BlockTokens } from "../src/security/block-tokens.ts";
-import { loadSecret } from "../src/security/credentials.ts";
+import { loadSecret } from "../src/security/tls/credentials.ts";
 import { systemClock } from "../src/lib/clock.ts";
 
 /** The worker's quota fits this file and a second one being written. */

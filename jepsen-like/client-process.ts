@@ -1,11 +1,11 @@
 /** One client of a run, as a process of its own: runs its workload against the cluster. */
-import { Session } from "../src/client/session.ts";
+import { Session } from "../src/client/session/session.ts";
 import { systemClock } from "../src/lib/clock.ts";
 import { silentLogger } from "../src/lib/logger.ts";
 import { MasterConnection } from "../src/rpc/discovery/master-connection.ts";
 import { clientStart } from "./client-start.ts";
 import { type MastersWorkloadName, mastersWorkloads } from "./masters-workloads.ts";
-import { loadCredentials } from "../src/security/credentials.ts";
+import { loadCredentials } from "../src/security/tls/credentials.ts";
 
 /** Half of the clients wait out faults. The others time out, producing unknown outcomes. */
 const timeoutMs = { patient: 10_000, hasty: 500 };

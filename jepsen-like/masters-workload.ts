@@ -2,7 +2,7 @@
  * The interface and shared code of workloads whose clients have a session with the masters. Each
  * client is a separate process (client-process.ts).
  */
-import type { Session } from "../src/client/session.ts";
+import type { Session } from "../src/client/session/session.ts";
 import { type ErrorCode, hasCode, knownCode, WeirError } from "../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../src/lib/ids.ts";
 import type { ClientCommand } from "../src/rpc/protocol/client-commands.ts";

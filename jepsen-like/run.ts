@@ -3,7 +3,7 @@
  * checks the whole history.
  */
 import { join } from "node:path";
-import { Session } from "../src/client/session.ts";
+import { Session } from "../src/client/session/session.ts";
 import { systemClock } from "../src/lib/clock.ts";
 import { silentLogger } from "../src/lib/logger.ts";
 import { type FaultKind, mountFaults, survivable } from "./faults/kinds.ts";

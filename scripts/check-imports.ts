@@ -36,7 +36,7 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
     "diagnostics/settings.ts",
     "master/backup",
     "master/fsck",
-    "raft/configuration-codec.ts",
+    "raft/membership/configuration-codec.ts",
     "ufs/open.ts",
   ],
 };

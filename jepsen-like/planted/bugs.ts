@@ -22,7 +22,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "commits entries without replicating them",
-      file: "src/raft/replication.ts",
+      file: "src/raft/replication/replication.ts",
       find: "id === state.id ? state.durableIndex : (state.progress.get(id)?.match ?? 0),",
       replace: "state.durableIndex,",
     },
@@ -42,7 +42,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "sends a commit index beyond the follower's match index",
-      file: "src/raft/replication.ts",
+      file: "src/raft/replication/replication.ts",
       find: '{ kind: "heartbeat", commit, readToken',
       replace: '{ kind: "heartbeat", commit: state.commitIndex, readToken',
     },
@@ -141,7 +141,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "evicts the only replica",
-      file: "src/worker/tiers/eviction.ts",
+      file: "src/worker/eviction/eviction.ts",
       find: "return !candidate.kept && isMovable(candidate);",
       replace: "return isMovable(candidate);",
     },
@@ -193,7 +193,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "uses an expired directory lease",
-      file: "src/client/leases/table.ts",
+      file: "src/client/directory-leases/table.ts",
       find: "Math.max(0, this.#confirmedMs + directoryLeaseMs - suspendMs - nowMs)",
       replace: "directoryLeaseMs",
     },

@@ -3,7 +3,7 @@
  * blocking or not. Some close their session or let it expire while holding a lock. Others must then
  * get the lock, and the old holder must be rejected. See checkers/locks.ts.
  */
-import { Session } from "../../src/client/session.ts";
+import { Session } from "../../src/client/session/session.ts";
 import { sleep, systemClock } from "../../src/lib/clock.ts";
 import { WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, Position, SessionId } from "../../src/lib/ids.ts";

@@ -1,12 +1,12 @@
 /** The block protocol client: reads blocks from workers and writes to replication chains. */
 import { setMaxListeners } from "node:events";
 import type { Logger } from "../lib/logger.ts";
-import type { BlockConnection } from "./connection.ts";
-import { readBatch } from "./read-batch.ts";
-import { readBlock } from "./read-stream.ts";
+import type { BlockConnection } from "./nats/connection.ts";
+import { readBatch } from "./read/read-batch.ts";
+import { readBlock } from "./read/read-stream.ts";
 import type { BlockClient } from "./types.ts";
-import { openWriter } from "./write-stream.ts";
-import { sendPut } from "./put.ts";
+import { openWriter } from "./write/write-stream.ts";
+import { sendPut } from "./write/put.ts";
 
 export interface BlockClientOptions {
   readonly clusterName: string;

@@ -9,7 +9,7 @@ import type { Logger } from "../lib/logger.ts";
 import { rateLimited } from "../lib/rate-limited-logger.ts";
 import type { BlockToken } from "../security/block-tokens.ts";
 import { createBlockClient } from "./client.ts";
-import type { BlockConnection } from "./connection.ts";
+import type { BlockConnection } from "./nats/connection.ts";
 import type { CreditPool } from "./credit.ts";
 import {
   decodeMessage,
@@ -21,13 +21,13 @@ import {
   streamOfInbox,
   workerSubject,
 } from "./messages.ts";
-import { batchReadServer } from "./read-batch.ts";
-import { serveRead } from "./serve-read.ts";
-import { serveWrite } from "./serve-write.ts";
+import { batchReadServer } from "./read/read-batch.ts";
+import { serveRead } from "./read/serve-read.ts";
+import { serveWrite } from "./write/serve-write.ts";
 import { ServerStream } from "./server-stream.ts";
 import type { BlockService } from "./types.ts";
 import { UserStreams } from "./user-streams.ts";
-import { PutServer } from "./put.ts";
+import { PutServer } from "./write/put.ts";
 
 export interface ServeBlocksOptions {
   readonly clusterName: string;

@@ -7,7 +7,7 @@
 import type { WeirClient } from "../client/client.ts";
 import { partsOf, toWeirError, WeirError, hasCode } from "../lib/errors.ts";
 import { type CliContext, type CommonOptions, withClient } from "./context.ts";
-import type { Output } from "./output.ts";
+import type { Output } from "./format/output.ts";
 import { lastPart, showMessage } from "./paths.ts";
 import { fromText } from "../client/path-names.ts";
 import { printNotice } from "./progress/progress.ts";

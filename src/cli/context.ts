@@ -4,7 +4,7 @@ import type { WeirClient } from "../client/client.ts";
 import type { Config } from "../lib/config/config.ts";
 import { localUsers, parseCaller } from "./users.ts";
 import { findConfig, readConfig } from "../lib/config/find-config.ts";
-import { type Output, outputTo } from "./output.ts";
+import { type Output, outputTo } from "./format/output.ts";
 
 export interface CliContext {
   readonly cwd: string;

@@ -1,6 +1,6 @@
 /** Finds the addresses at which a cluster serves HTTP. */
 import { hostname } from "node:os";
-import { listProcesses } from "../client/admin/process-list.ts";
+import { listProcesses } from "../client/monitoring/process-list.ts";
 import type { Config } from "../lib/config/config.ts";
 import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 

@@ -1,10 +1,10 @@
 /** Chooses the master for a backup or fsck, preferring a follower to spare the leader. */
 import type { Config } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
-import { type MasterView, viewCluster } from "../client/admin/cluster-view.ts";
+import { type MasterView, viewCluster } from "../client/monitoring/cluster-view.ts";
 import { RpcClient } from "../rpc/transport/client.ts";
 import { silentLogger } from "../lib/logger.ts";
-import { loadCredentials } from "../security/credentials.ts";
+import { loadCredentials } from "../security/tls/credentials.ts";
 
 /** A follower counts as up to date if it lags by at most this many entries. */
 const freshEntries = 1000;

@@ -3,7 +3,7 @@ import type { SecurityConfig } from "../lib/config/config.ts";
 import { isMember } from "../rpc/posix/access.ts";
 import type { Caller } from "../rpc/protocol/namespace.ts";
 import { WeirError } from "../lib/errors.ts";
-import type { Credentials, TokenUser } from "../security/credentials.ts";
+import type { Credentials, TokenUser } from "../security/tls/credentials.ts";
 
 /** The user of this process, by its effective ids. */
 export function processCaller(): Caller {

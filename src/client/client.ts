@@ -36,16 +36,16 @@ import {
 } from "./files/whole-files.ts";
 import type { Published } from "./metadata/inode-commands.ts";
 import type { InodeClient } from "./inode-client.ts";
-import { Lineages } from "./admin/lineages.ts";
-import { Jobs } from "./jobs/jobs.ts";
+import { Lineages } from "./lineage/lineages.ts";
+import { Jobs } from "./lineage/incremental-runs/jobs.ts";
 import { Mounts } from "./admin/mounts.ts";
-import { Processes } from "./admin/processes.ts";
+import { Processes } from "./monitoring/processes.ts";
 import { splitPath } from "./path-names.ts";
 import { PathPolicies } from "./admin/path-policies.ts";
 import { type FollowOptions, Paths, type ResolveOptions } from "./paths.ts";
-import { listProblems } from "./admin/problems.ts";
+import { listProblems } from "./monitoring/problems.ts";
 import { removeTree } from "./metadata/removal.ts";
-import type { SessionTicket } from "./session.ts";
+import type { SessionTicket } from "./session/session.ts";
 import { TreeOps } from "./admin/tree-ops.ts";
 import { TreeSync, type TreeSyncOptions, type TreeSyncProgress } from "./admin/tree-sync.ts";
 

@@ -1,6 +1,6 @@
 /** Sets up a client's master connection, session, change feed and block transport. */
 import { createBlockClient } from "../blocks/client.ts";
-import { connectBlocks } from "../blocks/connection.ts";
+import { connectBlocks } from "../blocks/nats/connection.ts";
 import { systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
@@ -10,14 +10,14 @@ import type { Caller } from "../rpc/protocol/namespace.ts";
 import { defaultCaller, permittedCaller } from "./caller.ts";
 import { ChangeFeed, type ChangeListener } from "./metadata/change-feed.ts";
 import { InodeClient } from "./inode-client.ts";
-import { LeaseHolder } from "./leases/holder.ts";
+import { LeaseHolder } from "./directory-leases/holder.ts";
 import type { RecoveryWait } from "./read/layouts.ts";
 import { TrafficReporter } from "../rpc/traffic-reporter.ts";
 import { MetadataCache } from "./metadata/cache.ts";
 import { attemptTimeoutMs } from "./shared-parts.ts";
-import { Session, type SessionTicket } from "./session.ts";
+import { Session, type SessionTicket } from "./session/session.ts";
 import type { BufferLimits } from "./shared-parts.ts";
-import { loadCredentials } from "../security/credentials.ts";
+import { loadCredentials } from "../security/tls/credentials.ts";
 import { withTokenRenewal } from "./token-renewal.ts";
 
 /**

@@ -21,7 +21,7 @@ import type {
   SymlinkOptions,
   XattrMode,
 } from "./file-system.ts";
-import { FileLocks } from "./files/file-locks.ts";
+import { FileLocks } from "./locks/file-locks.ts";
 import {
   type PublishOptions,
   InodeCommands,
@@ -29,7 +29,7 @@ import {
   type Published,
 } from "./metadata/inode-commands.ts";
 import { InodeMetadata } from "./metadata/inode-metadata.ts";
-import type { DirectoryLeases } from "./leases/directory-leases.ts";
+import type { DirectoryLeases } from "./directory-leases/directory-leases.ts";
 import type { Layouts } from "./read/layouts.ts";
 import { OpenFiles } from "./files/open-files.ts";
 import type { DeepPlace, PathPlace } from "./path-names.ts";

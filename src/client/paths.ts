@@ -11,7 +11,7 @@ import type { Connection } from "./connection.ts";
 import type { ListOptions, ResolvedFile } from "./file-system.ts";
 import type { InodeClient } from "./inode-client.ts";
 import { type PathPlace, splitPath } from "./path-names.ts";
-import type { Session } from "./session.ts";
+import type { Session } from "./session/session.ts";
 
 /** Maximum number of symbolic links followed in one path. The masters use the same limit. */
 const maxLinks = 40;

@@ -25,13 +25,13 @@ import type { Problem } from "../rpc/protocol/problems.ts";
 import type { AccessLists } from "./metadata/acls.ts";
 import { WeirClient, type WriteFileOptions } from "./client.ts";
 import type { RecoveryWait } from "./read/layouts.ts";
-import { atMountPoint } from "./admin/lineages.ts";
+import { atMountPoint } from "./lineage/lineages.ts";
 import type { FileHandle, RenameOptions } from "./file-system.ts";
 import type { MountChanges, MountOptions, UnionOptions } from "./admin/mount-options.ts";
-import { withCurrentCode, withLocalCode } from "./code/snapshot.ts";
-import type { JobDefinition } from "./jobs/definition.ts";
-import type { JobFreshness, ReproStep } from "./jobs/jobs.ts";
-import type { SurveyOptions } from "./jobs/survey.ts";
+import { withCurrentCode, withLocalCode } from "./lineage/code-snapshots/snapshot.ts";
+import type { JobDefinition } from "./lineage/incremental-runs/definition.ts";
+import type { JobFreshness, ReproStep } from "./lineage/incremental-runs/jobs.ts";
+import type { SurveyOptions } from "./lineage/incremental-runs/survey.ts";
 import { fromText, toText } from "./path-names.ts";
 
 export { type ErrorCode, type Outcome, WeirError } from "../lib/errors.ts";

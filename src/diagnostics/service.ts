@@ -10,7 +10,7 @@ import type { Monitor } from "../metrics/monitor.ts";
 import { processApi, type ProcessEntry } from "../rpc/protocol/process-api.ts";
 import type { Method } from "../rpc/transport/method.ts";
 import type { AuditLog } from "../security/audit-log.ts";
-import type { Credentials } from "../security/credentials.ts";
+import type { Credentials } from "../security/tls/credentials.ts";
 import { disksOf } from "./disks.ts";
 import { settingsOf } from "./settings.ts";
 

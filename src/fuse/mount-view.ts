@@ -17,7 +17,7 @@ import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import { DerivedFiles } from "../client/derived-files.ts";
 import { SavedState } from "./saved-state.ts";
 import { fromText } from "../client/path-names.ts";
-import { loadCredentials } from "../security/credentials.ts";
+import { loadCredentials } from "../security/tls/credentials.ts";
 
 export interface View {
   /** The namespace inode that serves as the mount's root. */

@@ -29,7 +29,7 @@ import {
   unmount,
 } from "./mount-point.ts";
 import { MountView, viewOf } from "./mount-view.ts";
-import { isConnected, mountNative } from "./native.ts";
+import { isConnected, mountNative } from "./libfuse/native.ts";
 import { PosixOperations } from "./operations.ts";
 import { ControlFiles } from "./control-files.ts";
 import { SavedState } from "./saved-state.ts";

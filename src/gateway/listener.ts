@@ -10,7 +10,7 @@ import { timeoutSignal } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
-import type { Credentials } from "../security/credentials.ts";
+import type { Credentials } from "../security/tls/credentials.ts";
 
 type Settings = Config["gateway"];
 

@@ -12,7 +12,7 @@ import type { Logger } from "../lib/logger.ts";
 import { Monitor } from "../metrics/monitor.ts";
 import { httpObserver } from "../metrics/requests.ts";
 import { MasterConnection } from "../rpc/discovery/master-connection.ts";
-import { loadCredentials } from "../security/credentials.ts";
+import { loadCredentials } from "../security/tls/credentials.ts";
 import { ClientPool } from "./client-pool.ts";
 import { buildApp } from "./http/app.ts";
 import { registerProcess } from "../diagnostics/registration.ts";

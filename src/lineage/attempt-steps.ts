@@ -11,11 +11,11 @@ import {
 } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { WeirError } from "../lib/errors.ts";
-import { defaultJobPath } from "../rpc/protocol/job-validation.ts";
+import { defaultJobPath } from "../rpc/protocol/lineage/job-validation.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
 import { withCopiedPaths, workingDirectoryOf } from "./code-tree.ts";
-import type { JobStart } from "./confinement.ts";
-import { hostPath, mountTreeOf, seenPath } from "./mount-tree.ts";
+import type { JobStart } from "./sandbox/confinement.ts";
+import { hostPath, mountTreeOf, seenPath } from "./sandbox/mount-tree.ts";
 import { commandOf, fileVariables } from "./placeholders.ts";
 import { removeTrees } from "./remove-trees.ts";
 import type { JobUser, JobAttempt, JobFile, JobOutcome } from "./runner.ts";

@@ -8,9 +8,9 @@ import { chown, mkdir, realpath, symlink, utimes, writeFile } from "node:fs/prom
 import { dirname, join } from "node:path";
 import { inflateSync } from "node:zlib";
 import { WeirError } from "../lib/errors.ts";
-import { type CodeFile, pathWord } from "../rpc/protocol/job-code.ts";
+import { type CodeFile, pathWord } from "../rpc/protocol/lineage/job-code.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
-import { hostPath, mountTreeOf, pathBelow } from "./mount-tree.ts";
+import { hostPath, mountTreeOf, pathBelow } from "./sandbox/mount-tree.ts";
 import type { JobAttempt } from "./runner.ts";
 import { ancestorsOf } from "./trace/directories.ts";
 

@@ -2,9 +2,9 @@
 import { realpath, stat } from "node:fs/promises";
 import { isAbsolute, join, resolve } from "node:path";
 import { WeirError } from "../lib/errors.ts";
-import { type FoundProgram, type JobView } from "./confinement.ts";
-import { type FoundFile, lookUp } from "./look-up.ts";
-import { hostPath, type MountTree, pathBelow } from "./mount-tree.ts";
+import { type FoundProgram, type JobView } from "./sandbox/confinement.ts";
+import { type FoundFile, lookUp } from "./sandbox/look-up.ts";
+import { hostPath, type MountTree, pathBelow } from "./sandbox/mount-tree.ts";
 import type { JobFile, JobUser } from "./runner.ts";
 
 export interface ProgramSearch {

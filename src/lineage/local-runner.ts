@@ -19,12 +19,17 @@ import {
   startOf,
 } from "./attempt-steps.ts";
 import { codePathsOf } from "./code-tree.ts";
-import { confined, type Confinement, inGroup, requirePermittedProgram } from "./confinement.ts";
+import {
+  confined,
+  type Confinement,
+  inGroup,
+  requirePermittedProgram,
+} from "./sandbox/confinement.ts";
 import { findProgram } from "./find-program.ts";
-import { locateHidden } from "./hidden-paths.ts";
-import { hasLimits, type JobGroup, type JobGroups } from "./job-groups.ts";
+import { locateHidden } from "./sandbox/hidden-paths.ts";
+import { hasLimits, type JobGroup, type JobGroups } from "./sandbox/job-groups.ts";
 import { type ProcessStart, runProcess } from "./job-process.ts";
-import { environmentsOf } from "./python-environment.ts";
+import { environmentsOf } from "./sandbox/python-environment.ts";
 import type { JobAttempt, JobOutcome, JobRunner } from "./runner.ts";
 import { rerunOptions } from "./trace/strace-log.ts";
 import { findStrace } from "./trace/traced-run.ts";

@@ -14,8 +14,8 @@ import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
 import { packageVersion } from "../lib/package.ts";
 import { rateLimited } from "../lib/rate-limited-logger.ts";
-import { certificatesIn, isExpiring } from "../security/certificates.ts";
-import type { Credentials } from "../security/credentials.ts";
+import { certificatesIn, isExpiring } from "../security/tls/certificates.ts";
+import type { Credentials } from "../security/tls/credentials.ts";
 import { Metrics } from "./registry.ts";
 import { mayScrape, readScrapeToken } from "./scrape-access.ts";
 

@@ -5,8 +5,8 @@ import { type AddressInfo, isIPv6, type Server } from "node:net";
 import { hostname } from "node:os";
 import { TLSSocket } from "node:tls";
 import { WeirError } from "../lib/errors.ts";
-import { loadCredentials } from "../security/credentials.ts";
-import { Listener } from "../security/listener.ts";
+import { loadCredentials } from "../security/tls/credentials.ts";
+import { Listener } from "../security/tls/listener.ts";
 import { Monitor, type MonitorOptions } from "./monitor.ts";
 import { isLoopback } from "./scrape-access.ts";
 

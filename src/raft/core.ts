@@ -10,25 +10,25 @@
  * 3. Send a snapshot to each follower in `snapshots` and report the result as `snapshotDone`.
  */
 import assert from "node:assert/strict";
-import { applied, installed, takeApply, type Installed } from "./application.ts";
-import { isSoleVoter } from "./configuration.ts";
-import { onGone } from "./election.ts";
-import type { MemberChange } from "./member-change.ts";
+import { applied, installed, takeApply, type Installed } from "./replication/application.ts";
+import { isSoleVoter } from "./membership/configuration.ts";
+import { onGone } from "./election/election.ts";
+import type { MemberChange } from "./membership/member-change.ts";
 import {
   changeMembers,
   finishJoint,
   isChanging,
   type MembersChanged,
   resignIfRemoved,
-} from "./membership.ts";
-import { hardStatePersisted, persisted, takePersist } from "./persistence.ts";
-import type { ReadResult } from "./read-index.ts";
-import { read, sendReadRequests } from "./reads.ts";
+} from "./membership/membership.ts";
+import { hardStatePersisted, persisted, takePersist } from "./replication/persistence.ts";
+import type { ReadResult } from "./reads/read-index.ts";
+import { read, sendReadRequests } from "./reads/reads.ts";
 import { receive } from "./receive.ts";
-import { onSnapshotDone, sendAppends, startReads } from "./replication.ts";
+import { onSnapshotDone, sendAppends, startReads } from "./replication/replication.ts";
 import { type CoreOptions, type Persist, State } from "./state.ts";
 import { tick } from "./tick.ts";
-import { resign, startTransfer, type TransferStarted } from "./transfer.ts";
+import { resign, startTransfer, type TransferStarted } from "./election/transfer.ts";
 import type { Configuration, Entry, Index, Message, NodeId, Role, Term } from "./types.ts";
 
 /** An event delivered to the core. */

@@ -6,7 +6,7 @@
  * - entry: term number | kind u8 | payload length u32 | payload (the index is implicit)
  */
 import { WeirError } from "../lib/errors.ts";
-import { decodeConfiguration } from "./configuration-codec.ts";
+import { decodeConfiguration } from "./membership/configuration-codec.ts";
 import type { Entry, EntryKind, Index, Message, MessageBody, NodeId, Term } from "./types.ts";
 
 const kinds = [

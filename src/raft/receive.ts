@@ -1,6 +1,6 @@
 /** Applies the term rules (section 5.1) to incoming messages and dispatches them by kind. */
-import { onRequestVote, onTimeoutNow, onVoteReply } from "./election.ts";
-import { onReadReply, onReadRequest } from "./reads.ts";
+import { onRequestVote, onTimeoutNow, onVoteReply } from "./election/election.ts";
+import { onReadReply, onReadRequest } from "./reads/reads.ts";
 import {
   onAppend,
   onAppendReply,
@@ -8,8 +8,8 @@ import {
   onHeartbeat,
   onHeartbeatReply,
   onSnapshotDone,
-} from "./replication.ts";
-import { becomeFollower } from "./roles.ts";
+} from "./replication/replication.ts";
+import { becomeFollower } from "./election/roles.ts";
 import type { State } from "./state.ts";
 import type { Index, Message, Term } from "./types.ts";
 

@@ -9,12 +9,12 @@
  * 3. `term` never decreases. Within a term, `vote` is set at most once.
  */
 import type { Random } from "../lib/clock.ts";
-import { hasQuorum, isVoter, membersOf } from "./configuration.ts";
-import { ConfigurationHistory } from "./configuration-history.ts";
-import { ForwardedReads } from "./forwarded-reads.ts";
-import { Log } from "./log.ts";
-import type { Progress } from "./progress.ts";
-import { ReadQueue, type ReadResult } from "./read-index.ts";
+import { hasQuorum, isVoter, membersOf } from "./membership/configuration.ts";
+import { ConfigurationHistory } from "./membership/configuration-history.ts";
+import { ForwardedReads } from "./reads/forwarded-reads.ts";
+import { Log } from "./replication/log.ts";
+import type { Progress } from "./replication/progress.ts";
+import { ReadQueue, type ReadResult } from "./reads/read-index.ts";
 import {
   type Configuration,
   type Entry,

@@ -1,10 +1,10 @@
 /** Handles clock ticks, which drive elections, heartbeats and timeouts. */
-import { isSoleVoter } from "./configuration.ts";
-import { campaign } from "./election.ts";
-import { tickMembership } from "./membership.ts";
-import { tickReads } from "./reads.ts";
-import { broadcastHeartbeat } from "./replication.ts";
-import { becomeFollower } from "./roles.ts";
+import { isSoleVoter } from "./membership/configuration.ts";
+import { campaign } from "./election/election.ts";
+import { tickMembership } from "./membership/membership.ts";
+import { tickReads } from "./reads/reads.ts";
+import { broadcastHeartbeat } from "./replication/replication.ts";
+import { becomeFollower } from "./election/roles.ts";
 import type { State } from "./state.ts";
 
 /** Advances one tick. `hold` prevents campaigning while the local disk is stalled. */

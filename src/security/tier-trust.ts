@@ -6,7 +6,7 @@
  * worker. The mount therefore uses a tier only if the tier's worker trusts every CA that the mount
  * has ever trusted, which means that all of the mount's servers were genuine.
  */
-import type { Credentials } from "./credentials.ts";
+import type { Credentials } from "./tls/credentials.ts";
 
 export const trustFileName = "trust";
 

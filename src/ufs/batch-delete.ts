@@ -1,7 +1,7 @@
 /** Deletes many UFS files at once, with a separate result for each file. */
 import pMap from "p-map";
 import { toWeirError, hasCode } from "../lib/errors.ts";
-import { requestConcurrency } from "./retries.ts";
+import { requestConcurrency } from "./resilience/retries.ts";
 import { cannot } from "./paths.ts";
 import type { FileDeleteResult, FileToRemove, OperationControl, UnderFileSystem } from "./types.ts";
 

@@ -1,5 +1,5 @@
 /** Reports the duration and the result of each UFS call, including calls that time out. */
-import { GuardedUfs } from "./guarded.ts";
+import { GuardedUfs } from "./resilience/guarded.ts";
 
 export type UfsObserver = (call: {
   readonly scheme: string;

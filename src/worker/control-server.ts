@@ -15,14 +15,14 @@ import type { BlockLoader } from "./read/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
 import { readReplicas } from "./read/layout-source.ts";
-import type { BlockLeases } from "./leases.ts";
+import type { BlockLeases } from "./short-circuit/leases.ts";
 import { serveLocations } from "./read/locations.ts";
-import { serveLocalWrites } from "./local-writes.ts";
-import type { ContainerReads } from "./tiers/container-reads.ts";
+import { serveLocalWrites } from "./short-circuit/local-writes.ts";
+import type { ContainerReads } from "./short-circuit/container-reads.ts";
 import type { TierDirectory } from "./tiers/directory.ts";
 import type { BlockTokens } from "../security/block-tokens.ts";
 import { hasRole } from "../security/principal.ts";
-import { maySeeTiers } from "./control-access.ts";
+import { maySeeTiers } from "./auth/control-access.ts";
 
 export interface ControlOptions {
   readonly blockStore: BlockStore;

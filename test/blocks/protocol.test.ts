@@ -4,7 +4,7 @@ import { setMaxListeners } from "node:events";
 import { crc32 } from "node:zlib";
 import { connect } from "nats";
 import { createBlockClient } from "../../src/blocks/client.ts";
-import { type BlockConnection, connectBlocks } from "../../src/blocks/connection.ts";
+import { type BlockConnection, connectBlocks } from "../../src/blocks/nats/connection.ts";
 import type { CreditOptions } from "../../src/blocks/credit.ts";
 import { encodeMessage, workerSubject } from "../../src/blocks/messages.ts";
 import { serveBlocks } from "../../src/blocks/server.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { MasterView } from "../../src/client/admin/cluster-view.ts";
+import type { MasterView } from "../../src/client/monitoring/cluster-view.ts";
 import { bestSource } from "../../src/cli/source-master.ts";
 
 function master(

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { callerToMasters, processCaller } from "../../src/client/caller.ts";
 import { InodeClient } from "../../src/client/inode-client.ts";
 import { MetadataCache } from "../../src/client/metadata/cache.ts";
-import { Session } from "../../src/client/session.ts";
+import { Session } from "../../src/client/session/session.ts";
 import { systemClock } from "../../src/lib/clock.ts";
 import { type Config, loadConfig } from "../../src/lib/config/config.ts";
 import { type ErrorCode, hasCode } from "../../src/lib/errors.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { InodeClient } from "../../src/client/inode-client.ts";
 import { MetadataCache } from "../../src/client/metadata/cache.ts";
-import { Session } from "../../src/client/session.ts";
+import { Session } from "../../src/client/session/session.ts";
 import { systemClock } from "../../src/lib/clock.ts";
 import { loadConfig } from "../../src/lib/config/config.ts";
 import { WeirError } from "../../src/lib/errors.ts";

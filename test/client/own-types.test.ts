@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { InodeClient } from "../../src/client/inode-client.ts";
 import { Layouts } from "../../src/client/read/layouts.ts";
 import { MetadataCache } from "../../src/client/metadata/cache.ts";
-import { Session } from "../../src/client/session.ts";
+import { Session } from "../../src/client/session/session.ts";
 import { systemClock } from "../../src/lib/clock.ts";
 import { loadConfig } from "../../src/lib/config/config.ts";
 import { type InodeId, rootInodeId } from "../../src/lib/ids.ts";

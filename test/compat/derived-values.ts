@@ -9,8 +9,8 @@ import * as reservedNames from "../../src/lib/reserved-names.ts";
 import { TokenKeys } from "../../src/master/auth/token-keys.ts";
 import * as keys from "../../src/master/state/core/keys.ts";
 import { BlockTokens, locationDigest } from "../../src/security/block-tokens.ts";
-import { secretFingerprint } from "../../src/security/credentials.ts";
-import { NatsAccount } from "../../src/security/nats-account.ts";
+import { secretFingerprint } from "../../src/security/tls/credentials.ts";
+import { NatsAccount } from "../../src/security/nats/account.ts";
 
 export const secret = createSecretKey(Buffer.from("the cluster secret of the golden fixtures"));
 

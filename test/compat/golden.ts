@@ -2,7 +2,7 @@
 import * as blocks from "../../src/blocks/messages.ts";
 import { decode, encode, type Schema } from "../../src/lib/codec/schema.ts";
 import { decodeChunk, encodeChunk } from "../../src/master/metastore/snapshot/chunk-codec.ts";
-import { bootstrap, hello, helloReply } from "../../src/raft/host/handshake.ts";
+import { bootstrap, hello, helloReply } from "../../src/raft/host/network/handshake.ts";
 import { decodeMessage, encodeMessage } from "../../src/raft/messages.ts";
 import { commandResult } from "../../src/rpc/protocol/command-result.ts";
 import { entryPayload } from "../../src/rpc/protocol/commands.ts";

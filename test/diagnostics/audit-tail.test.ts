@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { appendFile } from "node:fs/promises";
 import { join } from "node:path";
-import { auditRecordsOf } from "../../src/client/admin/log-records.ts";
+import { auditRecordsOf } from "../../src/client/monitoring/log-records.ts";
 import { configSchema } from "../../src/lib/config/config.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { AuditLog } from "../../src/security/audit-log.ts";

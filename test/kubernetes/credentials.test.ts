@@ -6,7 +6,7 @@ import {
   planSecrets,
   type RoleSecrets,
 } from "../../src/kubernetes/credentials/plan.ts";
-import { certificatesIn, dayMs, isSignedBy } from "../../src/security/certificates.ts";
+import { certificatesIn, dayMs, isSignedBy } from "../../src/security/tls/certificates.ts";
 import { certificateRoles } from "../../src/security/principal.ts";
 
 describe("the Secrets of a Helm release", () => {

@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { chmod, chown, mkdir, readFile, rm, stat, symlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
-import { confined, type Confinement } from "../../src/lineage/confinement.ts";
+import { confined, type Confinement } from "../../src/lineage/sandbox/confinement.ts";
 import { ownPaths } from "../../src/lineage/attempt-steps.ts";
 import { LocalRunner } from "../../src/lineage/local-runner.ts";
 import type { JobOutcome } from "../../src/lineage/runner.ts";

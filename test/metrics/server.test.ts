@@ -7,7 +7,7 @@ import { loadConfig } from "../../src/lib/config/config.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { mayScrape } from "../../src/metrics/scrape-access.ts";
 import { type ServedMonitor, serveMonitor } from "../../src/metrics/server.ts";
-import { ensureCredentials } from "../../src/security/authority.ts";
+import { ensureCredentials } from "../../src/security/tls/authority.ts";
 import { freePorts } from "../support/free-ports.ts";
 
 describe("metrics server", () => {

@@ -4,14 +4,14 @@ import type { Mutant } from "./mutant.ts";
 export const blockMutants: readonly Mutant[] = [
   {
     name: "grants read credit only when none is left",
-    file: "src/blocks/read-stream.ts",
+    file: "src/blocks/read/read-stream.ts",
     find: "grantedTo - nextOffset < smallestChunkBytes",
     replace: "grantedTo === nextOffset",
     suites: ["test/blocks/protocol.test.ts"],
   },
   {
     name: "keeps reading for a stalled client",
-    file: "src/blocks/serve-read.ts",
+    file: "src/blocks/read/serve-read.ts",
     find: "await window.has(Math.min(endOffset - offset, smallestChunkBytes));",
     replace: "",
     suites: ["test/blocks/protocol.test.ts"],
@@ -25,7 +25,7 @@ export const blockMutants: readonly Mutant[] = [
   },
   {
     name: "times out later within a write chain than at the writer",
-    file: "src/blocks/serve-write.ts",
+    file: "src/blocks/write/serve-write.ts",
     find: "silenceMs: silenceMs && Math.min(silenceMs, longestSilenceMs),",
     replace: "silenceMs: undefined,",
     suites: ["test/blocks/silent-worker.test.ts"],

@@ -7,14 +7,14 @@ export const lineageMutants: readonly Mutant[] = [
     file: "src/master/lineage/job-attempts.ts",
     find: "if (!(await this.#options.mayResume(worker))) {",
     replace: "if (worker > 0) {",
-    suites: ["test/master/lineage/recovery.test.ts"],
+    suites: ["test/master/lineage/recovery/recovery.test.ts"],
   },
   {
     name: "runs a job on an input that has been rewritten",
     file: "src/master/lineage/attempt-inputs.ts",
     find: "return isCurrent && isAsRecorded(file, input)",
     replace: "return isCurrent",
-    suites: ["test/master/lineage/recovery.test.ts"],
+    suites: ["test/master/lineage/recovery/recovery.test.ts"],
   },
   {
     name: "deletes a lineage that has dependents",
@@ -25,17 +25,17 @@ export const lineageMutants: readonly Mutant[] = [
   },
   {
     name: "replaces an input in the UFS before its outputs are persisted",
-    file: "src/master/lineage/checkpoints.ts",
+    file: "src/master/lineage/checkpoints/checkpoints.ts",
     find: "if (file?.former === undefined) return false;",
     replace: "if (file !== undefined) return false;",
-    suites: ["test/master/lineage/checkpoints.test.ts"],
+    suites: ["test/master/lineage/checkpoints/checkpoints.test.ts"],
   },
   {
     name: "recomputes lost output with a nondeterministic job",
-    file: "src/master/lineage/recovery-survey.ts",
+    file: "src/master/lineage/recovery/survey.ts",
     find: "if (record.committed && record.job.deterministic === false) {",
     replace: "if (!record.committed && record.job.deterministic === false) {",
-    suites: ["test/master/lineage/recovery.test.ts"],
+    suites: ["test/master/lineage/recovery/recovery.test.ts"],
   },
   {
     name: "accepts the outputs of a cancelled job",

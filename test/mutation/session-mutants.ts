@@ -110,9 +110,9 @@ export const sessionMutants: readonly Mutant[] = [
   },
   {
     name: "allows writes under a lock lost with the session",
-    file: "src/client/session.ts",
+    file: "src/client/session/session.ts",
     find: "for (const listener of this.#shared.onExpired) listener(open.id);",
     replace: "",
-    suites: ["test/client/files/file-locks.test.ts"],
+    suites: ["test/client/locks/file-locks.test.ts"],
   },
 ];

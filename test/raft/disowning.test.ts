@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { systemClock } from "../../src/lib/clock.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { Transport } from "../../src/raft/host/transport.ts";
+import { Transport } from "../../src/raft/host/network/transport.ts";
 import { eventually } from "../support/eventually.ts";
 
 /** A transport of a member that knows nobody's name. */

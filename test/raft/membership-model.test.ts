@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { membersOf } from "../../src/raft/configuration.ts";
+import { membersOf } from "../../src/raft/membership/configuration.ts";
 import { CoreWorld } from "./support/core-world.ts";
 
 const nodes = 5;

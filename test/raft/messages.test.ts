@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { hasCode } from "../../src/lib/errors.ts";
-import { encodeConfiguration } from "../../src/raft/configuration-codec.ts";
+import { encodeConfiguration } from "../../src/raft/membership/configuration-codec.ts";
 import { decodeMessage, encodeMessage, haveSameBytes } from "../../src/raft/messages.ts";
 import type { Message } from "../../src/raft/types.ts";
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { hasQuorum, outcomeOf, quorumValue } from "../../src/raft/configuration.ts";
+import { hasQuorum, outcomeOf, quorumValue } from "../../src/raft/membership/configuration.ts";
 
 const ids = ["a", "b", "c", "d", "e", "f", "g"];
 const half = fc.uniqueArray(fc.constantFrom(...ids), { minLength: 1, maxLength: 7 });

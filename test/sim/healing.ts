@@ -7,7 +7,7 @@
  * 2. The healed cluster finishes membership changes, promotes learners and completes all requests.
  * 3. Once idle, all healthy members converge and the leader stays stable.
  */
-import { membersOf } from "../../src/raft/configuration.ts";
+import { membersOf } from "../../src/raft/membership/configuration.ts";
 import type { Configuration, NodeId } from "../../src/raft/types.ts";
 import { calm } from "./faults.ts";
 import { decide } from "./operator.ts";

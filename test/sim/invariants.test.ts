@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { encodeConfiguration } from "../../src/raft/configuration-codec.ts";
+import { encodeConfiguration } from "../../src/raft/membership/configuration-codec.ts";
 import type { RaftCore } from "../../src/raft/core.ts";
 import type { Entry, EntryKind, Index, Message, NodeId, Term } from "../../src/raft/types.ts";
 import { Invariants } from "./invariants.ts";

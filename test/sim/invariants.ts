@@ -16,7 +16,7 @@
  * 8. Nodes that have applied the same index hold the same state.
  * 9. A read index covers every entry committed before the read was requested.
  */
-import { hasQuorum } from "../../src/raft/configuration.ts";
+import { hasQuorum } from "../../src/raft/membership/configuration.ts";
 import type { RaftCore } from "../../src/raft/core.ts";
 import type { Configuration, Entry, Message, NodeId, Term } from "../../src/raft/types.ts";
 import { require } from "./violation.ts";

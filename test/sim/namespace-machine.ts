@@ -3,7 +3,7 @@
  * use the real chunk format.
  */
 import { indexOfPosition, rootInodeId, type SessionId, type WorkerId } from "../../src/lib/ids.ts";
-import { decodeConfiguration } from "../../src/raft/configuration-codec.ts";
+import { decodeConfiguration } from "../../src/raft/membership/configuration-codec.ts";
 import type { Entry } from "../../src/raft/types.ts";
 import { decode, encode } from "../../src/lib/codec/schema.ts";
 import type { CommandResult } from "../../src/rpc/protocol/command-result.ts";

@@ -2,8 +2,8 @@
  * The simulated operator. It adds, removes and replaces nodes at random, and replaces nodes with
  * corrupt disks by new learners.
  */
-import { hasQuorum, membersOf } from "../../src/raft/configuration.ts";
-import type { MemberChange } from "../../src/raft/member-change.ts";
+import { hasQuorum, membersOf } from "../../src/raft/membership/configuration.ts";
+import type { MemberChange } from "../../src/raft/membership/member-change.ts";
 import type { Configuration, Member, NodeId } from "../../src/raft/types.ts";
 import type { SimulatedNode } from "./environment/simulated-node.ts";
 import type { World } from "./world.ts";

@@ -1,7 +1,10 @@
 /** Replays recorded file access traces to compute the hit rate of an eviction policy. */
 import { readFileSync } from "node:fs";
 import { IndexedHeap } from "../../src/lib/collections/indexed-heap.ts";
-import { type EvictionOrder, evictionScoreOfUse } from "../../src/worker/tiers/eviction-order.ts";
+import {
+  type EvictionOrder,
+  evictionScoreOfUse,
+} from "../../src/worker/eviction/eviction-order.ts";
 
 export interface AccessTrace {
   readonly sizesKiB: readonly number[];

@@ -1,12 +1,12 @@
 /** Raw access to a cluster's NATS server, below the client library. */
-import { BlockConnection } from "../../src/blocks/connection.ts";
+import { BlockConnection } from "../../src/blocks/nats/connection.ts";
 import { systemClock } from "../../src/lib/clock.ts";
 import type { Config } from "../../src/lib/config/config.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
 import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
-import type { Credentials } from "../../src/security/credentials.ts";
-import type { NatsLogin } from "../../src/security/nats-account.ts";
+import type { Credentials } from "../../src/security/tls/credentials.ts";
+import type { NatsLogin } from "../../src/security/nats/account.ts";
 
 /** Gets a client's NATS login from the masters. */
 export function natsLoginOf(config: Config, credentials: Credentials): Promise<NatsLogin> {

@@ -7,7 +7,7 @@ import type { RpcClient } from "../../src/rpc/transport/client.ts";
 import type { Finding } from "../../src/rpc/protocol/fsck-items.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
-import type { Credentials } from "../../src/security/credentials.ts";
+import type { Credentials } from "../../src/security/tls/credentials.ts";
 
 /** Faults can legitimately lose data and leave orphaned replicas for a while. */
 const byFaults: readonly Finding["check"][] = ["lost", "orphan"];

@@ -1,14 +1,14 @@
 /** Sends hand-made requests to a cluster's workers, as a modified client could. */
 import { text } from "node:stream/consumers";
 import { createBlockClient } from "../../src/blocks/client.ts";
-import { sourceOf } from "../../src/blocks/layout-reader.ts";
+import { sourceOf } from "../../src/blocks/read/layout-reader.ts";
 import type { BlockClient, BlockRead } from "../../src/blocks/types.ts";
 import type { WeirClient } from "../../src/client/client.ts";
 import type { Config } from "../../src/lib/config/config.ts";
 import type { WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
 import type { FileLayout } from "../../src/rpc/protocol/namespace.ts";
-import type { Credentials } from "../../src/security/credentials.ts";
+import type { Credentials } from "../../src/security/tls/credentials.ts";
 import { openBlockConnection } from "./block-connection.ts";
 
 /** Returns a block client that renews no tokens. Closing it closes its connection. */

@@ -12,7 +12,7 @@ import { BlockLoader } from "../../src/worker/read/block-loader.ts";
 import type { BlockStore } from "../../src/worker/storage/block-store.ts";
 import type { BlockFileWriters } from "../../src/worker/storage/sink.ts";
 import { serveControl } from "../../src/worker/control-server.ts";
-import { BlockLeases } from "../../src/worker/leases.ts";
+import { BlockLeases } from "../../src/worker/short-circuit/leases.ts";
 import {
   blockFileOf,
   flipByte,

@@ -1,16 +1,16 @@
 /** The checks that contact the cluster. Every call has a deadline, and none opens a session. */
 import pMap from "p-map";
-import { type ClusterView, viewThrough } from "../../client/admin/cluster-view.ts";
-import { checkNats } from "../../client/admin/nats-check.ts";
-import { listProblems } from "../../client/admin/problems.ts";
-import { isRefusal, type ListedProcess } from "../../client/admin/process-list.ts";
-import { Processes } from "../../client/admin/processes.ts";
+import { type ClusterView, viewThrough } from "../../client/monitoring/cluster-view.ts";
+import { checkNats } from "../../client/monitoring/nats-check.ts";
+import { listProblems } from "../../client/monitoring/problems.ts";
+import { isRefusal, type ListedProcess } from "../../client/monitoring/process-list.ts";
+import { Processes } from "../../client/monitoring/processes.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { ufsTestTimeoutMs } from "../../rpc/protocol/problems.ts";
-import { dayMs } from "../../security/certificates.ts";
-import { countOf } from "../output.ts";
+import { dayMs } from "../../security/tls/certificates.ts";
+import { countOf } from "../format/output.ts";
 import { checkProcesses, type Inspected } from "./process-checks.ts";
 import type { Results } from "./report.ts";
 

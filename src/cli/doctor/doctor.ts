@@ -1,7 +1,7 @@
 /** Runs all checks of `weir doctor`. A failure of a check becomes a finding and is never thrown. */
 import { dirname, resolve } from "node:path";
-import { connectMasters } from "../../client/admin/cluster-view.ts";
-import { isRefusal } from "../../client/admin/process-list.ts";
+import { connectMasters } from "../../client/monitoring/cluster-view.ts";
+import { isRefusal } from "../../client/monitoring/process-list.ts";
 import { waitAtMost } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { ConfigPlace } from "../../lib/config/find-config.ts";

@@ -1,10 +1,10 @@
 /** Compares the versions, settings, clocks, disks and certificates that the processes report. */
-import type { ListedProcess } from "../../client/admin/process-list.ts";
-import type { ProcessInfo, Setting } from "../../client/admin/processes.ts";
+import type { ListedProcess } from "../../client/monitoring/process-list.ts";
+import type { ProcessInfo, Setting } from "../../client/monitoring/processes.ts";
 import type { TierConfig } from "../../lib/config/config.ts";
-import { dayMs } from "../../security/certificates.ts";
+import { dayMs } from "../../security/tls/certificates.ts";
 import { bytesText } from "../../lib/bytes-text.ts";
-import { countOf, durationText } from "../output.ts";
+import { countOf, durationText } from "../format/output.ts";
 import type { Results } from "./report.ts";
 
 export interface Inspected extends Pick<ListedProcess, "id" | "kind"> {

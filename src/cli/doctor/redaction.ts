@@ -6,7 +6,7 @@ import { readFileSync } from "node:fs";
 import type { Config } from "../../lib/config/config.ts";
 import type { ConfigPlace } from "../../lib/config/find-config.ts";
 import { withoutCredentials } from "../../rpc/protocol/credentials.ts";
-import { certsLayout } from "../../security/credentials.ts";
+import { certsLayout } from "../../security/tls/credentials.ts";
 
 const mask = "[redacted]";
 /**

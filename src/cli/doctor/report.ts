@@ -1,7 +1,7 @@
 /** Collects and formats the results of `weir doctor`. */
 import { shortened } from "../../lib/truncate-text.ts";
 import type { Problem } from "../../rpc/protocol/problems.ts";
-import { countOf, joinParts, type Output, paint } from "../output.ts";
+import { countOf, joinParts, type Output, paint } from "../format/output.ts";
 
 const checkNames = [
   "configuration",

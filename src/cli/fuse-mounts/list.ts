@@ -4,7 +4,7 @@ import { basename, dirname, join, resolve } from "node:path";
 import { isDeadMount } from "../../lib/os/dead-mount.ts";
 import { askAboutMount, servedMounts } from "../../lib/os/mount-presence.ts";
 import { isWeirMount, type Mounted, mountTable } from "../../lib/os/mount-table.ts";
-import { shellWord } from "../output.ts";
+import { shellWord } from "../format/output.ts";
 
 const attemptTimeoutMs = 1000;
 

@@ -9,7 +9,7 @@ import { identify, isAlive, signalProcess } from "../../lib/os/process-identity.
 import { abortConnection } from "../start/mounts.ts";
 import { usersOfMount } from "./mount-users.ts";
 import type { FuseMountStatus } from "./list.ts";
-import { shellWord } from "../output.ts";
+import { shellWord } from "../format/output.ts";
 
 const toolOptions = { timeout: 5000, killSignal: "SIGKILL" } as const;
 const exitTimeoutMs = 15_000;

@@ -1,6 +1,6 @@
 /** Estimates the rate and remaining time of a long command, and formats them. */
 import { bytesText } from "../../lib/bytes-text.ts";
-import { countText, joinParts } from "../output.ts";
+import { countText, joinParts } from "../format/output.ts";
 
 export interface Amounts {
   readonly done?: number | undefined;

@@ -1,6 +1,6 @@
 /** Shows the progress of a local cluster's shutdown, in `weir start` and in `weir stop`. */
 import type { CliContext, CommonOptions } from "../context.ts";
-import { countOf } from "../output.ts";
+import { countOf } from "../format/output.ts";
 import type { ShutdownStep } from "../start/shutdown.ts";
 import { Progress } from "./progress.ts";
 

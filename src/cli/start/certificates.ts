@@ -2,7 +2,7 @@
 import type { Config } from "../../lib/config/config.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import type { Clock } from "../../lib/clock.ts";
-import { ensureCredentials } from "../../security/authority.ts";
+import { ensureCredentials } from "../../security/tls/authority.ts";
 
 const checkIntervalMs = 3_600_000;
 

@@ -3,7 +3,7 @@
  * terminal, except during the --tour demonstration.
  */
 import { appendFileSync } from "node:fs";
-import { type Output, paint } from "../output.ts";
+import { type Output, paint } from "../format/output.ts";
 import { type Layout, logOf } from "../../lib/config/local-layout.ts";
 
 export class EventLog {

@@ -12,9 +12,13 @@ import { sleep, systemClock } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { mountAt } from "../../lib/os/mount-table.ts";
-import { type ClusterView, connectMasters, viewThrough } from "../../client/admin/cluster-view.ts";
+import {
+  type ClusterView,
+  connectMasters,
+  viewThrough,
+} from "../../client/monitoring/cluster-view.ts";
 import { makePrivateDirectory, replaceFile } from "../../lib/os/private-files.ts";
-import { ensureCredentials } from "../../security/authority.ts";
+import { ensureCredentials } from "../../security/tls/authority.ts";
 import { keepRenewing } from "./certificates.ts";
 import { SupervisedChild } from "./child.ts";
 import { type Layout, layoutOf } from "../../lib/config/local-layout.ts";
@@ -218,7 +222,7 @@ async function prepare(from: {
   const tierDirs = config.worker.tiers.flatMap((tier) => tier.directories);
   if (tierDirs.some((each) => dirname(each) === layout.memory)) makePrivateDirectory(layout.memory);
   await ensureCredentials(layout.certs, config.clusterName);
-  const { natsServerConfig } = await import("../../security/nats-config.ts");
+  const { natsServerConfig } = await import("../../security/nats/config.ts");
   const listen = `127.0.0.1:${ports.nats}`;
   replaceFile(layout.natsConfig, await natsServerConfig(config, { listen }));
   replaceFile(layout.config, text);

@@ -8,7 +8,7 @@ import type { Config } from "../../lib/config/config.ts";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { connectMasters } from "../../client/admin/cluster-view.ts";
+import { connectMasters } from "../../client/monitoring/cluster-view.ts";
 import { type Layout, layoutOf } from "../../lib/config/local-layout.ts";
 
 const joinMs = 20_000;

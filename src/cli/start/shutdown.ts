@@ -11,15 +11,15 @@ import type { DirtyFiles, FlushProgress } from "../../rpc/protocol/durability.ts
 import { flush, type FlushResult } from "../../rpc/flush.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { MasterConnection } from "../../rpc/discovery/master-connection.ts";
-import { connectMasters } from "../../client/admin/cluster-view.ts";
+import { connectMasters } from "../../client/monitoring/cluster-view.ts";
 import { bytesText } from "../../lib/bytes-text.ts";
-import { countOf } from "../output.ts";
+import { countOf } from "../format/output.ts";
 import { showMessage, showPath } from "../paths.ts";
 import type { SupervisedChild } from "./child.ts";
 import type { Layout } from "../../lib/config/local-layout.ts";
 import { removeIfEmpty, safeList } from "./leftovers.ts";
 import { abortConnection, unmount } from "./mounts.ts";
-import { loadCredentials } from "../../security/credentials.ts";
+import { loadCredentials } from "../../security/tls/credentials.ts";
 
 /** How long shutdown waits without progress. Allows for a leader election or a worker restart. */
 const stallMs = 8000;

@@ -1,5 +1,5 @@
 /** Formats the tour's output: one line per step, failure details and a summary. */
-import { durationText, type Output, paint } from "../output.ts";
+import { durationText, type Output, paint } from "../format/output.ts";
 import { StepFailure } from "./run.ts";
 
 export interface StepRecord {

@@ -1,7 +1,7 @@
 /** The tour: a self-checking demonstration of the cluster with real data and programs. */
 import { mkdirSync } from "node:fs";
 import type { WeirClient } from "../../client/client.ts";
-import { type Output, paint } from "../output.ts";
+import { type Output, paint } from "../format/output.ts";
 import type { LocalCluster } from "../start/local-cluster.ts";
 import { chooseData } from "./data.ts";
 import { failedRecord, logsStay, type StepRecord, stepText, summaryText } from "./report.ts";

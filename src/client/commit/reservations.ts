@@ -11,7 +11,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import { inodesPerReservation } from "../../rpc/protocol/reserved-inodes.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
-import type { Session } from "../session.ts";
+import type { Session } from "../session/session.ts";
 import type { ReservedInode } from "./operations.ts";
 
 /**

@@ -2,7 +2,7 @@
  * A fast path that sends small new files to workers, several per message. It never retries or waits
  * for free space. After any failure, the caller falls back to an ordinary file handle.
  */
-import { maxPutBytes, maxPutFiles } from "../../blocks/put.ts";
+import { maxPutBytes, maxPutFiles } from "../../blocks/write/put.ts";
 import type { BlockClient, WholeBlockFile } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";

@@ -19,7 +19,7 @@ import type { InodeMetadata } from "../metadata/inode-metadata.ts";
 import { InodeWriter, type TruncateOptions } from "../write/inode-writer.ts";
 import { type Layouts, layoutWindowBytes } from "../read/layouts.ts";
 import { type FileHost, OpenFile, SharedFile } from "./open-file.ts";
-import type { Session } from "../session.ts";
+import type { Session } from "../session/session.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
 import { retryWhileBusy } from "../retry-while-busy.ts";
 

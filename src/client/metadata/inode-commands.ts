@@ -12,7 +12,7 @@ import type { ResponseFreshness, MetadataCache } from "./cache.ts";
 import type { SharedFile } from "../files/open-file.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
 import type { DeepPlace, PathPlace } from "../path-names.ts";
-import type { Session } from "../session.ts";
+import type { Session } from "../session/session.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
 import { untilRemoved } from "./until-removed.ts";
 import { maxLoweredDirectories, type ClientCommand } from "../../rpc/protocol/client-commands.ts";

@@ -14,7 +14,7 @@ import type { Method } from "../../rpc/transport/method.ts";
 import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { callerToMasters } from "../caller.ts";
 import type { DirectoryEntry } from "../file-system.ts";
-import { DirectoryLeases } from "../leases/directory-leases.ts";
+import { DirectoryLeases } from "../directory-leases/directory-leases.ts";
 import type { MetadataCache } from "./cache.ts";
 import { noSuchName } from "./no-such-name.ts";
 import type { SharedFile } from "../files/open-file.ts";

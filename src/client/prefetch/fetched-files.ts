@@ -1,5 +1,5 @@
 /** Fetches small files from remote workers in batches, and keeps each until it has been read. */
-import { maxReadBatchBytes, maxReadBatchFiles } from "../../blocks/read-batch.ts";
+import { maxReadBatchBytes, maxReadBatchFiles } from "../../blocks/read/read-batch.ts";
 import type { BlockClient } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
 import type { WorkerId, WriteId } from "../../lib/ids.ts";

@@ -10,7 +10,7 @@
  *    read yet.
  */
 import { backoffMs } from "../../lib/backoff.ts";
-import { readLayout, sourceOf } from "../../blocks/layout-reader.ts";
+import { readLayout, sourceOf } from "../../blocks/read/layout-reader.ts";
 import type { BlockClient, BlockFileId } from "../../blocks/types.ts";
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";

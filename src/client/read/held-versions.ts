@@ -17,7 +17,7 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { SharedFile } from "../files/open-file.ts";
-import type { Session } from "../session.ts";
+import type { Session } from "../session/session.ts";
 
 /** Debounce interval for the changes of one file. */
 const settleMs = 200;

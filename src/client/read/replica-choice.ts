@@ -6,7 +6,7 @@
  * Invariant: on average, at most one read in `readsPerHedge` is hedged (in bursts of up to
  * `maxHedgeTokens`), so hedging adds little load to an overloaded cluster.
  */
-import type { Replicas, ReplicaRead } from "../../blocks/hedged-read.ts";
+import type { Replicas, ReplicaRead } from "../../blocks/read/hedged-read.ts";
 import type { Clock, Random } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import { hostname, networkInterfaces } from "node:os";

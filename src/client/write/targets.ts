@@ -8,7 +8,7 @@ import type { FileStatus, SpaceOutlook } from "../../rpc/protocol/namespace.ts";
 import type { ChainRequest } from "./placement.ts";
 import type { BlockFileOpener } from "./block-file-opener.ts";
 import type { ResponseFreshness } from "../metadata/cache.ts";
-import type { Session } from "../session.ts";
+import type { Session } from "../session/session.ts";
 import type { WriteBudget } from "./budget.ts";
 import type { Lru } from "../../lib/collections/lru.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";

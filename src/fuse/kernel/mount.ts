@@ -13,7 +13,7 @@ import { Buffers } from "./buffers.ts";
 import { type CLibrary, loadCLibrary } from "./libc.ts";
 import { Device, streamBinding } from "./device.ts";
 import type { Backlog } from "./handover.ts";
-import { PageDropper } from "./page-dropper.ts";
+import { PageDropper } from "./caching/page-dropper.ts";
 import { KernelServer, type KernelServerOptions } from "./server.ts";
 import { Service, type ServiceOptions } from "./service.ts";
 import { Splicer } from "./splicer.ts";

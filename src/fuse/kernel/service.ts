@@ -14,14 +14,14 @@ import { isControlFile } from "../control-files.ts";
 import { ReadOrder } from "../read-order.ts";
 import { SavedState } from "../saved-state.ts";
 import type { Buffers } from "./buffers.ts";
-import { CachedAttributes } from "./cached-attributes.ts";
+import { CachedAttributes } from "./caching/cached-attributes.ts";
 import { Callers } from "./callers.ts";
 import { isLastClose } from "./last-close.ts";
 import { KernelLocks } from "./locks.ts";
 import { OpenDirectories } from "./open-directories.ts";
-import { PageCache, type Use } from "./page-cache.ts";
+import { PageCache, type Use } from "./caching/page-cache.ts";
 import { Passthrough, type PassthroughOptions } from "./passthrough.ts";
-import type { PageDropper } from "./page-dropper.ts";
+import type { PageDropper } from "./caching/page-dropper.ts";
 import { capabilities, Privileges } from "./privileges.ts";
 import {
   attrReply,

@@ -1,5 +1,5 @@
 /** Builds code snapshots from uploaded files. A gateway never reads its own disk for a caller. */
-import { codeFileOf } from "../../client/code/snapshot.ts";
+import { codeFileOf } from "../../client/lineage/code-snapshots/snapshot.ts";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import { WeirError } from "../../lib/errors.ts";
 import {
@@ -7,7 +7,7 @@ import {
   codeLimits,
   codeSizeHint,
   type JobCode,
-} from "../../rpc/protocol/job-code.ts";
+} from "../../rpc/protocol/lineage/job-code.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
 import type { CodeUpload, NewLineageJob } from "./schemas/lineage.ts";
 import type { ReproRequest } from "./schemas/repro.ts";

@@ -11,14 +11,14 @@ import { randomBytes } from "node:crypto";
 import { isIP } from "node:net";
 import { parseClusterSecret } from "../../lib/config/cluster-secret.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { canSign, createAuthority, issueCertificate } from "../../security/authority.ts";
+import { canSign, createAuthority, issueCertificate } from "../../security/tls/authority.ts";
 import {
   certificateError,
   certificatesIn,
   isSignedBy,
   remainingMs,
-} from "../../security/certificates.ts";
-import { natsConfigText } from "../../security/nats-config.ts";
+} from "../../security/tls/certificates.ts";
+import { natsConfigText } from "../../security/nats/config.ts";
 import { type CertificateRole, certificateRoles } from "../../security/principal.ts";
 
 /** The keys and values of one Secret. */

@@ -10,7 +10,7 @@ import { parseArgs } from "node:util";
 import type { V1Secret } from "@kubernetes/client-node";
 import { WeirError } from "../../lib/errors.ts";
 import { createLogger } from "../../lib/logger.ts";
-import { dayMs } from "../../security/certificates.ts";
+import { dayMs } from "../../security/tls/certificates.ts";
 import {
   connectKubernetes,
   hasStatus,

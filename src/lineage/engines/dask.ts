@@ -3,7 +3,7 @@
  * deleting a lease file that the job's wrapper script watches (see mailbox.ts).
  */
 import { WeirError } from "../../lib/errors.ts";
-import { hasLimits } from "../job-groups.ts";
+import { hasLimits } from "../sandbox/job-groups.ts";
 import { DaskClient, type DaskSettings } from "./dask-client.ts";
 import type { Engine, EngineJob, EngineOwner, EngineState } from "./engine.ts";
 

@@ -22,7 +22,7 @@ import {
   removeOutputs,
   startOf,
 } from "../attempt-steps.ts";
-import { type Confinement, isListed, requirePermittedProgram } from "../confinement.ts";
+import { type Confinement, isListed, requirePermittedProgram } from "../sandbox/confinement.ts";
 import { placesOf } from "../find-program.ts";
 import { maxTimerMs, timedOutExitCode, timeoutNote } from "../job-process.ts";
 import type { JobAttempt, JobOutcome, JobRunner } from "../runner.ts";

@@ -2,7 +2,7 @@
  * Interface to external schedulers: Slurm, Dask and Kubernetes. An engine runs plain commands and
  * knows nothing about lineage. Each instance manages the jobs of one worker only.
  */
-import type { JobLimits } from "../job-groups.ts";
+import type { JobLimits } from "../sandbox/job-groups.ts";
 import type { JobUser } from "../runner.ts";
 
 export interface EngineJob {

@@ -10,7 +10,7 @@
  *    own program, not for the script.
  */
 import { WeirError } from "../../lib/errors.ts";
-import { exportsOf, type JobStart, quoted } from "../confinement.ts";
+import { exportsOf, type JobStart, quoted } from "../sandbox/confinement.ts";
 
 /**
  * Exit statuses with which the script reports why it could not start the job. The job's own exit

@@ -8,8 +8,8 @@ import { execFile } from "node:child_process";
 import { existsSync } from "node:fs";
 import type { EngineConfig } from "../../lib/config/engine-config.ts";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
-import { quoted } from "../confinement.ts";
-import { hasLimits, type JobLimits } from "../job-groups.ts";
+import { quoted } from "../sandbox/confinement.ts";
+import { hasLimits, type JobLimits } from "../sandbox/job-groups.ts";
 import {
   engineTimeoutMs,
   type Engine,

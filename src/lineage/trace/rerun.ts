@@ -11,7 +11,7 @@ import { buffer } from "node:stream/consumers";
 import { setImmediate } from "node:timers/promises";
 import { WeirError } from "../../lib/errors.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
-import { pathBelow } from "../mount-tree.ts";
+import { pathBelow } from "../sandbox/mount-tree.ts";
 import { eventsOf, type FileEvent } from "./strace-log.ts";
 
 /**

@@ -1,6 +1,6 @@
 /** Derives a program's inputs and outputs on a mount from its file events. */
 import { dirname } from "node:path";
-import { pathBelow } from "../mount-tree.ts";
+import { pathBelow } from "../sandbox/mount-tree.ts";
 import type { FileEvent } from "./strace-log.ts";
 
 /** The files and directories that a traced program used, as sorted Weir namespace paths. */

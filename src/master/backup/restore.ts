@@ -25,7 +25,7 @@ import type { Logger } from "../../lib/logger.ts";
 import { encode } from "../../lib/codec/schema.ts";
 import { openJournal } from "../../journal/journal.ts";
 import { syncPath, syncParents } from "../../lib/os/file-io.ts";
-import { encodeConfiguration } from "../../raft/configuration-codec.ts";
+import { encodeConfiguration } from "../../raft/membership/configuration-codec.ts";
 import type { Entry, Index, Member, Term } from "../../raft/types.ts";
 import { type Command, entryPayload } from "../../rpc/protocol/commands.ts";
 import { MachineHost } from "../runtime/machine-host.ts";
@@ -37,7 +37,7 @@ import { restoringName } from "./format.ts";
 import { type OnRead, rowsOfBackup, type VerifiedBackup, verifyBackup } from "./read.ts";
 import { isSealed } from "../../lib/encrypted-text.ts";
 import { decryptedOptions } from "../../rpc/protocol/credentials.ts";
-import { certsLayout, loadSecret } from "../../security/credentials.ts";
+import { certsLayout, loadSecret } from "../../security/tls/credentials.ts";
 import { leaseSummaryOf } from "../state/directory-leases/table.ts";
 
 /**

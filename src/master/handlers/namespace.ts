@@ -15,7 +15,7 @@ import {
 } from "../../rpc/protocol/namespace.ts";
 import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
 import { statusForOpen } from "../state/policies/immutable.ts";
-import { locksOf } from "../state/sessions/locks.ts";
+import { locksOf } from "../state/locks/locks.ts";
 import {
   primaryLinkOf,
   dataPoliciesOf,

@@ -2,7 +2,7 @@
 import { WeirError } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
-import { NatsAccount } from "../../security/nats-account.ts";
+import { NatsAccount } from "../../security/nats/account.ts";
 import type { MasterParts } from "./context.ts";
 
 /**

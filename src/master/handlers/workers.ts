@@ -5,7 +5,7 @@ import { unwrap } from "../../rpc/protocol/command-result.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/transport/server.ts";
 import { writebackLeasePart } from "../../rpc/protocol/tasks.ts";
-import { secretFingerprint } from "../../security/credentials.ts";
+import { secretFingerprint } from "../../security/tls/credentials.ts";
 import { blockFileKey, inodeKey } from "../state/core/keys.ts";
 import {
   clusterOf,

@@ -1,7 +1,7 @@
 /** Locates the recorded versions of a job's input files for an attempt. */
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
-import type { InputFile } from "../../rpc/protocol/lineage-inputs.ts";
+import type { InputFile } from "../../rpc/protocol/lineage/inputs.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Lineage } from "../state/core/model.ts";
@@ -9,7 +9,7 @@ import { inodeOf, isAsRecorded, lineageOf } from "../state/core/queries.ts";
 import { inputFilesOf } from "../state/lineage/inputs.ts";
 import { shownOutputs, shownPath } from "./attempt-verdict.ts";
 import type { JobAssignment } from "./job-attempts.ts";
-import { extentsPerInput, type RecoverySurvey } from "./recovery-survey.ts";
+import { extentsPerInput, type RecoverySurvey } from "./recovery/survey.ts";
 
 export interface AttemptInputsOptions {
   readonly reader: PointReader;

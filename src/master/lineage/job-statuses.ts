@@ -1,16 +1,16 @@
 /** Describes many jobs at once, with the state of their outputs, for drawing the lineage graph. */
 import { undefinedOn } from "../../lib/errors.ts";
 import type { LineageId } from "../../lib/ids.ts";
-import type { JobStatus } from "../../rpc/protocol/lineage-status.ts";
+import type { JobStatus } from "../../rpc/protocol/lineage/status.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Layouts } from "../reads/layouts.ts";
 import { lineageOfKey, lineageRange } from "../state/core/keys.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { inodeOf, lineageOf, nextId } from "../state/core/queries.ts";
 import { outputTreeOf } from "../state/lineage/outputs.ts";
-import { sampleOf } from "./unpersisted-jobs.ts";
+import { sampleOf } from "./checkpoints/unpersisted-jobs.ts";
 import { inDependencyOrder, nodeOf } from "./graph.ts";
-import type { RecoveryService } from "./recovery.ts";
+import type { RecoveryService } from "./recovery/recovery.ts";
 import { maySee, type Viewer } from "./visibility.ts";
 
 export interface Inspection {

@@ -8,9 +8,9 @@ import type { StateEvent } from "../state/core/context.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { TimeSlice } from "../runtime/time-slice.ts";
 import { inodeOf, lineageOf } from "../state/core/queries.ts";
-import { CheckpointBatches } from "./checkpoint-batches.ts";
+import { CheckpointBatches } from "./checkpoints/batches.ts";
 import { ManifestIndex } from "./manifest-index.ts";
-import { type KnownJob, unpersistedJobOf } from "./unpersisted-jobs.ts";
+import { type KnownJob, unpersistedJobOf } from "./checkpoints/unpersisted-jobs.ts";
 
 /** Maximum number of ancestors that `isUrgent` examines. */
 const maxAncestors = 20;

@@ -6,7 +6,7 @@ import type { InodeId, LineageId } from "../../lib/ids.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { filesAmong, inputPageOf } from "../state/lineage/inputs.ts";
-import { isInputAtRisk } from "./unpersisted-jobs.ts";
+import { isInputAtRisk } from "./checkpoints/unpersisted-jobs.ts";
 
 interface IndexedManifest {
   readonly manifest: number;

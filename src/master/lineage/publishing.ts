@@ -8,7 +8,7 @@ import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
-import { maxOutputBatch } from "../../rpc/protocol/job-outputs.ts";
+import { maxOutputBatch } from "../../rpc/protocol/lineage/job-outputs.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { namesBelow } from "../reads/listings.ts";
 import { inodeKey } from "../state/core/keys.ts";

@@ -10,7 +10,7 @@ import { type Traffic, trafficOf, type TrafficReport } from "../../rpc/protocol/
 import { reportDeadlineMs, TrafficReporter } from "../../rpc/traffic-reporter.ts";
 import { RpcClient } from "../../rpc/transport/client.ts";
 import type { CallOutcome, RpcServer } from "../../rpc/transport/server.ts";
-import type { Credentials } from "../../security/credentials.ts";
+import type { Credentials } from "../../security/tls/credentials.ts";
 import { hasRole, type Principal } from "../../security/principal.ts";
 import type { MasterParts } from "../handlers/context.ts";
 import { inodeUsageOf } from "../state/core/queries.ts";

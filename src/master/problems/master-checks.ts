@@ -10,7 +10,7 @@ import type { MemberStatus } from "../../raft/host/members.ts";
 import { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { deadMaster, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
-import type { Credentials } from "../../security/credentials.ts";
+import type { Credentials } from "../../security/tls/credentials.ts";
 
 const peerTimeoutMs = 1000;
 const pollIntervalMs = 50;

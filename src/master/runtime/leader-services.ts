@@ -9,7 +9,7 @@ import type { StateReader } from "../metastore/types.ts";
 import { AttributeLoader } from "../ufs-sync/attribute-loader.ts";
 import { prefetchBase } from "../writeback/base-prefetch.ts";
 import { type CachedReplica, dropReplicas } from "../replication/cached-replicas.ts";
-import { Checkpoints } from "../lineage/checkpoints.ts";
+import { Checkpoints } from "../lineage/checkpoints/checkpoints.ts";
 import { Compactor } from "../gc/compactor.ts";
 import { resync } from "../writeback/conflicts.ts";
 import { BulkLoader } from "../replication/bulk-loader.ts";
@@ -32,7 +32,7 @@ import type { PendingMoves } from "../reads/pending-moves.ts";
 import { scheduleDataPolicies } from "../tree-ops/policy-schedule.ts";
 import type { Proposer } from "./proposer.ts";
 import { graceMs, Reaper } from "../gc/reaper.ts";
-import { RecoveryService } from "../lineage/recovery.ts";
+import { RecoveryService } from "../lineage/recovery/recovery.ts";
 import { withRedactedError } from "../lineage/visibility.ts";
 import { Releases } from "../workers/releases.ts";
 import { Revalidation } from "../ufs-sync/revalidation.ts";
@@ -47,8 +47,8 @@ import { WritebackDelay } from "../writeback/coalescing.ts";
 import { WritebackPacer } from "../writeback/pacer.ts";
 import { UfsChecks } from "../problems/ufs-checks.ts";
 import { UfsFreeSpace } from "../workers/ufs-free-space.ts";
-import type { RecallTimers } from "../leases/recall-timers.ts";
-import { LeaseRecalls } from "../leases/recalls.ts";
+import type { RecallTimers } from "../directory-leases/recall-timers.ts";
+import { LeaseRecalls } from "../directory-leases/recalls.ts";
 
 /** Polling interval while waiting for a worker's first heartbeat. */
 const heartbeatPollMs = 200;

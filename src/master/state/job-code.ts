@@ -8,7 +8,7 @@
  *    that does not match its hash harms only its owner. Workers verify the hashes.
  */
 import { bytes, struct, unsigned } from "../../lib/codec/schema.ts";
-import { type CodeFile, codeLimits, codeSizeHint } from "../../rpc/protocol/job-code.ts";
+import { type CodeFile, codeLimits, codeSizeHint } from "../../rpc/protocol/lineage/job-code.ts";
 import type { Job, JobOwner } from "../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { type Context, refuse } from "./core/context.ts";

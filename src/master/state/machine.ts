@@ -36,7 +36,7 @@ import { lowerHeight } from "./namespace/heights.ts";
 import { publish } from "./namespace/publish.ts";
 import { endDraft } from "./writeback/drafts.ts";
 import { fenceLease } from "./content/leases.ts";
-import { endLockWait, lock, unlock } from "./sessions/locks.ts";
+import { endLockWait, lock, unlock } from "./locks/locks.ts";
 import {
   ChangeNotes,
   type Changes,

@@ -13,7 +13,7 @@
  */
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import type { Command, EntryPayload } from "../../rpc/protocol/commands.ts";
-import { maxOutputBatch } from "../../rpc/protocol/job-outputs.ts";
+import { maxOutputBatch } from "../../rpc/protocol/lineage/job-outputs.ts";
 import type { PointReader, ScanRange } from "../metastore/types.ts";
 import { clearingStep } from "./content/truncation.ts";
 import { rangesOfCompaction } from "./content/compaction.ts";

@@ -9,8 +9,8 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { type Move, type MemberAddress, validateMove } from "../member-change.ts";
-import type { Transport } from "./transport.ts";
+import { type Move, type MemberAddress, validateMove } from "../membership/member-change.ts";
+import type { Transport } from "./network/transport.ts";
 import type { Member, NodeId } from "../types.ts";
 import type { Driver } from "./driver.ts";
 import type { MemberChanges } from "./member-changes.ts";

@@ -17,9 +17,9 @@ import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
 import type { Journal } from "../journal.ts";
-import { type Peer, type Transport, Refusal } from "./transport.ts";
+import { type Peer, type Transport, Refusal } from "./network/transport.ts";
 import type { Term } from "../types.ts";
-import type { FramedSocket } from "./framed-socket.ts";
+import type { FramedSocket } from "./network/framed-socket.ts";
 import {
   type Accepted,
   admitted,
@@ -27,7 +27,7 @@ import {
   bootstrap,
   type Bootstrap,
   type Identity,
-} from "./handshake.ts";
+} from "./network/handshake.ts";
 
 const pollMs = 100;
 const replyTimeoutMs = 5000;

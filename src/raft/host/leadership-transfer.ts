@@ -2,7 +2,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { RaftCore } from "../core.ts";
-import type { TransferStarted } from "../transfer.ts";
+import type { TransferStarted } from "../election/transfer.ts";
 import type { NodeId } from "../types.ts";
 
 export class LeadershipTransfer {

@@ -15,7 +15,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { decodeMessage, encodeMessage } from "../messages.ts";
 import type { Entry, Index, Message, NodeId, Term } from "../types.ts";
-import { SnapshotSpool } from "./snapshot-spool.ts";
+import { SnapshotSpool } from "./snapshot-transfer/spool.ts";
 
 type Append = Extract<Message, { kind: "append" }>;
 

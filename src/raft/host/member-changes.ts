@@ -6,15 +6,15 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { membersOf } from "../configuration.ts";
-import type { MemberChange, Move, MemberAddress } from "../member-change.ts";
-import { type Transport, Refusal } from "./transport.ts";
+import { membersOf } from "../membership/configuration.ts";
+import type { MemberChange, Move, MemberAddress } from "../membership/member-change.ts";
+import { type Transport, Refusal } from "./network/transport.ts";
 import type { Configuration, Member, NodeId } from "../types.ts";
 import type { Driver } from "./driver.ts";
 import type { Members, MemberStatus } from "./members.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
-import { admitted, bootstrap, type Bootstrap } from "./handshake.ts";
-import type { Peer } from "./link.ts";
+import { admitted, bootstrap, type Bootstrap } from "./network/handshake.ts";
+import type { Peer } from "./network/link.ts";
 
 /** Timeout for a started change to commit. */
 const changeTimeoutMs = 30_000;

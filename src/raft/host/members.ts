@@ -8,13 +8,13 @@
  *    included it, so a new node is not mistaken for a removed one. The commit index is lost in a
  *    crash, but any configuration that is followed by another in the log must have committed.
  */
-import { membersOf, isVoter } from "../configuration.ts";
-import { decodeConfiguration } from "../configuration-codec.ts";
+import { membersOf, isVoter } from "../membership/configuration.ts";
+import { decodeConfiguration } from "../membership/configuration-codec.ts";
 import type { RaftCore } from "../core.ts";
 import { type Configuration, type Member, type NodeId, zeroIndex, type Index } from "../types.ts";
-import type { Binding, Roster } from "./handshake.ts";
-import type { Peer } from "./link.ts";
-import type { IndexedConfiguration } from "../configuration-history.ts";
+import type { Binding, Roster } from "./network/handshake.ts";
+import type { Peer } from "./network/link.ts";
+import type { IndexedConfiguration } from "../membership/configuration-history.ts";
 
 export interface MemberStatus extends Member {
   /** An `outgoing` member is being removed, and votes only until that change completes. */

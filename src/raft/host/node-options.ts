@@ -1,9 +1,9 @@
 /** The options, status and state machine interface of a Raft node. */
 import type { Clock, Random } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
-import type { Credentials } from "../../security/credentials.ts";
-import type { Stage } from "./handshake.ts";
-import type { Peer } from "./link.ts";
+import type { Credentials } from "../../security/tls/credentials.ts";
+import type { Stage } from "./network/handshake.ts";
+import type { Peer } from "./network/link.ts";
 import type { Journal } from "../journal.ts";
 import type { Entry, Index, NodeId, Role, Term } from "../types.ts";
 import type { AuditEvent } from "../../security/audit-log.ts";

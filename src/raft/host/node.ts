@@ -6,22 +6,22 @@
  * 2. The node does nothing after `onFatal`, and the process must exit.
  */
 import { WeirError } from "../../lib/errors.ts";
-import { hasQuorum } from "../configuration.ts";
+import { hasQuorum } from "../membership/configuration.ts";
 import { checkState } from "./startup-check.ts";
 import { Bootstrapper } from "./bootstrap.ts";
-import type { Roster } from "./handshake.ts";
+import type { Roster } from "./network/handshake.ts";
 import type { NewMember } from "./member-changes.ts";
 import type { MemberStatus } from "./members.ts";
 import { leavingTimeouts, Participant } from "./participant.ts";
 import type { RaftNodeOptions, RaftStatus } from "./node-options.ts";
-import { type Refusal, Transport } from "./transport.ts";
+import { type Refusal, Transport } from "./network/transport.ts";
 import { type Index, type Member, type Term, zeroIndex, zeroTerm } from "../types.ts";
-import type { MemberAddress } from "../member-change.ts";
+import type { MemberAddress } from "../membership/member-change.ts";
 
 export type { NewMember } from "./member-changes.ts";
 export type { MemberStatus } from "./members.ts";
 export type { RaftNodeOptions, RaftStatus, StateMachineHost } from "./node-options.ts";
-export type { Peer } from "./transport.ts";
+export type { Peer } from "./network/transport.ts";
 
 /** Maximum entry payload size. An entry must fit in one network frame. */
 export const maxPayloadBytes = 32 * 1024 * 1024;

@@ -3,23 +3,23 @@
  * tracking, and the snapshot sender and receiver.
  */
 import type { WeirError } from "../../lib/errors.ts";
-import { membersOf } from "../configuration.ts";
+import { membersOf } from "../membership/configuration.ts";
 import { RaftCore } from "../core.ts";
 import type { RaftNodeOptions } from "./node-options.ts";
-import type { StartingLog } from "../starting-log.ts";
-import type { Transport } from "./transport.ts";
+import type { StartingLog } from "../replication/starting-log.ts";
+import type { Transport } from "./network/transport.ts";
 import { type Index, type Term, zeroIndex } from "../types.ts";
 import { Driver } from "./driver.ts";
 import { reconcileLog } from "./startup-check.ts";
 import { LeadershipTransfer } from "./leadership-transfer.ts";
-import type { Identity } from "./handshake.ts";
+import type { Identity } from "./network/handshake.ts";
 import { LogOverflow } from "./log-overflow.ts";
 import { MemberChanges } from "./member-changes.ts";
 import { Members, startingConfiguration } from "./members.ts";
 import { AddressChanges } from "./address-changes.ts";
-import { SnapshotReceiver } from "./snapshot-receiver.ts";
-import { SnapshotSender } from "./snapshot-sender.ts";
-import type { IndexedConfiguration } from "../configuration-history.ts";
+import { SnapshotReceiver } from "./snapshot-transfer/receiver.ts";
+import { SnapshotSender } from "./snapshot-transfer/sender.ts";
+import type { IndexedConfiguration } from "../membership/configuration-history.ts";
 
 /**
  * How long, in election timeouts, a leaderless node waits before logging that its peers do not

@@ -2,7 +2,7 @@
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Journal } from "../journal.ts";
-import { type StartingLog, startingLog } from "../starting-log.ts";
+import { type StartingLog, startingLog } from "../replication/starting-log.ts";
 import type { StateMachineHost } from "./node-options.ts";
 
 type AppliedState = Pick<StateMachineHost, "appliedIndex" | "appliedTerm">;

@@ -15,7 +15,7 @@ import type { Method } from "../transport/method.ts";
 import type { Caller } from "../protocol/namespace.ts";
 import { otherLeader } from "./leader-probe.ts";
 import { isRemote, leaderAddressOf } from "../transport/wire.ts";
-import type { Credentials } from "../../security/credentials.ts";
+import type { Credentials } from "../../security/tls/credentials.ts";
 
 const firstPauseMs = 5;
 const longestPauseMs = 100;

@@ -17,7 +17,7 @@ import {
 import { objectVersion, ufsObstacle } from "./conflicts.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
 import { extent, fileKind, medium, timestamp } from "./namespace.ts";
-import { inputFile } from "./lineage-inputs.ts";
+import { inputFile } from "./lineage/inputs.ts";
 import { storedToken } from "./users.ts";
 import { leaseMode, leaseRecall } from "./directory-leases.ts";
 

@@ -1,5 +1,5 @@
 /** The RPC methods of a master. Only the leader accepts writes; others respond with `NotLeader`. */
-import { jobFileMethods } from "./job-files.ts";
+import { jobFileMethods } from "./lineage/job-files.ts";
 import { multipartMethods } from "./multipart.ts";
 import { processApi } from "./process-api.ts";
 import { sessionMethods } from "./master/sessions.ts";

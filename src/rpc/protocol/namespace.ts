@@ -20,7 +20,7 @@ import {
 } from "../../lib/codec/schema.ts";
 import { modeChange } from "../posix/mode-change.ts";
 import { lineageId, inodeId, mountId, workerId, writeId } from "./ids.ts";
-import { jobCode } from "./job-code.ts";
+import { jobCode } from "./lineage/job-code.ts";
 import { blockToken } from "../../security/block-tokens.ts";
 
 /** Linux's NAME_MAX. */

@@ -23,8 +23,8 @@ import {
   refusalId,
   streamWindow,
 } from "./wire.ts";
-import type { Credentials } from "../../security/credentials.ts";
-import { connectTo, handshakeProblem } from "../../security/tls.ts";
+import type { Credentials } from "../../security/tls/credentials.ts";
+import { connectTo, handshakeProblem } from "../../security/tls/tls.ts";
 
 const connectTimeoutMs = 3000;
 const probeEveryMs = 500;

@@ -32,14 +32,14 @@ import {
   refusalId,
   streamWindow,
 } from "./wire.ts";
-import type { Credentials } from "../../security/credentials.ts";
+import type { Credentials } from "../../security/tls/credentials.ts";
 import {
   isSameUser,
   type Principal,
   refusedToken,
   type TokenPrincipal,
 } from "../../security/principal.ts";
-import { Listener } from "../../security/listener.ts";
+import { Listener } from "../../security/tls/listener.ts";
 import { type UserBudget, UserBudgets } from "./user-budgets.ts";
 
 export interface CallContext {

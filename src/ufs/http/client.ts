@@ -10,7 +10,7 @@ import { setTimeout as pause } from "node:timers/promises";
 import type { Dispatcher } from "undici";
 import { WeirError } from "../../lib/errors.ts";
 import { connectionError } from "../errors.ts";
-import { Retries } from "../retries.ts";
+import { Retries } from "../resilience/retries.ts";
 
 export interface HttpRequest {
   readonly method: "GET" | "HEAD" | "PUT" | "POST" | "DELETE";

@@ -20,7 +20,7 @@ import {
 } from "../errors.ts";
 import { discard, type HttpResponse, HttpClient, readBody, redirectOf } from "./client.ts";
 import { directoriesOf, escapedName, type Names, namesInPage } from "./names.ts";
-import { requestConcurrency } from "../retries.ts";
+import { requestConcurrency } from "../resilience/retries.ts";
 import { cannot, internalComponentsOf, joinPath } from "../paths.ts";
 import { readOnlyView } from "../read-only.ts";
 import {

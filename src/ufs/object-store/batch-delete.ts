@@ -4,7 +4,7 @@
  */
 import pMap from "p-map";
 import { deleteResultOf, requireNoBatchError } from "../batch-delete.ts";
-import { requestConcurrency } from "../retries.ts";
+import { requestConcurrency } from "../resilience/retries.ts";
 import type { FileDeleteResult, OperationControl } from "../types.ts";
 import { compareKeys, noteKey, replacedKey } from "./keys.ts";
 import { removeObject } from "./removal.ts";

@@ -24,7 +24,7 @@ import {
   requireBelowRoot,
   requireTargetOutsideSource,
 } from "../paths.ts";
-import { requestConcurrency } from "../retries.ts";
+import { requestConcurrency } from "../resilience/retries.ts";
 import {
   type Conditional,
   defaultDirectory,

@@ -6,7 +6,7 @@
 import pMap from "p-map";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { latin1Of, textOf } from "../paths.ts";
-import { requestConcurrency } from "../retries.ts";
+import { requestConcurrency } from "../resilience/retries.ts";
 import { defaultDirectory, type ListOptions, type UfsListEntry, type UfsPage } from "../types.ts";
 import { below, linkBytes, possiblyHidden } from "./keys.ts";
 import { nameOf, objectNameOf } from "./names.ts";

@@ -10,7 +10,7 @@ import pMap from "p-map";
 import { hasCode } from "../../lib/errors.ts";
 import { areSameBytes, conflictError, requireExpected } from "../conditions.ts";
 import { requirePermit } from "../errors.ts";
-import { requestConcurrency } from "../retries.ts";
+import { requestConcurrency } from "../resilience/retries.ts";
 import type { Conditional, Move, OperationControl } from "../types.ts";
 import { below, noteKey, replacedKey } from "./keys.ts";
 import { noteFormer, previousFingerprints, retainHiddenCopy } from "./previous-fingerprints.ts";

@@ -5,7 +5,7 @@
 import pMap from "p-map";
 import type { WeirError } from "../../lib/errors.ts";
 import { requirePermit } from "../errors.ts";
-import { requestConcurrency } from "../retries.ts";
+import { requestConcurrency } from "../resilience/retries.ts";
 import type { Conditional, OperationControl, ReadOptions, WriteOptions } from "../types.ts";
 import { below } from "./keys.ts";
 import type { StoreOptions } from "./options.ts";

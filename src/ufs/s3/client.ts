@@ -2,7 +2,7 @@
 import type { S3Client, S3ClientConfig } from "@aws-sdk/client-s3";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
 import { bulkAgent, secureBulkAgent } from "../http/bulk-agents.ts";
-import { Retries } from "../retries.ts";
+import { Retries } from "../resilience/retries.ts";
 import {
   encryptObjects,
   payForRequests,

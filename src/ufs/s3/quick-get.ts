@@ -8,7 +8,7 @@
 import type { IncomingMessage } from "node:http";
 import type { S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../../lib/clock.ts";
-import { throttledPauseMs } from "../retries.ts";
+import { throttledPauseMs } from "../resilience/retries.ts";
 import { requestPayerHeader } from "./middleware.ts";
 
 /** The parameters of one GET. */

@@ -1,8 +1,8 @@
-/** The calls that a running attempt makes to the leader (rpc/protocol/job-files.ts). */
+/** The calls that a running attempt makes to the leader (rpc/protocol/lineage/job-files.ts). */
 import type { InodeId } from "../../lib/ids.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
-import type { CodeFile } from "../../rpc/protocol/job-code.ts";
-import type { InputLayout, OutputPage, StoredFile } from "../../rpc/protocol/job-files.ts";
+import type { CodeFile } from "../../rpc/protocol/lineage/job-code.ts";
+import type { InputLayout, OutputPage, StoredFile } from "../../rpc/protocol/lineage/job-files.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RunJobTask } from "../../rpc/protocol/tasks.ts";
 

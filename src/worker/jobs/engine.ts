@@ -4,7 +4,7 @@ import { basename, dirname } from "node:path";
 import type { EngineConfig } from "../../lib/config/engine-config.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import type { Confinement } from "../../lineage/confinement.ts";
+import type { Confinement } from "../../lineage/sandbox/confinement.ts";
 import { Dask } from "../../lineage/engines/dask.ts";
 import type { Engine, EngineOwner } from "../../lineage/engines/engine.ts";
 import { EngineRunner } from "../../lineage/engines/engine-runner.ts";

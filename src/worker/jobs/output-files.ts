@@ -8,8 +8,8 @@ import { type FileHandle, open, opendir, realpath } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import type { JobUser } from "../../lineage/runner.ts";
-import type { OutputEntry } from "../../rpc/protocol/job-files.ts";
-import { maxOutputFiles } from "../../rpc/protocol/job-outputs.ts";
+import type { OutputEntry } from "../../rpc/protocol/lineage/job-files.ts";
+import { maxOutputFiles } from "../../rpc/protocol/lineage/job-outputs.ts";
 import { type Anchor, openAnchor } from "../../ufs/local/anchor.ts";
 import { joinPath, latin1Of, textOf } from "../../ufs/paths.ts";
 

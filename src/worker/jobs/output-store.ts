@@ -4,7 +4,7 @@ import { createOutputHash, type OutputHash } from "../../lib/codec/output-hash.t
 import type { BlockFileId } from "../../blocks/types.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
-import type { StoredFile } from "../../rpc/protocol/job-files.ts";
+import type { StoredFile } from "../../rpc/protocol/lineage/job-files.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockFileWriters } from "../storage/sink.ts";

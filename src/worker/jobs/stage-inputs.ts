@@ -5,7 +5,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { compileGlob } from "../../lib/glob.ts";
 import { writeAll } from "../../lib/os/file-io.ts";
 import type { JobFile } from "../../lineage/runner.ts";
-import { splitGlob } from "../../rpc/protocol/lineage-inputs.ts";
+import { splitGlob } from "../../rpc/protocol/lineage/inputs.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import { latin1Of, textOf } from "../../ufs/paths.ts";
 import type { RunJobTask } from "../../rpc/protocol/tasks.ts";

@@ -2,9 +2,9 @@
 import { chmod, mkdir, realpath, writeFile } from "node:fs/promises";
 import { basename, dirname, join, relative, resolve } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
-import { mountTreeOf } from "../../lineage/mount-tree.ts";
+import { mountTreeOf } from "../../lineage/sandbox/mount-tree.ts";
 import type { JobAttempt, JobFile } from "../../lineage/runner.ts";
-import { splitGlob } from "../../rpc/protocol/lineage-inputs.ts";
+import { splitGlob } from "../../rpc/protocol/lineage/inputs.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
 import { validTextOf } from "../../ufs/paths.ts";
 

@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { hasCode } from "../../lib/errors.ts";
 import { startOf } from "../../lineage/attempt-steps.ts";
 import { mountAliases } from "../../lineage/code-tree.ts";
-import { mountTreeOf } from "../../lineage/mount-tree.ts";
+import { mountTreeOf } from "../../lineage/sandbox/mount-tree.ts";
 import type { JobAttempt, JobFile, JobOutcome, JobRunner } from "../../lineage/runner.ts";
 import { differsFromRecord, verifyRerun } from "../../lineage/trace/rerun.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";

@@ -10,7 +10,7 @@ import type { Logger } from "../../lib/logger.ts";
 import { isFullDisk } from "../integrity/disk-errors.ts";
 import type { Tier } from "../storage/block-file.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import { isMovable } from "../tiers/eviction.ts";
+import { isMovable } from "../eviction/eviction.ts";
 import type { Pack, PackRecord } from "./pack.ts";
 
 const roundIntervalMs = 1000;

@@ -2,7 +2,7 @@
  * Reads a file on a worker, given its block locations (its layout). Tries the local replica first,
  * then the UFS, then other workers.
  */
-import { hole, type Layout, readLayout, sourceOf } from "../../blocks/layout-reader.ts";
+import { hole, type Layout, readLayout, sourceOf } from "../../blocks/read/layout-reader.ts";
 import type { BlockClient, BlockRead } from "../../blocks/types.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";

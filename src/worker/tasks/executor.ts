@@ -10,7 +10,7 @@ import {
   type TaskResult,
   unmountedId,
 } from "../../rpc/protocol/tasks.ts";
-import { requestConcurrency } from "../../ufs/retries.ts";
+import { requestConcurrency } from "../../ufs/resilience/retries.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { loadObjects } from "./load-task.ts";

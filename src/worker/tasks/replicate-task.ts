@@ -2,7 +2,7 @@
  * Replicates a block file to this worker: as a dirty replica if it is unpersisted, otherwise as
  * cache. Only missing or corrupt data is fetched.
  */
-import { type Layout, readLayout } from "../../blocks/layout-reader.ts";
+import { type Layout, readLayout } from "../../blocks/read/layout-reader.ts";
 import type { BlockClient, BlockRead } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";

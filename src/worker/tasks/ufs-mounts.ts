@@ -6,7 +6,7 @@ import type { Clock } from "../../lib/clock.ts";
 import { WeirError, hasCode } from "../../lib/errors.ts";
 import { type MountId, rootMountId } from "../../lib/ids.ts";
 import type { MountTarget, UnhealthyMount } from "../../rpc/protocol/tasks.ts";
-import { defaultLimits, GuardedUfs, type GuardLimits } from "../../ufs/guarded.ts";
+import { defaultLimits, GuardedUfs, type GuardLimits } from "../../ufs/resilience/guarded.ts";
 import { TimedUfs, type UfsObserver } from "../../ufs/timed.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";

@@ -11,7 +11,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
 import type { BlockFile, Tier } from "../storage/block-file.ts";
-import { chooseVictims, type Watermarks } from "./eviction.ts";
+import { chooseVictims, type Watermarks } from "../eviction/eviction.ts";
 
 /** Fractions of a tier's capacity. Above `high`, space is freed until usage reaches `low`. */
 export interface WatermarkParts {

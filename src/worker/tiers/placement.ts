@@ -8,8 +8,8 @@ import type { BlockFile, Tier } from "../storage/block-file.ts";
 import type { BlockFileMoves, Rewrite } from "../storage/moves.ts";
 import type { ReplicaChecks } from "../integrity/replica-checks.ts";
 import { isFullDisk } from "../integrity/disk-errors.ts";
-import { isEvictable, isMovable } from "./eviction.ts";
-import { isClearlyWarmer } from "./eviction-order.ts";
+import { isEvictable, isMovable } from "../eviction/eviction.ts";
+import { isClearlyWarmer } from "../eviction/eviction-order.ts";
 import { colderThan, type Capacity } from "./capacity.ts";
 
 export interface PlacementOptions {

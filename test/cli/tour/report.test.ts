@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { Output } from "../../../src/cli/output.ts";
+import type { Output } from "../../../src/cli/format/output.ts";
 import { failedRecord, stepText, summaryText } from "../../../src/cli/tour/report.ts";
 import { StepFailure } from "../../../src/cli/tour/run.ts";
 

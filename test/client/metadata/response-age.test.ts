@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { InodeClient } from "../../../src/client/inode-client.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
-import { Session } from "../../../src/client/session.ts";
+import { Session } from "../../../src/client/session/session.ts";
 import { loadConfig } from "../../../src/lib/config/config.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { type InodeId, positionOf, rootInodeId } from "../../../src/lib/ids.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { readLayout } from "../../../src/blocks/layout-reader.ts";
+import { readLayout } from "../../../src/blocks/read/layout-reader.ts";
 import type { BlockClient } from "../../../src/blocks/types.ts";
 import { ReplicaChoice, distanceTo } from "../../../src/client/read/replica-choice.ts";
 import { seededRandom } from "../../../src/lib/clock.ts";

@@ -19,7 +19,7 @@ import { BlockLoader } from "../../../src/worker/read/block-loader.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import { serveControl } from "../../../src/worker/control-server.ts";
-import { BlockLeases } from "../../../src/worker/leases.ts";
+import { BlockLeases } from "../../../src/worker/short-circuit/leases.ts";
 import { MemoryBlocks } from "../../support/fakes/memory-blocks.ts";
 import {
   collect,

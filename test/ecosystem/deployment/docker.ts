@@ -2,7 +2,7 @@
 import { execFile } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { promisify } from "node:util";
-import type { ClusterView } from "../../../src/client/admin/cluster-view.ts";
+import type { ClusterView } from "../../../src/client/monitoring/cluster-view.ts";
 import { eventually } from "../../support/eventually.ts";
 
 export const image = "weir:deployment-test";

@@ -10,7 +10,7 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { join } from "node:path";
 import { Agent, request } from "undici";
-import { issueFiles } from "../../../src/security/authority.ts";
+import { issueFiles } from "../../../src/security/tls/authority.ts";
 import { eventually } from "../../support/eventually.ts";
 import { startGateway, type TestGateway } from "../../support/gateway.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { ClusterView } from "../../../src/client/admin/cluster-view.ts";
+import type { ClusterView } from "../../../src/client/monitoring/cluster-view.ts";
 import { chart, run, until, waitMs } from "./support/cluster.ts";
 import { codeBlocks } from "./support/guide.ts";
 import { arbitraryId, useNamespace } from "./support/namespace.ts";

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { V1Pod } from "@kubernetes/client-node";
-import type { ClusterView } from "../../../src/client/admin/cluster-view.ts";
+import type { ClusterView } from "../../../src/client/monitoring/cluster-view.ts";
 import type { Progress } from "./support/checksum-workload.ts";
 import { until } from "./support/cluster.ts";
 import { createVolumeSecret, inlineVolume, installDriver } from "./support/driver.ts";

@@ -1,7 +1,7 @@
 /** The parts of the kernel transport that need no kernel. */
 import assert from "node:assert/strict";
 import { DirectoryStream } from "../../../src/fuse/kernel/directory-stream.ts";
-import { PageCache, type Use } from "../../../src/fuse/kernel/page-cache.ts";
+import { PageCache, type Use } from "../../../src/fuse/kernel/caching/page-cache.ts";
 import { openFlag } from "../../../src/fuse/kernel/protocol/structures.ts";
 import { PendingRequests } from "../../../src/fuse/kernel/in-flight.ts";
 import { OwnVersions } from "../../../src/client/files/own-versions.ts";

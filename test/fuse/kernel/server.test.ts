@@ -4,7 +4,7 @@ import { constants } from "node:fs";
 import { Activity } from "../../../src/fuse/activity.ts";
 import { Buffers } from "../../../src/fuse/kernel/buffers.ts";
 import { type Node, readNode, writeNode } from "../../../src/fuse/kernel/nodes.ts";
-import { PageDropper } from "../../../src/fuse/kernel/page-dropper.ts";
+import { PageDropper } from "../../../src/fuse/kernel/caching/page-dropper.ts";
 import { KernelServer } from "../../../src/fuse/kernel/server.ts";
 import { Service, type ServiceOptions } from "../../../src/fuse/kernel/service.ts";
 import {

@@ -4,7 +4,7 @@ import { mkdtemp, readdir, readFile, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { CreateBucketCommand, S3Client } from "@aws-sdk/client-s3";
-import { connectMasters, viewCluster } from "../../../src/client/admin/cluster-view.ts";
+import { connectMasters, viewCluster } from "../../../src/client/monitoring/cluster-view.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";

@@ -12,7 +12,7 @@ import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
 import { RpcClient } from "../../../src/rpc/transport/client.ts";
-import { loadCredentials } from "../../../src/security/credentials.ts";
+import { loadCredentials } from "../../../src/security/tls/credentials.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 import { configOfUser } from "../../support/users.ts";

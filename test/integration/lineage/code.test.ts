@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join, relative } from "node:path";
 import { text } from "node:stream/consumers";
 import { WeirClient } from "../../../src/client/client.ts";
-import { withLocalCode } from "../../../src/client/code/snapshot.ts";
+import { withLocalCode } from "../../../src/client/lineage/code-snapshots/snapshot.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { LineageInfo } from "../../../src/rpc/protocol/namespace.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";

@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { createOutputHash } from "../../../src/lib/codec/output-hash.ts";
-import type { LineageDefinition } from "../../../src/client/admin/lineages.ts";
+import type { LineageDefinition } from "../../../src/client/lineage/lineages.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import type { LineageId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";

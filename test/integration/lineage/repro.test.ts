@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
-import type { JobFreshness, ReproStep } from "../../../src/client/jobs/jobs.ts";
+import type { JobFreshness, ReproStep } from "../../../src/client/lineage/incremental-runs/jobs.ts";
 import type {
   LineageJob,
   ManifestPage,

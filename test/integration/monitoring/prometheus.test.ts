@@ -12,7 +12,7 @@ import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
 import { loadConfig } from "../../../src/lib/config/config.ts";
 import { requestRestart } from "../../../src/lib/os/mount-control.ts";
 import { catalog, runtimeMetrics } from "../../../src/metrics/catalog.ts";
-import { issueFiles } from "../../../src/security/authority.ts";
+import { issueFiles } from "../../../src/security/tls/authority.ts";
 import { eventually } from "../../support/eventually.ts";
 import { freePorts } from "../../support/free-ports.ts";
 import { startGateway, type TestGateway } from "../../support/gateway.ts";

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import fc from "fast-check";
 import { WeirClient } from "../../../src/client/client.ts";
-import { DeferredFiles } from "../../../src/client/deferred/deferred-files.ts";
+import { DeferredFiles } from "../../../src/client/deferred-writes/deferred-files.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId, type SessionId } from "../../../src/lib/ids.ts";

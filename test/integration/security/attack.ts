@@ -1,7 +1,7 @@
 /** The shape of the intruder suite's attacks. Each file in attacks/ exports a list, `attacks`. */
 import type { WeirClient } from "../../../src/client/client.ts";
 import type { Config } from "../../../src/lib/config/config.ts";
-import type { Credentials } from "../../../src/security/credentials.ts";
+import type { Credentials } from "../../../src/security/tls/credentials.ts";
 import type { LocalCluster } from "../../support/local-cluster.ts";
 
 export interface Intruder {

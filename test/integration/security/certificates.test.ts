@@ -5,12 +5,12 @@ import { appendFileSync, cpSync, mkdtempSync, readFileSync, rmSync, writeFileSyn
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
-import { viewCluster } from "../../../src/client/admin/cluster-view.ts";
+import { viewCluster } from "../../../src/client/monitoring/cluster-view.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { replaceFile } from "../../../src/lib/os/private-files.ts";
-import { certificatesIn, remainingMs } from "../../../src/security/certificates.ts";
+import { certificatesIn, remainingMs } from "../../../src/security/tls/certificates.ts";
 import { certificateRoles } from "../../../src/security/principal.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";

@@ -10,7 +10,7 @@ import { join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { inspect } from "node:util";
 import fc from "fast-check";
-import type { BlockConnection } from "../../../src/blocks/connection.ts";
+import type { BlockConnection } from "../../../src/blocks/nats/connection.ts";
 import {
   decodeMessage,
   encodeMessage,
@@ -37,8 +37,8 @@ import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
 import { RpcClient } from "../../../src/rpc/transport/client.ts";
 import { authenticate, type Method, type StreamMethod } from "../../../src/rpc/transport/method.ts";
 import { encodeBody, encodeFrame, isRemote } from "../../../src/rpc/transport/wire.ts";
-import type { Credentials } from "../../../src/security/credentials.ts";
-import { connectTo } from "../../../src/security/tls.ts";
+import type { Credentials } from "../../../src/security/tls/credentials.ts";
+import { connectTo } from "../../../src/security/tls/tls.ts";
 import { openBlockConnection } from "../../support/block-connection.ts";
 import { eventually } from "../../support/eventually.ts";
 import {

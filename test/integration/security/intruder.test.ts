@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { WeirClient } from "../../../src/client/client.ts";
 import type { Config } from "../../../src/lib/config/config.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { Credentials, loadCredentials } from "../../../src/security/credentials.ts";
+import { Credentials, loadCredentials } from "../../../src/security/tls/credentials.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { configOfUser } from "../../support/users.ts";
 import { type Attack, type Intruder, intruderUid } from "./attack.ts";

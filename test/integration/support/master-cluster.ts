@@ -25,8 +25,8 @@ import { eventually } from "../../support/eventually.ts";
 import { damageAtTheEnd, damageIn } from "../../support/fsck.ts";
 import { freePorts } from "../../support/free-ports.ts";
 import { ControlledProcess, programOf } from "../../support/local-cluster.ts";
-import { ensureCredentials } from "../../../src/security/authority.ts";
-import { type Credentials, loadCredentials } from "../../../src/security/credentials.ts";
+import { ensureCredentials } from "../../../src/security/tls/authority.ts";
+import { type Credentials, loadCredentials } from "../../../src/security/tls/credentials.ts";
 import type { CertificateRole } from "../../../src/security/principal.ts";
 import { loadConfig } from "../../../src/lib/config/config.ts";
 

@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { text as readText } from "node:stream/consumers";
 import { promisify } from "node:util";
 import { WeirClient } from "../../../src/client/client.ts";
-import type { SessionTicket } from "../../../src/client/session.ts";
+import type { SessionTicket } from "../../../src/client/session/session.ts";
 import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";

@@ -6,7 +6,7 @@ import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import type { MasterParts } from "../../../src/master/handlers/context.ts";
 import { serveBackup } from "../../../src/master/handlers/backup.ts";
 import { serveCluster } from "../../../src/master/handlers/cluster.ts";
-import { serveLineage } from "../../../src/master/handlers/lineage.ts";
+import { serveLineage } from "../../../src/master/handlers/lineage/lineage.ts";
 import { serveNamespace } from "../../../src/master/handlers/namespace.ts";
 import { servePaths } from "../../../src/master/handlers/paths.ts";
 import { permission } from "../../../src/rpc/posix/access.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { hitRatesOf } from "../../../src/client/admin/stats.ts";
+import { hitRatesOf } from "../../../src/client/monitoring/stats.ts";
 import { TrafficHistory } from "../../../src/master/monitoring/traffic-history.ts";
 import { type Traffic, trafficOf } from "../../../src/rpc/protocol/traffic.ts";
 

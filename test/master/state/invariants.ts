@@ -55,7 +55,7 @@ import {
 } from "../../../src/rpc/posix/acl.ts";
 import { isHeld, firstConflictingLock } from "../../../src/rpc/posix/locks.ts";
 import { uploadPart } from "../../../src/rpc/protocol/multipart.ts";
-import { maxHeld } from "../../../src/master/state/sessions/locks.ts";
+import { maxHeld } from "../../../src/master/state/locks/locks.ts";
 import { maxXattrBytes, maxXattrs, xattrBytesOf } from "../../../src/rpc/posix/xattr.ts";
 import { accumulate, noUsage, type Sum, weightOf } from "../../../src/master/state/quotas/usage.ts";
 import {

@@ -4,8 +4,8 @@ import { connect, createServer } from "node:net";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { decode, encode } from "../../../src/lib/codec/schema.ts";
 import { Bootstrapper } from "../../../src/raft/host/bootstrap.ts";
-import { FramedSocket } from "../../../src/raft/host/framed-socket.ts";
-import { admitted, bootstrap } from "../../../src/raft/host/handshake.ts";
+import { FramedSocket } from "../../../src/raft/host/network/framed-socket.ts";
+import { admitted, bootstrap } from "../../../src/raft/host/network/handshake.ts";
 import type { Term } from "../../../src/raft/types.ts";
 import { MemoryJournal } from "../../support/fakes/memory-journal.ts";
 

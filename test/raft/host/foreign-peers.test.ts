@@ -6,8 +6,13 @@ import { systemClock } from "../../../src/lib/clock.ts";
 import { frameHeader, untrustedFrameBytes } from "../../../src/lib/codec/framing.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { encode, struct, text, unsigned } from "../../../src/lib/codec/schema.ts";
-import { type Hello, hello, helloOf, type Identity } from "../../../src/raft/host/handshake.ts";
-import { Transport } from "../../../src/raft/host/transport.ts";
+import {
+  type Hello,
+  hello,
+  helloOf,
+  type Identity,
+} from "../../../src/raft/host/network/handshake.ts";
+import { Transport } from "../../../src/raft/host/network/transport.ts";
 import type { Message } from "../../../src/raft/types.ts";
 import { eventually } from "../../support/eventually.ts";
 import { formatVersion } from "../../../src/lib/codec/format-version.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { encodeConfiguration } from "../../../src/raft/configuration-codec.ts";
+import { encodeConfiguration } from "../../../src/raft/membership/configuration-codec.ts";
 import { Members } from "../../../src/raft/host/members.ts";
 import { type Configuration, type NodeId, zeroIndex } from "../../../src/raft/types.ts";
 import { makeCore, receive } from "../support/core-cluster.ts";

@@ -4,7 +4,7 @@ import { hasCode } from "../../../src/lib/errors.ts";
 import { type Logger, silentLogger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
 import { freePorts } from "../../support/free-ports.ts";
-import { decodeConfiguration } from "../../../src/raft/configuration-codec.ts";
+import { decodeConfiguration } from "../../../src/raft/membership/configuration-codec.ts";
 import { idleTimeouts } from "../../../src/raft/host/participant.ts";
 import type { Peer, RaftNode, RaftNodeOptions } from "../../../src/raft/host/node.ts";
 import type { Index, Term } from "../../../src/raft/types.ts";

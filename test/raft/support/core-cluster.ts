@@ -4,7 +4,7 @@
  */
 import { type Random, seededRandom } from "../../../src/lib/clock.ts";
 import { type Output, RaftCore } from "../../../src/raft/core.ts";
-import type { ReadResult } from "../../../src/raft/read-index.ts";
+import type { ReadResult } from "../../../src/raft/reads/read-index.ts";
 import type { CoreOptions } from "../../../src/raft/state.ts";
 import type { Entry, Index, Message, NodeId, Term } from "../../../src/raft/types.ts";
 

@@ -9,10 +9,10 @@
  */
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../src/lib/clock.ts";
-import { decodeConfiguration } from "../../../src/raft/configuration-codec.ts";
+import { decodeConfiguration } from "../../../src/raft/membership/configuration-codec.ts";
 import { RaftCore } from "../../../src/raft/core.ts";
-import type { MemberChange } from "../../../src/raft/member-change.ts";
-import { startingLog } from "../../../src/raft/starting-log.ts";
+import type { MemberChange } from "../../../src/raft/membership/member-change.ts";
+import { startingLog } from "../../../src/raft/replication/starting-log.ts";
 import type { Persist } from "../../../src/raft/state.ts";
 import {
   type Configuration,

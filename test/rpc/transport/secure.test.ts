@@ -21,11 +21,11 @@ import {
   maxMessageBytes,
   notLeader,
 } from "../../../src/rpc/transport/wire.ts";
-import { createAuthority, issueCertificate } from "../../../src/security/authority.ts";
-import { Credentials } from "../../../src/security/credentials.ts";
-import { maxPending } from "../../../src/security/listener.ts";
+import { createAuthority, issueCertificate } from "../../../src/security/tls/authority.ts";
+import { Credentials } from "../../../src/security/tls/credentials.ts";
+import { maxPending } from "../../../src/security/tls/listener.ts";
 import { type CertificateRole, refusedToken } from "../../../src/security/principal.ts";
-import { connectTo } from "../../../src/security/tls.ts";
+import { connectTo } from "../../../src/security/tls/tls.ts";
 import { eventually } from "../../support/eventually.ts";
 import { framed } from "../../support/hostile-values.ts";
 

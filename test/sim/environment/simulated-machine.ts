@@ -3,7 +3,7 @@
  * table and keeps a running hash for comparing states.
  */
 import { indexOfPosition, positionOf, type SessionId } from "../../../src/lib/ids.ts";
-import { decodeConfiguration } from "../../../src/raft/configuration-codec.ts";
+import { decodeConfiguration } from "../../../src/raft/membership/configuration-codec.ts";
 import type { Configuration, Entry } from "../../../src/raft/types.ts";
 import { openedRows, type Rows, serve, type Served } from "../session-rows.ts";
 import type { ClientRequest, Image, Outcome, StateMachine, Workload } from "../state-machine.ts";

@@ -9,7 +9,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { Driver, type DriverOptions } from "../../../src/raft/host/driver.ts";
 import type { Output, RaftCore } from "../../../src/raft/core.ts";
 import type { Journal } from "../../../src/raft/journal.ts";
-import { startingLog } from "../../../src/raft/starting-log.ts";
+import { startingLog } from "../../../src/raft/replication/starting-log.ts";
 import type {
   Configuration,
   Entry,

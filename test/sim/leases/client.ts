@@ -1,9 +1,9 @@
 /** A simulated client with the production session, change feed, lease table and leased listings. */
-import { DirectoryLeases } from "../../../src/client/leases/directory-leases.ts";
-import { LeaseHolder } from "../../../src/client/leases/holder.ts";
+import { DirectoryLeases } from "../../../src/client/directory-leases/directory-leases.ts";
+import { LeaseHolder } from "../../../src/client/directory-leases/holder.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
 import { ChangeFeed } from "../../../src/client/metadata/change-feed.ts";
-import { Session } from "../../../src/client/session.ts";
+import { Session } from "../../../src/client/session/session.ts";
 import type { InodeClientOptions } from "../../../src/client/shared-parts.ts";
 import type { Random } from "../../../src/lib/clock.ts";
 import { type InodeId, rootInodeId, type SessionId } from "../../../src/lib/ids.ts";

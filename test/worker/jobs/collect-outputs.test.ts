@@ -4,8 +4,8 @@ import { appendFile, mkdir, rename, truncate, writeFile } from "node:fs/promises
 import { join } from "node:path";
 import { createOutputHash } from "../../../src/lib/codec/output-hash.ts";
 import type { InodeId, WriteId } from "../../../src/lib/ids.ts";
-import type { OutputPage, StoredFile } from "../../../src/rpc/protocol/job-files.ts";
-import { maxOutputBatch } from "../../../src/rpc/protocol/job-outputs.ts";
+import type { OutputPage, StoredFile } from "../../../src/rpc/protocol/lineage/job-files.ts";
+import { maxOutputBatch } from "../../../src/rpc/protocol/lineage/job-outputs.ts";
 import type { LineageOutput } from "../../../src/rpc/protocol/namespace.ts";
 import { collectOutputs } from "../../../src/worker/jobs/collect-outputs.ts";
 import { openOutput } from "../../../src/worker/jobs/output-files.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { chmod } from "node:fs/promises";
 import { join } from "node:path";
-import { atMountPoint } from "../../../src/client/admin/lineages.ts";
+import { atMountPoint } from "../../../src/client/lineage/lineages.ts";
 import { LocalRunner } from "../../../src/lineage/local-runner.ts";
 import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
 import { OutputDirectory } from "../../../src/worker/jobs/output-files.ts";

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { chmod, mkdir, readdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { atMountPoint } from "../../../src/client/admin/lineages.ts";
-import type { Confinement } from "../../../src/lineage/confinement.ts";
+import { atMountPoint } from "../../../src/client/lineage/lineages.ts";
+import type { Confinement } from "../../../src/lineage/sandbox/confinement.ts";
 import { LocalRunner } from "../../../src/lineage/local-runner.ts";
 import { createJobDirectories } from "../../../src/worker/jobs/staging-paths.ts";
 import { shellJob } from "../../support/shell-job.ts";

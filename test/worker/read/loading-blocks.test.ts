@@ -18,7 +18,7 @@ import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { BlockLoader } from "../../../src/worker/read/block-loader.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import { serveControl } from "../../../src/worker/control-server.ts";
-import { BlockLeases } from "../../../src/worker/leases.ts";
+import { BlockLeases } from "../../../src/worker/short-circuit/leases.ts";
 import { layoutInStore, readerOf, writeId } from "../../client/reader-of.ts";
 import { blockFileOf, openStore, temporaryDirectory, twoTiers, until } from "../tools.ts";
 

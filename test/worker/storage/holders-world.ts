@@ -12,7 +12,7 @@ import { WeirError } from "../../../src/lib/errors.ts";
 import { rootInodeId, type SessionId, type WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { decode } from "../../../src/lib/codec/schema.ts";
-import { RecallTimers } from "../../../src/master/leases/recall-timers.ts";
+import { RecallTimers } from "../../../src/master/directory-leases/recall-timers.ts";
 import { LeaderServices } from "../../../src/master/runtime/leader-services.ts";
 import type { Leadership } from "../../../src/master/runtime/leadership.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";

@@ -13,7 +13,7 @@ import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import { attempt } from "../../attempt.ts";
 import { findConfig, readConfig } from "../../../lib/config/find-config.ts";
 import { layoutOfConfig, restoredDataDir } from "../../start/restored.ts";
-import { integerUpTo } from "../../units.ts";
+import { integerUpTo } from "../../format/units.ts";
 import { withSourceMaster } from "../../source-master.ts";
 import {
   type CliContext,
@@ -24,9 +24,9 @@ import {
   addGroup,
 } from "../../context.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { printResult, countText, sheet, table } from "../../output.ts";
+import { printResult, countText, sheet, table } from "../../format/output.ts";
 import { type Task, withProgress } from "../../progress/progress.ts";
-import { viewCluster } from "../../../client/admin/cluster-view.ts";
+import { viewCluster } from "../../../client/monitoring/cluster-view.ts";
 
 interface CreateOptions extends CommonOptions {
   readonly from?: string;

@@ -11,9 +11,9 @@ import {
   issueFiles,
   retireAuthorities,
   rotateAuthority,
-} from "../../../security/authority.ts";
-import { certificatesIn, isExpiring } from "../../../security/certificates.ts";
-import { certsLayout, credentialsError } from "../../../security/credentials.ts";
+} from "../../../security/tls/authority.ts";
+import { certificatesIn, isExpiring } from "../../../security/tls/certificates.ts";
+import { certsLayout, credentialsError } from "../../../security/tls/credentials.ts";
 import { type CertificateRole, certificateRoles } from "../../../security/principal.ts";
 import {
   addGroup,
@@ -23,8 +23,8 @@ import {
   configOf,
   outputOf,
 } from "../../context.ts";
-import { printResult, table } from "../../output.ts";
-import { parseDuration } from "../../units.ts";
+import { printResult, table } from "../../format/output.ts";
+import { parseDuration } from "../../format/units.ts";
 import { registerNatsConfig } from "./nats-config.ts";
 
 interface CertOptions extends CommonOptions {

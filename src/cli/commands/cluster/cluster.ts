@@ -7,7 +7,7 @@ import type { ClusterMember } from "../../../rpc/protocol/master/cluster.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../../rpc/discovery/master-connection.ts";
 import { attempt } from "../../attempt.ts";
-import { connectLeader, statusOf } from "../../../client/admin/cluster-view.ts";
+import { connectLeader, statusOf } from "../../../client/monitoring/cluster-view.ts";
 import {
   type CliContext,
   type CommonOptions,
@@ -16,8 +16,8 @@ import {
   commandsBelow,
   addGroup,
 } from "../../context.ts";
-import { printResult, durationText, type Output, table } from "../../output.ts";
-import { integerUpTo } from "../../units.ts";
+import { printResult, durationText, type Output, table } from "../../format/output.ts";
+import { integerUpTo } from "../../format/units.ts";
 import { type Progress, withProgress } from "../../progress/progress.ts";
 
 /** Timeout for committing a membership change. */

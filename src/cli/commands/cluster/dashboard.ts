@@ -1,7 +1,7 @@
 /** `weir dashboard`: prints a link that signs the caller in to the dashboard. */
 import { dirname } from "node:path";
 import type { Command } from "commander";
-import { connectMasters, viewCluster } from "../../../client/admin/cluster-view.ts";
+import { connectMasters, viewCluster } from "../../../client/monitoring/cluster-view.ts";
 import type { Config } from "../../../lib/config/config.ts";
 import { findConfig } from "../../../lib/config/find-config.ts";
 import { WeirError } from "../../../lib/errors.ts";
@@ -13,9 +13,9 @@ import {
   outputOf,
 } from "../../context.ts";
 import { addressesOf } from "../../endpoints.ts";
-import { printResult } from "../../output.ts";
+import { printResult } from "../../format/output.ts";
 import { createOwnerToken, linkTtlMs, savedOwnerToken, signInLink } from "../../start/sign-in.ts";
-import { parseDuration } from "../../units.ts";
+import { parseDuration } from "../../format/units.ts";
 import { lockHolder } from "../../../lib/os/pid-lock.ts";
 import { layoutOf } from "../../../lib/config/local-layout.ts";
 

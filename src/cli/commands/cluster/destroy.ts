@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import type { Command } from "commander";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import { type CliContext, type CommonOptions, outputOf } from "../../context.ts";
-import { printResult } from "../../output.ts";
+import { printResult } from "../../format/output.ts";
 import { type Layout, layoutOf } from "../../../lib/config/local-layout.ts";
 import { clearLeftovers, removeIfEmpty, wipeState } from "../../start/leftovers.ts";
 import { workerNames, workerTiers } from "../../start/local-config.ts";

@@ -14,7 +14,7 @@ import {
   outputOf,
   withCommonOptions,
 } from "../../context.ts";
-import { printResult, countOf, countText } from "../../output.ts";
+import { printResult, countOf, countText } from "../../format/output.ts";
 import { showMessage, showPath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
 

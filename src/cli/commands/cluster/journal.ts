@@ -14,8 +14,8 @@ import { entryPayload } from "../../../rpc/protocol/commands.ts";
 import { payloadWithoutCredentials } from "../../../rpc/protocol/credentials.ts";
 import { type CliContext, outputOf, addGroup, examplesText, writeStdout } from "../../context.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { printResult, countOf, countText, sheet, table } from "../../output.ts";
-import { decodeConfiguration } from "../../../raft/configuration-codec.ts";
+import { printResult, countOf, countText, sheet, table } from "../../format/output.ts";
+import { decodeConfiguration } from "../../../raft/membership/configuration-codec.ts";
 
 type Entry = ReadableLog["entries"][number];
 

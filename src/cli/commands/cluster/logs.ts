@@ -1,8 +1,8 @@
 /** `weir processes`, `weir logs` and `weir log-level`. */
 import { Argument, type Command, InvalidArgumentError } from "commander";
-import { connectMasters } from "../../../client/admin/cluster-view.ts";
-import type { LogRecord } from "../../../client/admin/log-records.ts";
-import { Processes } from "../../../client/admin/processes.ts";
+import { connectMasters } from "../../../client/monitoring/cluster-view.ts";
+import type { LogRecord } from "../../../client/monitoring/log-records.ts";
+import { Processes } from "../../../client/monitoring/processes.ts";
 import { sleepOn, systemClock } from "../../../lib/clock.ts";
 import { hasCode } from "../../../lib/errors.ts";
 import { type LogLevel, logLevels } from "../../../lib/log-buffer.ts";
@@ -13,7 +13,7 @@ import {
   configOf,
   outputOf,
 } from "../../context.ts";
-import { type Output, paint, printResult, table } from "../../output.ts";
+import { type Output, paint, printResult, table } from "../../format/output.ts";
 
 const followEveryMs = 500;
 const pageLines = 2000;

@@ -9,9 +9,9 @@ import {
   withClient,
 } from "../../context.ts";
 import { addressesOf } from "../../endpoints.ts";
-import { printResult, shellWord } from "../../output.ts";
+import { printResult, shellWord } from "../../format/output.ts";
 import { ensureOwner } from "../../start/sign-in.ts";
-import { parseDuration, spanText } from "../../units.ts";
+import { parseDuration, spanText } from "../../format/units.ts";
 
 /** An insecure gateway accepts any key, but S3 clients insist on having one. */
 const placeholderKey = { accessKeyId: "anonymous", secretAccessKey: "anonymous" };

@@ -8,7 +8,7 @@ import { WeirClient } from "../../../client/client.ts";
 import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
 import { silentLogger } from "../../../lib/logger.ts";
 import { type CliContext, type CommonOptions, insecureOption, outputOf } from "../../context.ts";
-import { type Output, paint } from "../../output.ts";
+import { type Output, paint } from "../../format/output.ts";
 import { EventLog } from "../../start/event-log.ts";
 import { LocalCluster } from "../../start/local-cluster.ts";
 import { type TourOutcome, runTour } from "../../tour/tour.ts";

@@ -1,6 +1,6 @@
 /** `weir status`: the cluster's problems, then its masters, its workers and the mount. */
 import type { Command } from "commander";
-import { listProblems } from "../../../client/admin/problems.ts";
+import { listProblems } from "../../../client/monitoring/problems.ts";
 import { shortened } from "../../../lib/truncate-text.ts";
 import type { Problem } from "../../../rpc/protocol/problems.ts";
 import { mountAt } from "../../../lib/os/mount-table.ts";
@@ -8,7 +8,7 @@ import {
   type ClusterView,
   connectLeader,
   viewCluster,
-} from "../../../client/admin/cluster-view.ts";
+} from "../../../client/monitoring/cluster-view.ts";
 import type { MisplacedPins } from "../../../rpc/protocol/namespace.ts";
 import {
   type CliContext,
@@ -17,9 +17,9 @@ import {
   outputOf,
   withCommonOptions,
 } from "../../context.ts";
-import { disksText } from "../../disks-text.ts";
+import { disksText } from "../../format/disks-text.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { printResult, countOf, countText, sheet, table } from "../../output.ts";
+import { printResult, countOf, countText, sheet, table } from "../../format/output.ts";
 import { showPath } from "../../paths.ts";
 import { stateOf } from "../../../client/admin/workers.ts";
 import { type Addresses, addressesOf } from "../../endpoints.ts";

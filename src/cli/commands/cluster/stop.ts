@@ -7,13 +7,13 @@ import { sleep } from "../../../lib/clock.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { isAlive, signalProcess } from "../../../lib/os/process-identity.ts";
 import { type CliContext, type CommonOptions, outputOf, withCommonOptions } from "../../context.ts";
-import { printResult } from "../../output.ts";
+import { printResult } from "../../format/output.ts";
 import { type Layout, layoutOf } from "../../../lib/config/local-layout.ts";
 import { lockHolder } from "../../../lib/os/pid-lock.ts";
 import { readPidFiles } from "../../../lib/os/pid-file.ts";
 import type { ShutdownReport } from "../../start/shutdown.ts";
 import { StopChannel } from "../../start/stop-channel.ts";
-import { parseDuration } from "../../units.ts";
+import { parseDuration } from "../../format/units.ts";
 import { withShutdownProgress } from "../../progress/shutdown.ts";
 
 const recoveryHint =

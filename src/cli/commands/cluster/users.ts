@@ -16,8 +16,8 @@ import {
   configOf,
   withClient,
 } from "../../context.ts";
-import { printResult, table } from "../../output.ts";
-import { parseDuration, spanText } from "../../units.ts";
+import { printResult, table } from "../../format/output.ts";
+import { parseDuration, spanText } from "../../format/units.ts";
 import { localUsers, parseCaller } from "../../users.ts";
 import { registerS3Key } from "./s3-key.ts";
 

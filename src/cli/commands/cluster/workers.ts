@@ -19,9 +19,9 @@ import {
   withClient,
   addGroup,
 } from "../../context.ts";
-import { disksText } from "../../disks-text.ts";
+import { disksText } from "../../format/disks-text.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { printResult, countOf, countText, table } from "../../output.ts";
+import { printResult, countOf, countText, table } from "../../format/output.ts";
 import { limitOption } from "../policy/data-jobs.ts";
 import { type Progress, withProgress } from "../../progress/progress.ts";
 

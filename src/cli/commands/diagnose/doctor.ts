@@ -3,9 +3,9 @@ import { resolve } from "node:path";
 import { type Command, Option } from "commander";
 import { type CliContext, type CommonOptions, commandsBelow, outputOf } from "../../context.ts";
 import { reportText } from "../../doctor/report.ts";
-import { printResult } from "../../output.ts";
+import { printResult } from "../../format/output.ts";
 import { withProgress } from "../../progress/progress.ts";
-import { parseDuration } from "../../units.ts";
+import { parseDuration } from "../../format/units.ts";
 
 interface DoctorOptions extends CommonOptions {
   readonly bundle?: string | true;

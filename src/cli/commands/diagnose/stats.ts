@@ -1,7 +1,7 @@
 /** `weir stats`: one line of cluster-wide rates per second, like vmstat(8). */
 import type { Command } from "commander";
-import { connectMasters } from "../../../client/admin/cluster-view.ts";
-import { clusterStats, type StatsSample } from "../../../client/admin/stats.ts";
+import { connectMasters } from "../../../client/monitoring/cluster-view.ts";
+import { clusterStats, type StatsSample } from "../../../client/monitoring/stats.ts";
 import { sleep } from "../../../lib/clock.ts";
 import { hasCode } from "../../../lib/errors.ts";
 import type { MasterConnection } from "../../../rpc/discovery/master-connection.ts";
@@ -13,8 +13,8 @@ import {
   outputOf,
 } from "../../context.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { countText, paint, printResult } from "../../output.ts";
-import { integerUpTo } from "../../units.ts";
+import { countText, paint, printResult } from "../../format/output.ts";
+import { integerUpTo } from "../../format/units.ts";
 
 const pollIntervalMs = 500;
 const linesPerHeading = 20;

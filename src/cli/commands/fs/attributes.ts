@@ -10,10 +10,10 @@ import {
   parseAclText,
   withEntries,
   withoutEntries,
-} from "../../acl-text.ts";
+} from "../../format/acl-text.ts";
 import { withPaths } from "../../attempt.ts";
 import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
-import { printResult } from "../../output.ts";
+import { printResult } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 
 export function registerXattrs(command: AddCommand, context: CliContext): void {

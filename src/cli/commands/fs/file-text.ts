@@ -5,7 +5,7 @@ import type { FileLocations } from "../../../client/admin/replicas.ts";
 import { hasCode } from "../../../lib/errors.ts";
 import type { FileReplicas, FileStatus, Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { type Output, sheet, table, joinParts } from "../../output.ts";
+import { type Output, sheet, table, joinParts } from "../../format/output.ts";
 import { joinPath, lastPart, showPath } from "../../paths.ts";
 
 /** Converts a file status for JSON output: names as UTF-8, times as ISO 8601. */

@@ -11,9 +11,9 @@ import {
   type AddCommand,
   writeStdout,
 } from "../../context.ts";
-import { printResult } from "../../output.ts";
+import { printResult } from "../../format/output.ts";
 import { parsePath } from "../../paths.ts";
-import { parseSize, writeTypes } from "../../units.ts";
+import { parseSize, writeTypes } from "../../format/units.ts";
 import { copyTree } from "./copy-tree.ts";
 import { type Move, resolveMoveTargets } from "./mkdir-mv-rm.ts";
 import { type WriteOptions, transferredText } from "./transfer.ts";

@@ -15,9 +15,9 @@ import {
   writeStdout,
 } from "../../context.ts";
 import { withPaths, forEachOperand } from "../../attempt.ts";
-import { printResult } from "../../output.ts";
+import { printResult } from "../../format/output.ts";
 import { parsePath } from "../../paths.ts";
-import { parseReplicas, writeTypes } from "../../units.ts";
+import { parseReplicas, writeTypes } from "../../format/units.ts";
 import { registerAcls, registerXattrs } from "./attributes.ts";
 import { registerDataJobs } from "../policy/data-jobs.ts";
 import { registerConflicts } from "../mounts/writeback.ts";

@@ -5,7 +5,7 @@ import { changedMode, parseModeChange } from "../../../rpc/posix/mode-change.ts"
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
 import { attempt, forEachOperand, ignoreMissing } from "../../attempt.ts";
-import { printResult, type Output } from "../../output.ts";
+import { printResult, type Output } from "../../format/output.ts";
 import { joinPath, lastPart, parsePath } from "../../paths.ts";
 import { statusValue } from "./file-text.ts";
 import { withProgress } from "../../progress/progress.ts";

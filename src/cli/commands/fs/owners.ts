@@ -10,7 +10,7 @@ import {
   type AddCommand,
   outputOf,
 } from "../../context.ts";
-import { printResult, countOf } from "../../output.ts";
+import { printResult, countOf } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { localUsers, parseGroup, parseOwnership } from "../../users.ts";
 import { forEachOperand } from "../../attempt.ts";

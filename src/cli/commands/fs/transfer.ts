@@ -20,7 +20,7 @@ import type { WeirClient } from "../../../client/client.ts";
 import { attempt } from "../../attempt.ts";
 import { joinPath, showPath } from "../../paths.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { countOf } from "../../output.ts";
+import { countOf } from "../../format/output.ts";
 import type { Progress } from "../../progress/progress.ts";
 
 export interface Transferred {

@@ -5,9 +5,9 @@ import type { FileStatus, InodeUsage } from "../../../rpc/protocol/namespace.ts"
 import { attempt } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { printResult, countText, type Output, sheet, table } from "../../output.ts";
+import { printResult, countText, type Output, sheet, table } from "../../format/output.ts";
 import { joinPath, parsePath, showPath } from "../../paths.ts";
-import { parseNumber } from "../../units.ts";
+import { parseNumber } from "../../format/units.ts";
 import { showQuotas } from "../policy/quota.ts";
 
 /** Maximum number of inodes per usage request. */

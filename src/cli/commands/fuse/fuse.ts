@@ -15,11 +15,11 @@ import { findConfig, readConfig } from "../../../lib/config/find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
 import { pathInTable, type FuseMountStatus, listFuseMounts } from "../../fuse-mounts/list.ts";
 import { unmountAndWait } from "../../fuse-mounts/unmount.ts";
-import { printResult, table, shellWord } from "../../output.ts";
+import { printResult, table, shellWord } from "../../format/output.ts";
 import { registerMountHelper } from "./mount-helper.ts";
 import { requestRestart } from "../../../lib/os/mount-control.ts";
 import { mountAt } from "../../../lib/os/mount-table.ts";
-import { readTypes, writeTypes } from "../../units.ts";
+import { readTypes, writeTypes } from "../../format/units.ts";
 
 interface ServeFlags extends CommonOptions {
   readonly insecure?: true;

@@ -9,7 +9,7 @@ import { settingsOfMasters, settingsOfOptions } from "../../../lib/config/mount-
 import { type CliContext, type CommonOptions, outputOf, type AddCommand } from "../../context.ts";
 import { findConfig } from "../../../lib/config/find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
-import { printResult, shellWord } from "../../output.ts";
+import { printResult, shellWord } from "../../format/output.ts";
 import { nodeArguments } from "../../../lib/package.ts";
 
 /**

@@ -3,7 +3,7 @@ import { Option } from "commander";
 import type { LineageNode } from "../../../rpc/protocol/namespace.ts";
 import { withPaths } from "../../attempt.ts";
 import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
-import { printResult, countOf, durationText, table } from "../../output.ts";
+import { printResult, countOf, durationText, table } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 
 interface GraphOptions extends CommonOptions {

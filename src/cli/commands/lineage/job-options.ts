@@ -1,11 +1,11 @@
 /** Command-line options for a job's inputs, outputs and execution. */
 import { type Command, InvalidArgumentError, Option } from "commander";
-import { atMountPoint, type LineageDefinition } from "../../../client/admin/lineages.ts";
+import { atMountPoint, type LineageDefinition } from "../../../client/lineage/lineages.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { Job } from "../../../rpc/protocol/namespace.ts";
 import { type CliContext, type CommonOptions, configOf } from "../../context.ts";
 import { parsePath } from "../../paths.ts";
-import { parseSize, integerUpTo } from "../../units.ts";
+import { parseSize, integerUpTo } from "../../format/units.ts";
 import { collectPairs } from "../mounts/ufs-options.ts";
 import { localJob, localMount, type LocalSetting } from "./local-job.ts";
 

@@ -1,7 +1,7 @@
 /** Measures the progress of running or recomputing jobs. */
 import type { WeirClient } from "../../../client/client.ts";
-import type { ReproStep } from "../../../client/jobs/jobs.ts";
-import type { SurveyOptions } from "../../../client/jobs/survey.ts";
+import type { ReproStep } from "../../../client/lineage/incremental-runs/jobs.ts";
+import type { SurveyOptions } from "../../../client/lineage/incremental-runs/survey.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import type { CliContext, CommonOptions } from "../../context.ts";
 import { type Task, withProgress } from "../../progress/progress.ts";

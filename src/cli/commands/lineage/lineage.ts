@@ -1,6 +1,6 @@
 /** `weir lineage`: records the jobs that produce files, so that lost files can be recomputed. */
 import type { Command } from "commander";
-import { declaredPath } from "../../../client/jobs/definition.ts";
+import { declaredPath } from "../../../client/lineage/incremental-runs/definition.ts";
 import type { Job, LineageInfo, RecoveryBound } from "../../../rpc/protocol/namespace.ts";
 import {
   type CliContext,
@@ -19,7 +19,7 @@ import {
   sheet,
   table,
   type Output,
-} from "../../output.ts";
+} from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { type JobOptions, lineageOf, withJobOptions } from "./job-options.ts";
 import { registerLineageGraph } from "./graph.ts";

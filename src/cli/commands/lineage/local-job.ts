@@ -1,11 +1,11 @@
 /** Binds a job to this machine: its code, its working directory and the paths of the FUSE mount. */
 import { join, resolve } from "node:path";
 import { inflateSync } from "node:zlib";
-import { withLocalCode } from "../../../client/code/snapshot.ts";
+import { withLocalCode } from "../../../client/lineage/code-snapshots/snapshot.ts";
 import type { Config } from "../../../lib/config/config.ts";
 import { isWeirMount, mountAt } from "../../../lib/os/mount-table.ts";
-import { pathBelow } from "../../../lineage/mount-tree.ts";
-import { pathWord } from "../../../rpc/protocol/job-code.ts";
+import { pathBelow } from "../../../lineage/sandbox/mount-tree.ts";
+import { pathWord } from "../../../rpc/protocol/lineage/job-code.ts";
 import type { Job } from "../../../rpc/protocol/namespace.ts";
 import type { CliContext } from "../../context.ts";
 import { pathInTable } from "../../fuse-mounts/list.ts";

@@ -9,7 +9,7 @@ import { fromText } from "../../../client/path-names.ts";
 import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import { attempt } from "../../attempt.ts";
 import { type AddCommand, type CliContext, type CommonOptions, withClient } from "../../context.ts";
-import { printResult, table } from "../../output.ts";
+import { printResult, table } from "../../format/output.ts";
 import { showPath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
 

@@ -1,12 +1,12 @@
 /** `weir lineage status|repro`: show which jobs are stale, and run them. */
 import type { Command } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
-import { withCurrentCode } from "../../../client/code/snapshot.ts";
-import type { JobSummary } from "../../../client/jobs/jobs.ts";
-import type { SurveyOptions } from "../../../client/jobs/survey.ts";
+import { withCurrentCode } from "../../../client/lineage/code-snapshots/snapshot.ts";
+import type { JobSummary } from "../../../client/lineage/incremental-runs/jobs.ts";
+import type { SurveyOptions } from "../../../client/lineage/incremental-runs/survey.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { type AddCommand, type CliContext, withClient } from "../../context.ts";
-import { countOf, printResult, table } from "../../output.ts";
+import { countOf, printResult, table } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { reproWithProgress } from "./job-progress.ts";

@@ -1,9 +1,9 @@
 /** `weir run`: runs a program on a worker and records its lineage. */
 import { type Command, Option } from "commander";
-import type { LineageDefinition } from "../../../client/admin/lineages.ts";
+import type { LineageDefinition } from "../../../client/lineage/lineages.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { type CliContext, withClient, withCommonOptions } from "../../context.ts";
-import { type Output, printResult } from "../../output.ts";
+import { type Output, printResult } from "../../format/output.ts";
 import { type JobOptions, lineageOf, withJobOptions } from "./job-options.ts";
 import { lineageValue, printLineage } from "./lineage.ts";
 import { jobToTrace, runTraced, tracedBefore } from "./trace.ts";

@@ -1,13 +1,13 @@
 /** `weir run --trace`: runs a program on the local mount and records the files it uses. */
 import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
-import { adopt, isUnchanged, treeAt } from "../../../client/admin/adoption.ts";
-import type { LineageDefinition } from "../../../client/admin/lineages.ts";
+import { adopt, isUnchanged, treeAt } from "../../../client/lineage/adoption.ts";
+import type { LineageDefinition } from "../../../client/lineage/lineages.ts";
 import type { WeirClient } from "../../../client/client.ts";
-import { definitionOf } from "../../../client/jobs/definition.ts";
+import { definitionOf } from "../../../client/lineage/incremental-runs/definition.ts";
 import { fromText } from "../../../client/path-names.ts";
 import { undefinedOn, WeirError } from "../../../lib/errors.ts";
-import { pathBelow } from "../../../lineage/mount-tree.ts";
+import { pathBelow } from "../../../lineage/sandbox/mount-tree.ts";
 import {
   ancestorsOf,
   inferDirectories,
@@ -15,7 +15,7 @@ import {
 } from "../../../lineage/trace/directories.ts";
 import type { TouchedFiles } from "../../../lineage/trace/touched-files.ts";
 import { traceJob } from "../../../lineage/trace/traced-run.ts";
-import { validateJob } from "../../../rpc/protocol/job-validation.ts";
+import { validateJob } from "../../../rpc/protocol/lineage/job-validation.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import { type Job, type LineageInfo, ownsJob } from "../../../rpc/protocol/namespace.ts";
 import { type CliContext, configOf } from "../../context.ts";

@@ -6,7 +6,7 @@ import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
 import type { Problem } from "../../../rpc/protocol/problems.ts";
 import { withPaths } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
-import { printResult, countOf, table } from "../../output.ts";
+import { printResult, countOf, table } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { layerChangesFrom, layersFrom, splitOptions, type LayerChangeFlags } from "./layers.ts";
 import { collectPairs, ufsOptions } from "./ufs-options.ts";

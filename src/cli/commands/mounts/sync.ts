@@ -2,9 +2,9 @@
 import type { TreeSyncProgress } from "../../../client/admin/tree-sync.ts";
 import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
 import { withPaths } from "../../attempt.ts";
-import { printResult, countOf, countText, durationText, joinParts } from "../../output.ts";
+import { printResult, countOf, countText, durationText, joinParts } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
-import { parseInterval } from "../../units.ts";
+import { parseInterval } from "../../format/units.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { walkingTask } from "../../progress/tasks.ts";
 

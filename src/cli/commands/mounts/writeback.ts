@@ -13,7 +13,7 @@ import {
   type AddCommand,
   addGroup,
 } from "../../context.ts";
-import { printResult, countOf, durationText, table } from "../../output.ts";
+import { printResult, countOf, durationText, table } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { forEachOperand } from "../../attempt.ts";
 

@@ -12,7 +12,7 @@ import {
   type AddCommand,
   addGroup,
 } from "../../context.ts";
-import { printResult, durationText, sheet, table } from "../../output.ts";
+import { printResult, durationText, sheet, table } from "../../format/output.ts";
 import { parsePath, showPath, isWithin } from "../../paths.ts";
 import {
   parseDuration,
@@ -22,7 +22,7 @@ import {
   spanText,
   readTypes,
   writeTypes,
-} from "../../units.ts";
+} from "../../format/units.ts";
 import {
   effectiveSheet,
   effectiveValue,

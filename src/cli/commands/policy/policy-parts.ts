@@ -1,6 +1,6 @@
 /** Options for the policies that have several fields: quota, replication and owner. */
 import type { Command } from "commander";
-import { parseMode, parseNumber } from "../../units.ts";
+import { parseMode, parseNumber } from "../../format/units.ts";
 
 /** Extends a parser to accept `none`. */
 export function orNone(parse: (text: string) => number): (text: string) => number | "none" {

@@ -7,10 +7,10 @@ import {
   policyKeys,
 } from "../../../rpc/protocol/path-policy.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { countText, sheet, joinParts } from "../../output.ts";
+import { countText, sheet, joinParts } from "../../format/output.ts";
 import { showPath } from "../../paths.ts";
 import { replicasText } from "../fs/file-text.ts";
-import { spanText } from "../../units.ts";
+import { spanText } from "../../format/units.ts";
 
 /** The command-line name of each policy key. */
 export const keyNames: Readonly<Record<PolicyKey, string>> = {

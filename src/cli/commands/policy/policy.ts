@@ -10,9 +10,9 @@ import {
   addGroup,
 } from "../../context.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { printResult, sheet, table } from "../../output.ts";
+import { printResult, sheet, table } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
-import { parseDuration, parseSize, spanText } from "../../units.ts";
+import { parseDuration, parseSize, spanText } from "../../format/units.ts";
 import { limitOption } from "./data-jobs.ts";
 import { followTreeOp } from "./tree.ts";
 import { detailsText, progressText, runValue, timeText } from "./tree-text.ts";

@@ -12,11 +12,11 @@ import {
   addGroup,
 } from "../../context.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { printResult, countText, type Output, table } from "../../output.ts";
+import { printResult, countText, type Output, table } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { orNone } from "./policy-parts.ts";
 import { setPolicy } from "../../../client/admin/policy-parts.ts";
-import { parseNumber, parseSize } from "../../units.ts";
+import { parseNumber, parseSize } from "../../format/units.ts";
 
 /** A directory's quota and current usage. */
 interface Limit {

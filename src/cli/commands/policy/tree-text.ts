@@ -1,7 +1,7 @@
 /** Formats the status of background operations on directory trees, and of migration policy runs. */
 import type { DataPolicyRun, Timestamp, TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { countOf, countText, durationText, joinParts } from "../../output.ts";
+import { countOf, countText, durationText, joinParts } from "../../format/output.ts";
 import { showPath } from "../../paths.ts";
 
 type Progress = Pick<

@@ -13,7 +13,14 @@ import {
   withClient,
   addGroup,
 } from "../../context.ts";
-import { countOf, countText, joinParts, printResult, type Output, table } from "../../output.ts";
+import {
+  countOf,
+  countText,
+  joinParts,
+  printResult,
+  type Output,
+  table,
+} from "../../format/output.ts";
 import { showPath } from "../../paths.ts";
 import { detailsText, progressText, timeText, treeOpValue, workText } from "./tree-text.ts";
 import { type Progress, type Task, withProgress } from "../../progress/progress.ts";

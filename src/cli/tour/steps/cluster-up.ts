@@ -1,5 +1,5 @@
 /** Step 1: checks with `weir status` that the leader, all workers and the mount are up. */
-import { durationText } from "../../output.ts";
+import { durationText } from "../../format/output.ts";
 import { expectEqual, type Step } from "../step.ts";
 import { StepFailure } from "../run.ts";
 

@@ -5,7 +5,7 @@
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { sleep } from "../../../lib/clock.ts";
-import { countText, durationText } from "../../output.ts";
+import { countText, durationText } from "../../format/output.ts";
 import { expectEqual, type Step, type TourContext } from "../step.ts";
 import { StepFailure } from "../run.ts";
 

@@ -8,7 +8,7 @@ import type { SupervisedChild } from "../../start/child.ts";
 import { removeTree } from "../../start/remove-tree.ts";
 import { workerTiers } from "../../start/local-config.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { durationText } from "../../output.ts";
+import { durationText } from "../../format/output.ts";
 import { filesBelow } from "../data.ts";
 import { expectEqual, type Step, type TourContext } from "../step.ts";
 import { StepFailure, hashOf } from "../run.ts";

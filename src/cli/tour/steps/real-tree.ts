@@ -6,7 +6,7 @@ import { randomBytes } from "node:crypto";
 import { mkdir, writeFile } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { countText, durationText, rateText } from "../../output.ts";
+import { countText, durationText, rateText } from "../../format/output.ts";
 import { fileUri } from "../../../lib/config/local-layout.ts";
 import { removeTree } from "../../start/remove-tree.ts";
 import { measureTree } from "../data.ts";

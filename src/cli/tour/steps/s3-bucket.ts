@@ -3,7 +3,7 @@ import { lstatSync } from "node:fs";
 import { cp, mkdir, readFile, writeFile } from "node:fs/promises";
 import { join, relative } from "node:path";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { countText, durationText } from "../../output.ts";
+import { countText, durationText } from "../../format/output.ts";
 import { startS3 } from "../../start/s3-server.ts";
 import { chooseSample, filesBelow, measureTree } from "../data.ts";
 import { expectEqual, type Step } from "../step.ts";

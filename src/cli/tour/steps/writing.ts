@@ -4,7 +4,7 @@
  */
 import { mkdir, readdir } from "node:fs/promises";
 import { join } from "node:path";
-import { countText, durationText, rateText } from "../../output.ts";
+import { countText, durationText, rateText } from "../../format/output.ts";
 import { chooseSample, measureTree } from "../data.ts";
 import { expectEqual, type Step, type TourContext } from "../step.ts";
 import { StepFailure } from "../run.ts";

@@ -1,6 +1,6 @@
 /** Routes for the state of the cluster, its problems and its workers. */
-import { type ClusterReport, reportCluster } from "../../../client/admin/cluster-report.ts";
-import { listProblems } from "../../../client/admin/problems.ts";
+import { type ClusterReport, reportCluster } from "../../../client/monitoring/cluster-report.ts";
+import { listProblems } from "../../../client/monitoring/problems.ts";
 import { findNamedWorker, forgetWorker, stateOf } from "../../../client/admin/workers.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { neverHeardMs, type TierUsage, type WorkerInfo } from "../../../rpc/protocol/namespace.ts";

@@ -1,5 +1,5 @@
 /** Routes that record, run and inspect jobs. Ordinary users see only their own. */
-import { atMountPoint } from "../../../client/admin/lineages.ts";
+import { atMountPoint } from "../../../client/lineage/lineages.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import type { LineageInfo, LineageOutput } from "../../../rpc/protocol/namespace.ts";

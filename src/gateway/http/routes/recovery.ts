@@ -1,7 +1,7 @@
 /** Routes for the lineage graph, and for planning, starting and watching recoveries. */
 import type { FastifyReply } from "fastify";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
-import type { LossImpact } from "../../../rpc/protocol/lineage-status.ts";
+import type { LossImpact } from "../../../rpc/protocol/lineage/status.ts";
 import type { LineageNode } from "../../../rpc/protocol/namespace.ts";
 import type { Api } from "../api.ts";
 import { fromApiPath, toApiPath } from "../paths.ts";

@@ -1,7 +1,7 @@
 /** Routes that report stale jobs and bring them up to date. */
 import type { WeirClient } from "../../../client/client.ts";
-import type { JobSummary, ReproStep } from "../../../client/jobs/jobs.ts";
-import type { SurveyOptions } from "../../../client/jobs/survey.ts";
+import type { JobSummary, ReproStep } from "../../../client/lineage/incremental-runs/jobs.ts";
+import type { SurveyOptions } from "../../../client/lineage/incremental-runs/survey.ts";
 import { undefinedOn } from "../../../lib/errors.ts";
 import type { Api } from "../api.ts";
 import { codeBodyLimit, describeCode, withEdits } from "../job-code.ts";

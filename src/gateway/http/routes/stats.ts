@@ -1,5 +1,5 @@
 /** Routes for cluster-wide statistics and for Prometheus's service discovery. */
-import { clusterStats } from "../../../client/admin/stats.ts";
+import { clusterStats } from "../../../client/monitoring/stats.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { Gateway } from "../../context.ts";
 import type { Api } from "../api.ts";

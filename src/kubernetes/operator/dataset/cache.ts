@@ -1,6 +1,6 @@
 /** Publishes how much of a Dataset is cached: in its status, and as labels on nodes. */
 import { LRUCache } from "lru-cache";
-import { CacheSurvey } from "../../../client/admin/cache-survey.ts";
+import { CacheSurvey } from "../../../client/monitoring/cache-survey.ts";
 import { shortNameOf } from "../../../client/admin/workers.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";

@@ -9,7 +9,7 @@ import type { WeirClient } from "../../../client/client.ts";
 import { volumeSecretData } from "../../../lib/config/volume-secret.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { User } from "../../../rpc/protocol/users.ts";
-import { dayMs } from "../../../security/certificates.ts";
+import { dayMs } from "../../../security/tls/certificates.ts";
 import { secretText, undefinedIfNotFound } from "../../client.ts";
 import type { Admin } from "../admin.ts";
 import { type Dataset, type DatasetPass, pathOf } from "./resource.ts";

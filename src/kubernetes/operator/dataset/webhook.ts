@@ -7,8 +7,8 @@
 import type { V1MutatingWebhookConfiguration, V1Pod } from "@kubernetes/client-node";
 import { fastify } from "fastify";
 import { sleepOn, systemClock } from "../../../lib/clock.ts";
-import { createAuthority, issueCertificate } from "../../../security/authority.ts";
-import { dayMs } from "../../../security/certificates.ts";
+import { createAuthority, issueCertificate } from "../../../security/tls/authority.ts";
+import { dayMs } from "../../../security/tls/certificates.ts";
 import { listResources } from "../controller.ts";
 import type { OperatorContext } from "../resource.ts";
 import { affinityFor, nodeLabelOf } from "./locality.ts";

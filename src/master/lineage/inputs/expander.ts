@@ -13,7 +13,7 @@ import {
   type InputChanges,
   type InputFile,
   inputPageFiles,
-} from "../../../rpc/protocol/lineage-inputs.ts";
+} from "../../../rpc/protocol/lineage/inputs.ts";
 import type { Caller } from "../../../rpc/protocol/namespace.ts";
 import { type LeaderContext, repeatWhileLeading } from "../../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../../runtime/leadership.ts";

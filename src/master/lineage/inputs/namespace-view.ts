@@ -4,7 +4,7 @@
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { Caller } from "../../../rpc/protocol/namespace.ts";
-import type { LeaseRecalls } from "../../leases/recalls.ts";
+import type { LeaseRecalls } from "../../directory-leases/recalls.ts";
 import type { StateReader } from "../../metastore/types.ts";
 import { abortable } from "../../runtime/signals.ts";
 import { type Found, inodeOf } from "../../state/core/queries.ts";

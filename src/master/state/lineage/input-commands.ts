@@ -13,7 +13,7 @@ import type { LineageId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/posix/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import { inputPageFiles, splitGlob } from "../../../rpc/protocol/lineage-inputs.ts";
+import { inputPageFiles, splitGlob } from "../../../rpc/protocol/lineage/inputs.ts";
 import type { Caller, LineageInput } from "../../../rpc/protocol/namespace.ts";
 import { retireInode } from "../content/block-files.ts";
 import { type Context, patchInternal, refuse, requireInode } from "../core/context.ts";

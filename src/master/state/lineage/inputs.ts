@@ -4,7 +4,7 @@
  */
 import { list } from "../../../lib/codec/schema.ts";
 import type { LineageId } from "../../../lib/ids.ts";
-import { type InputFile, inputFile } from "../../../rpc/protocol/lineage-inputs.ts";
+import { type InputFile, inputFile } from "../../../rpc/protocol/lineage/inputs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { inputPageKey } from "../core/keys.ts";
 import type { Lineage } from "../core/model.ts";

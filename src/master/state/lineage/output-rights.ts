@@ -4,7 +4,7 @@ import { permission } from "../../../rpc/posix/access.ts";
 import { accessAclName, defaultAclName } from "../../../rpc/posix/acl.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import { maxOutputBatch } from "../../../rpc/protocol/job-outputs.ts";
+import { maxOutputBatch } from "../../../rpc/protocol/lineage/job-outputs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { putXattr } from "../access/xattrs.ts";
 import { type Context, patchInode, refuse, requireAtMost } from "../core/context.ts";

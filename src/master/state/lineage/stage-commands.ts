@@ -6,7 +6,7 @@
 import type { InodeId, LineageId, WorkerId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import { maxOutputBatch, maxOutputFiles } from "../../../rpc/protocol/job-outputs.ts";
+import { maxOutputBatch, maxOutputFiles } from "../../../rpc/protocol/lineage/job-outputs.ts";
 import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import { type BlockFileName, retireInode, setHolders } from "../content/block-files.ts";
 import { setContent } from "../content/content.ts";

@@ -34,7 +34,7 @@ import {
   writeIdOfBlockFile,
 } from "../core/keys.ts";
 import { dropDirectory } from "./commands.ts";
-import { forgetLocks } from "../sessions/locks.ts";
+import { forgetLocks } from "../locks/locks.ts";
 import { dropFileLink, forgetDirectory, forgetFileLink } from "./links.ts";
 import { type Inode, type Link, trashInodeId } from "../core/model.ts";
 import { edgeOf, inodeOf, isInSubtree, ufsPathOfLink } from "../core/queries.ts";

@@ -20,7 +20,7 @@ import {
   sessionKey,
 } from "../core/keys.ts";
 import { endLease } from "../content/leases.ts";
-import { endLocksOf } from "./locks.ts";
+import { endLocksOf } from "../locks/locks.ts";
 import { count, type Session, session } from "../core/model.ts";
 import { sessionOf } from "../core/queries.ts";
 import { expiryOf } from "./session-table.ts";

@@ -15,11 +15,11 @@ import {
   unsigned,
 } from "../../../lib/codec/schema.ts";
 import { inodeId as inode, writeId } from "../ids.ts";
-import { inputChanges } from "../lineage-inputs.ts";
-import { jobStatus, lossImpact, outputChanges, recoveryInfo } from "../lineage-status.ts";
+import { inputChanges } from "../lineage/inputs.ts";
+import { jobStatus, lossImpact, outputChanges, recoveryInfo } from "../lineage/status.ts";
 import { method } from "../../transport/method.ts";
 import { lineageInfo, lineageNode, lineageOutput, recoveryBound } from "../namespace.ts";
-import { codeFile } from "../job-code.ts";
+import { codeFile } from "../lineage/job-code.ts";
 import { appliedIndex, nothing, optionalCaller } from "./fields.ts";
 
 export const lineageMethods = {

@@ -5,7 +5,7 @@ import type { CliContext } from "../../../../src/cli/context.ts";
 import { runProgram } from "../../../../src/cli/program.ts";
 import type { SessionId } from "../../../../src/lib/ids.ts";
 import { encode } from "../../../../src/lib/codec/schema.ts";
-import { encodeConfiguration } from "../../../../src/raft/configuration-codec.ts";
+import { encodeConfiguration } from "../../../../src/raft/membership/configuration-codec.ts";
 import type { Entry, Term } from "../../../../src/raft/types.ts";
 import { entryPayload } from "../../../../src/rpc/protocol/commands.ts";
 import { entryAt, identity } from "../../../contract/journal.ts";

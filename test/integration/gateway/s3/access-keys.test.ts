@@ -9,7 +9,7 @@ import { silentLogger as logger } from "../../../../src/lib/logger.ts";
 import { newAccessKeyId } from "../../../../src/master/auth/token-keys.ts";
 import { MasterConnection } from "../../../../src/rpc/discovery/master-connection.ts";
 import { masterApi } from "../../../../src/rpc/protocol/master-api.ts";
-import { loadCredentials } from "../../../../src/security/credentials.ts";
+import { loadCredentials } from "../../../../src/security/tls/credentials.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { ManualClock } from "../../../support/manual-clock.ts";
 import { assertS3Error, s3ClientOf, s3KeyOf } from "../../../support/s3-api.ts";

@@ -5,7 +5,7 @@ import { type ClientRequest, type IncomingMessage, request } from "node:http";
 import { Readable } from "node:stream";
 import { text } from "node:stream/consumers";
 import { GetObjectCommand, ListBucketsCommand, PutObjectCommand } from "@aws-sdk/client-s3";
-import { viewCluster } from "../../../../src/client/admin/cluster-view.ts";
+import { viewCluster } from "../../../../src/client/monitoring/cluster-view.ts";
 import { checksumAlgorithms } from "../../../../src/gateway/s3/checksums.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { startGateway } from "../../../support/gateway.ts";

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { WeirClient } from "../../../../src/client/client.ts";
 import { WeirError } from "../../../../src/lib/errors.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
-import { certsLayout } from "../../../../src/security/credentials.ts";
+import { certsLayout } from "../../../../src/security/tls/credentials.ts";
 import { shellJob } from "../../../support/shell-job.ts";
 import type { Attack, Scene } from "../attack.ts";
 

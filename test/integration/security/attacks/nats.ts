@@ -2,12 +2,12 @@
 import { text } from "node:stream/consumers";
 import { connect, type Msg, type NatsConnection } from "nats";
 import { encodeMessage, streamOfInbox } from "../../../../src/blocks/messages.ts";
-import { natsOptions } from "../../../../src/blocks/nats-access.ts";
+import { natsOptions } from "../../../../src/blocks/nats/access.ts";
 import { WeirClient } from "../../../../src/client/client.ts";
 import { bufferChecksumOf } from "../../../../src/lib/codec/chunk-checksums.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
-import { loadSecret } from "../../../../src/security/credentials.ts";
-import { NatsAccount } from "../../../../src/security/nats-account.ts";
+import { loadSecret } from "../../../../src/security/tls/credentials.ts";
+import { NatsAccount } from "../../../../src/security/nats/account.ts";
 import { natsLoginOf, openBlockConnection } from "../../../support/block-connection.ts";
 import { eventually } from "../../../support/eventually.ts";
 import type { Attack, Scene } from "../attack.ts";

@@ -1,9 +1,9 @@
 /** Attacks on the Raft port. */
 import { decode, encode } from "../../../../src/lib/codec/schema.ts";
-import { FramedSocket } from "../../../../src/raft/host/framed-socket.ts";
-import { hello, helloOf, helloReply } from "../../../../src/raft/host/handshake.ts";
-import type { Credentials } from "../../../../src/security/credentials.ts";
-import { connectTo } from "../../../../src/security/tls.ts";
+import { FramedSocket } from "../../../../src/raft/host/network/framed-socket.ts";
+import { hello, helloOf, helloReply } from "../../../../src/raft/host/network/handshake.ts";
+import type { Credentials } from "../../../../src/security/tls/credentials.ts";
+import { connectTo } from "../../../../src/security/tls/tls.ts";
 import type { LocalCluster } from "../../../support/local-cluster.ts";
 import type { Attack } from "../attack.ts";
 

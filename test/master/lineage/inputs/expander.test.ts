@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { WeirError } from "../../../../src/lib/errors.ts";
 import { inputPageKey } from "../../../../src/master/state/core/keys.ts";
 import { lineageOf } from "../../../../src/master/state/core/queries.ts";
-import { inputPageFiles } from "../../../../src/rpc/protocol/lineage-inputs.ts";
+import { inputPageFiles } from "../../../../src/rpc/protocol/lineage/inputs.ts";
 import { checkInvariants } from "../../state/invariants.ts";
 import type { Machine } from "../../state/machine-fixture.ts";
 import { World } from "./world.ts";

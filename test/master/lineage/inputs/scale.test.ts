@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { maxInputFiles } from "../../../../src/rpc/protocol/lineage-inputs.ts";
+import { maxInputFiles } from "../../../../src/rpc/protocol/lineage/inputs.ts";
 import { World } from "./world.ts";
 
 describe("a directory of 100,000 files", () => {

@@ -8,7 +8,7 @@ import { type Lineage, trashInodeId } from "../../../../src/master/state/core/mo
 import { lineageOf } from "../../../../src/master/state/core/queries.ts";
 import { inodesToStore } from "../../../../src/master/state/lineage/outputs.ts";
 import type { Command, CommandOf } from "../../../../src/rpc/protocol/commands.ts";
-import { maxOutputBatch } from "../../../../src/rpc/protocol/job-outputs.ts";
+import { maxOutputBatch } from "../../../../src/rpc/protocol/lineage/job-outputs.ts";
 import { extentsOver, type Machine } from "../machine-fixture.ts";
 
 type Recording = CommandOf<"recordLineage">;

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type LineageId, rootInodeId } from "../../../../src/lib/ids.ts";
-import { CheckpointBatches } from "../../../../src/master/lineage/checkpoint-batches.ts";
-import { unpersistedJobOf } from "../../../../src/master/lineage/unpersisted-jobs.ts";
+import { CheckpointBatches } from "../../../../src/master/lineage/checkpoints/batches.ts";
+import { unpersistedJobOf } from "../../../../src/master/lineage/checkpoints/unpersisted-jobs.ts";
 import { isHidden } from "../../../../src/master/state/access/visibility.ts";
 import { canBeRecomputed, inodeOf, xattrOf } from "../../../../src/master/state/core/queries.ts";
 import {

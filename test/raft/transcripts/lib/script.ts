@@ -28,7 +28,7 @@
  *     > quietly COMMAND       prints only state changes, not the messages and writes
  */
 import assert from "node:assert/strict";
-import type { MemberChange, Move } from "../../../../src/raft/member-change.ts";
+import type { MemberChange, Move } from "../../../../src/raft/membership/member-change.ts";
 import type { Member, NodeId } from "../../../../src/raft/types.ts";
 import { Stage } from "./stage.ts";
 

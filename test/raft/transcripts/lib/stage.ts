@@ -12,10 +12,10 @@
  *   ticks of silence a node votes for others, but campaigns only after some more.
  */
 import assert from "node:assert/strict";
-import { decodeConfiguration } from "../../../../src/raft/configuration-codec.ts";
+import { decodeConfiguration } from "../../../../src/raft/membership/configuration-codec.ts";
 import { type Input, type Output, RaftCore } from "../../../../src/raft/core.ts";
-import type { MemberChange } from "../../../../src/raft/member-change.ts";
-import { startingLog } from "../../../../src/raft/starting-log.ts";
+import type { MemberChange } from "../../../../src/raft/membership/member-change.ts";
+import { startingLog } from "../../../../src/raft/replication/starting-log.ts";
 import type { CoreOptions, Persist } from "../../../../src/raft/state.ts";
 import type {
   Configuration,

@@ -1,5 +1,5 @@
 /** Formats entries, messages and configurations as single lines, in the Raft paper's terms. */
-import { decodeConfiguration } from "../../../../src/raft/configuration-codec.ts";
+import { decodeConfiguration } from "../../../../src/raft/membership/configuration-codec.ts";
 import type { Configuration, Entry, Message } from "../../../../src/raft/types.ts";
 
 /** `4@2 "x"`: index, term and content. */

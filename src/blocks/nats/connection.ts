@@ -1,0 +1,363 @@
+/**
+ * A NATS connection that reconnects indefinitely in the background. A disconnect loses in-flight
+ * messages, so it fails all open streams.
+ *
+ * Invariants
+ * 1. Nothing is queued while NATS is down: sends fail with `Unavailable`.
+ * 2. At most `unsentLimitBytes` of block data are buffered for sending.
+ */
+import { errors, type Msg, type NatsConnection, nuid, type Subscription } from "nats";
+import { sleep } from "../../lib/clock.ts";
+import { WeirError } from "../../lib/errors.ts";
+import type { Logger } from "../../lib/logger.ts";
+import type { NatsLogin } from "../../security/nats/account.ts";
+import { type CreditOptions, CreditPool } from "../credit.ts";
+import { encodeMessage, type Header, headerReserveBytes } from "../messages.ts";
+import { type NatsAccess, natsOptions } from "./access.ts";
+import { connectInBulk, publishInPlace } from "./transport.ts";
+
+export interface ConnectBlocksOptions extends NatsAccess {
+  /** Shown by the NATS server's monitoring. */
+  readonly name: string;
+  readonly logger: Logger;
+  /** Overrides the flow control limits for incoming data. */
+  readonly credit?: Partial<CreditOptions> | undefined;
+}
+
+/** Callbacks for the messages and failures that arrive on a stream's NATS reply subject. */
+export interface InboxHandler {
+  message(body: Uint8Array): void;
+  /** The destination subject has no subscriber. */
+  noResponders(): void;
+  /** The connection broke. */
+  disconnected(error: WeirError): void;
+}
+
+/** The reply subject of one stream. */
+export interface Inbox {
+  readonly subject: string;
+  close(): void;
+}
+
+const largestChunkBytes = 512 * 1024;
+const unsentLimitBytes = 8 * 1024 * 1024;
+const retryMs = 200;
+const spareBuffers = 4;
+const isSubject = /^[^ \t\r\n]+$/;
+
+/** Starts connecting, without waiting for NATS to be reachable. */
+export async function connectBlocks(options: ConnectBlocksOptions): Promise<BlockConnection> {
+  return new BlockConnection(options);
+}
+
+export class BlockConnection {
+  /** The flow control budget, shared by all streams that receive data over this connection. */
+  readonly credit: CreditPool;
+  readonly #options: ConnectBlocksOptions;
+  readonly #closing = new AbortController();
+  readonly #loop: Promise<void>;
+  readonly #subscriptions = new Set<{
+    subject: string;
+    callback: (message: Msg) => void;
+    live?: Subscription | undefined;
+  }>();
+  readonly #inboxes = new Map<string, InboxHandler>();
+  /** Maps each subject prefix used for inboxes to the function that unsubscribes from it. */
+  readonly #inboxRoots = new Map<string, () => void>();
+  readonly #broken = new Set<(error: WeirError) => void>();
+  /**
+   * Identifies this connection in NATS subjects. In a secure cluster, the id that comes with the
+   * login replaces this random one.
+   */
+  #id = nuid.next();
+  /**
+   * The cached NATS login, issued by a master. It is reused until NATS rejects it, so that
+   * reconnect attempts during an outage put no load on the masters.
+   */
+  #login: NatsLogin | undefined;
+  #streams = 0;
+  /** The connection, once it is ready for use. */
+  #nats: NatsConnection | undefined;
+  /** The latest connection. It is set before `#nats`, so that subscriptions can attach early. */
+  #newest: NatsConnection | undefined;
+  /** The error message of the last connection attempt, if it failed. */
+  #connectError: string | undefined;
+  #waiting: (() => void)[] = [];
+  #unsentBytes = 0;
+  #unsentWaiting: (() => void)[] = [];
+  /** Reusable buffers for encoding messages. */
+  readonly #buffers: Buffer[] = [];
+
+  constructor(options: ConnectBlocksOptions) {
+    this.#options = options;
+    this.credit = new CreditPool(options.credit);
+    this.#loop = this.#run();
+  }
+
+  get connected(): boolean {
+    return this.#nats !== undefined;
+  }
+
+  /** Largest payload of one message, in bytes. */
+  get maxChunkBytes(): number {
+    const limit = this.#nats?.info?.max_payload ?? largestChunkBytes;
+    return Math.max(1024, Math.min(largestChunkBytes, limit - headerReserveBytes));
+  }
+
+  /** Returns the error with which calls fail while NATS is down. */
+  unreachable(cause?: unknown): WeirError {
+    const urls = this.#options.urls.join(", ");
+    const reason = this.#connectError === undefined ? "" : `: ${this.#connectError}`;
+    return new WeirError("Unavailable", `NATS at ${urls} cannot be reached${reason}`, { cause });
+  }
+
+  /**
+   * Waits for the connection. @throws WeirError `Unavailable` after `waitMs`; the signal's reason
+   */
+  async ready(waitMs: number, signal?: AbortSignal): Promise<void> {
+    signal?.throwIfAborted();
+    if (this.#nats !== undefined) return;
+    await new Promise<void>((resolve, reject) => {
+      const end = (): void => {
+        clearTimeout(timer);
+        signal?.removeEventListener("abort", onAbort);
+        this.#waiting = this.#waiting.filter((each) => each !== onReady);
+      };
+      const onReady = (): void => {
+        end();
+        if (this.#nats === undefined) reject(this.unreachable());
+        else resolve();
+      };
+      const onAbort = (): void => {
+        end();
+        reject(signal!.reason as Error);
+      };
+      const timer = setTimeout(onReady, waitMs);
+      signal?.addEventListener("abort", onAbort, { once: true });
+      this.#waiting.push(onReady);
+    });
+  }
+
+  /**
+   * Waits until the NATS server has registered all earlier subscriptions.
+   * @throws WeirError `Unavailable` if there is no connection within `waitMs`
+   */
+  async subscribed(waitMs: number): Promise<void> {
+    await this.ready(waitMs);
+    await Promise.race([
+      this.#nats?.flush().catch(() => undefined),
+      sleep(waitMs, this.#closing.signal).catch(() => undefined),
+    ]);
+  }
+
+  /**
+   * Sends a small message.
+   * @throws WeirError `Unavailable`; `InvalidArgument` if a subject is empty or has white space
+   */
+  send(subject: string, body: Uint8Array, reply?: string): void {
+    const nats = this.#toSendWith(subject, reply);
+    try {
+      nats.publish(subject, body, reply === undefined ? {} : { reply });
+    } catch (cause) {
+      // While connected, a publish error means a bad message, not an outage.
+      throw new WeirError("Internal", `Cannot send over NATS to "${subject}": ${String(cause)}`, {
+        cause,
+      });
+    }
+  }
+
+  /** Sends block data, waiting while the send buffer is full. @throws WeirError `Unavailable` */
+  async sendChunk(
+    subject: string,
+    header: Header,
+    payload: Uint8Array,
+    reply?: string,
+  ): Promise<void> {
+    const nats = this.#toSendWith(subject, reply);
+    // Reuse large buffers: allocating one costs more than the copy.
+    const buffer = payload.length > largestChunkBytes / 2 ? this.#takeBuffer() : undefined;
+    const body = encodeMessage(header, payload, buffer);
+    this.#unsentBytes += body.length;
+    publishInPlace(nats, { subject, reply, body }, () => {
+      if (buffer !== undefined && this.#buffers.length < spareBuffers) this.#buffers.push(buffer);
+      if (this.#nats !== nats) return;
+      this.#unsentBytes -= body.length;
+      if (this.#unsentBytes <= unsentLimitBytes) this.#wakeUnsent();
+    });
+    while (this.#unsentBytes > unsentLimitBytes && this.#nats !== undefined) {
+      await new Promise<void>((resolve) => this.#unsentWaiting.push(resolve));
+    }
+  }
+
+  /** Subscribes to a subject, across reconnects, until the returned function is called. */
+  subscribe(subject: string, callback: (message: Msg) => void): () => void {
+    const subscription: { subject: string; callback: typeof callback; live?: Subscription } = {
+      subject,
+      callback,
+    };
+    this.#subscriptions.add(subscription);
+    if (this.#newest !== undefined) this.#attach(this.#newest, subscription);
+    return () => {
+      this.#subscriptions.delete(subscription);
+      if (this.#newest !== undefined) subscription.live?.unsubscribe();
+    };
+  }
+
+  /**
+   * Creates a reply subject for one stream under the subject prefix `root`. Call it only once
+   * connected. All inboxes with the same prefix share one NATS subscription.
+   */
+  openInbox(root: string, handler: InboxHandler): Inbox {
+    if (!this.#inboxRoots.has(root)) {
+      const unsubscribe = this.subscribe(`${root}.${this.#id}.*`, (message) => {
+        const handler = this.#inboxes.get(message.subject);
+        if (message.headers?.code === 503) handler?.noResponders();
+        else handler?.message(message.data);
+      });
+      this.#inboxRoots.set(root, unsubscribe);
+    }
+    this.#streams += 1;
+    const subject = `${root}.${this.#id}.${this.#streams}`;
+    this.#inboxes.set(subject, handler);
+    return {
+      subject,
+      close: () => {
+        this.#inboxes.delete(subject);
+      },
+    };
+  }
+
+  /** Calls back when the connection breaks, until the returned function is called. */
+  onBroken(callback: (error: WeirError) => void): () => void {
+    this.#broken.add(callback);
+    return () => {
+      this.#broken.delete(callback);
+    };
+  }
+
+  async close(): Promise<void> {
+    if (this.#closing.signal.aborted) return;
+    this.#closing.abort();
+    // Flush the last messages, but do not wait long for a dead server.
+    const nats = this.#nats;
+    if (nats !== undefined) {
+      await Promise.race([nats.flush().catch(() => undefined), sleep(500)]);
+      await nats.close();
+    }
+    await this.#loop;
+  }
+
+  #toSendWith(subject: string, reply: string | undefined): NatsConnection {
+    if (!isSubject.test(subject) || !isSubject.test(reply ?? subject)) {
+      const text = `Cannot send over NATS to "${subject}": a subject is empty, or has white space`;
+      throw new WeirError("InvalidArgument", text);
+    }
+    const nats = this.#nats;
+    if (nats === undefined || nats.isClosed()) throw this.unreachable();
+    return nats;
+  }
+
+  #takeBuffer(): Buffer {
+    return this.#buffers.pop() ?? Buffer.allocUnsafeSlow(largestChunkBytes + headerReserveBytes);
+  }
+
+  async #run(): Promise<void> {
+    const { logger, urls } = this.#options;
+    const { signal } = this.#closing;
+    let warned = false;
+    while (!signal.aborted) {
+      try {
+        const nats = await this.#connect();
+        if (signal.aborted) {
+          await nats.close();
+          return;
+        }
+        warned = false;
+        this.#connectError = undefined;
+        this.#newest = nats;
+        for (const subscription of this.#subscriptions) this.#attach(nats, subscription);
+        // Wait until the server confirms our subscriptions. Also wait for `closed`, because `flush`
+        // never settles if the connection closes.
+        await Promise.race([nats.flush(), nats.closed()]);
+        if (nats.isClosed())
+          throw new WeirError("Unavailable", "the server closed the connection immediately");
+        // If `close` was called while we were connecting, it missed this connection, so close it
+        // here.
+        if (signal.aborted) {
+          await nats.close();
+          return;
+        }
+        this.#nats = nats;
+        logger.info({ server: nats.getServer() }, "NATS connected");
+        this.#wakeReady();
+        const reason = await nats.closed();
+        this.#dropRejectedLogin(reason);
+        this.#lost(reason instanceof Error ? reason : undefined);
+        if (!signal.aborted) logger.warn({ urls, err: reason }, "NATS connection lost");
+      } catch (err) {
+        this.#newest = undefined;
+        this.#dropRejectedLogin(err);
+        this.#connectError = err instanceof Error ? err.message : String(err);
+        if (!warned && !signal.aborted)
+          logger.warn({ urls, err }, "NATS cannot be reached; will keep trying");
+        warned = true;
+      }
+      await sleep(retryMs, signal).catch(() => undefined);
+    }
+  }
+
+  async #connect(): Promise<NatsConnection> {
+    const { urls, security, name } = this.#options;
+    if (security !== undefined && this.#login === undefined) {
+      this.#login = await security.login(this.#closing.signal);
+      this.#id = this.#login.connectionId;
+      for (const unsubscribe of this.#inboxRoots.values()) unsubscribe();
+      this.#inboxRoots.clear();
+    }
+    return connectInBulk({ ...natsOptions(urls, security?.credentials, this.#login), name });
+  }
+
+  #dropRejectedLogin(error: unknown): void {
+    const isExpired = error instanceof errors.UserAuthenticationExpiredError;
+    if (isExpired || error instanceof errors.AuthorizationError) this.#login = undefined;
+  }
+
+  #attach(
+    nats: NatsConnection,
+    subscription: {
+      subject: string;
+      callback: (message: Msg) => void;
+      live?: Subscription | undefined;
+    },
+  ): void {
+    subscription.live = nats.subscribe(subscription.subject, {
+      callback: (error, message) => {
+        if (error === null) subscription.callback(message);
+        else this.#options.logger.warn({ err: error }, "NATS refused a subscription");
+      },
+    });
+  }
+
+  #lost(cause: Error | undefined): void {
+    this.#nats = undefined;
+    this.#newest = undefined;
+    this.#unsentBytes = 0;
+    this.#wakeUnsent();
+    const error = this.unreachable(cause);
+    for (const handler of [...this.#inboxes.values()]) handler.disconnected(error);
+    for (const callback of [...this.#broken]) callback(error);
+    if (this.#closing.signal.aborted) this.#wakeReady();
+  }
+
+  #wakeReady(): void {
+    const waiting = this.#waiting;
+    this.#waiting = [];
+    for (const wake of waiting) wake();
+  }
+
+  #wakeUnsent(): void {
+    const waiting = this.#unsentWaiting;
+    this.#unsentWaiting = [];
+    for (const wake of waiting) wake();
+  }
+}

@@ -1,0 +1,113 @@
+/**
+ * A NATS transport that avoids copying large messages: each is read into a buffer of its exact size
+ * and written from the caller's buffer. The library still handles TLS and the protocol, except for
+ * the PUB line of those messages.
+ */
+import { once } from "node:events";
+import { createConnection, type Socket } from "node:net";
+import {
+  type ConnectionOptions,
+  type NatsConnection,
+  NatsConnectionImpl,
+  type ServerInfo,
+  setTransportFactory,
+} from "nats";
+import { NodeTransport, nodeResolveHost } from "nats/lib/node_transport.js";
+import { WeirError } from "../../lib/errors.ts";
+import { WholeMessages } from "./whole-messages.ts";
+
+/** Like the NATS library's `connect`, using this transport. */
+export function connectInBulk(options: ConnectionOptions): Promise<NatsConnection> {
+  // The transport factory is global. That is safe, because this transport and the library's default
+  // are interchangeable.
+  setTransportFactory({ factory: () => new BulkTransport(), dnsResolveFn: nodeResolveHost });
+  return NatsConnectionImpl.connect(options);
+}
+
+/**
+ * Like the NATS library's `publish`, but does not copy `body`. Messages published earlier are sent
+ * first. Calls `onWritten` once `body` can be reused, even if sending failed. Subjects must have no
+ * white space, and `body` must fit in `max_payload`.
+ */
+export function publishInPlace(
+  nats: NatsConnection,
+  { subject, reply, body }: { subject: string; reply: string | undefined; body: Uint8Array },
+  onWritten: () => void,
+): void {
+  const { protocol } = nats as NatsConnectionImpl;
+  const socket = (protocol.transport as NodeTransport).socket as Socket | undefined;
+  if (socket === undefined) {
+    queueMicrotask(onWritten);
+    return;
+  }
+  socket.cork();
+  if (protocol.outbound.size() > 0) socket.write(protocol.outbound.drain());
+  socket.write(`PUB ${subject} ${reply === undefined ? "" : `${reply} `}${body.length}\r\n`);
+  socket.write(body);
+  socket.write("\r\n", onWritten);
+  socket.uncork();
+}
+
+class BulkTransport extends NodeTransport {
+  #dialed: Socket | undefined;
+
+  /**
+   * Opens the TCP socket, with `onread` set to receive directly into our buffers. That has no
+   * effect once TLS starts; `setupHandlers` covers that case.
+   */
+  override async dial({ hostname, port }: { hostname: string; port: number }): Promise<Socket> {
+    const messages = new WholeMessages((piece) => socket.emit("data", piece));
+    const callback = (count: number) => {
+      messages.filled(count);
+      return true;
+    };
+    const onread = { buffer: () => messages.space, callback };
+    const socket = createConnection({ host: hostname, port, noDelay: true, onread });
+    this.#dialed = socket;
+    await once(socket, "connect");
+    return socket;
+  }
+
+  /**
+   * Validates the server's INFO greeting, which is sent before TLS starts and so can be forged. It
+   * must require TLS, and no data may follow it. Otherwise an attacker could keep the NATS library
+   * in plaintext (with `"tls_available":1`) or inject bytes that seem to come over TLS.
+   */
+  override async peekInfo(): Promise<ServerInfo> {
+    const info = await super.peekInfo();
+    if (!this.options.tls) return info;
+    const greeting = Buffer.concat(this.yields);
+    if (info.tls_required !== true || greeting.indexOf("\n") !== greeting.length - 1) {
+      throw new WeirError(
+        "ProtocolError",
+        "the server does not start TLS. Hint: configure it with weir cert nats-config",
+      );
+    }
+    return info;
+  }
+
+  /** Joins TLS records, which hold at most 16 KiB, into whole messages. */
+  override setupHandlers(): void {
+    super.setupHandlers();
+    if (!this.isEncrypted()) return;
+    const [deliver] = this.socket.listeners("data") as [(piece: Uint8Array) => void];
+    const messages = new WholeMessages(deliver);
+    this.socket.on("data", (record: Buffer) => messages.push(record)).off("data", deliver);
+  }
+
+  /**
+   * Also destroys a socket that is still waiting for the server's INFO greeting, which the
+   * library's `close` would leak.
+   */
+  override close(error?: Error): Promise<void> {
+    if (!this.connected) this.#dialed?.destroy();
+    return super.close(error);
+  }
+
+  /** Destroys the socket. The library would wait for an unresponsive server to drain it. */
+  override disconnect(): void {
+    super.disconnect();
+    // The socket is undefined after close, despite its type.
+    (this.socket as Socket | undefined)?.destroy();
+  }
+}

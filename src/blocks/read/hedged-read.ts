@@ -1,0 +1,168 @@
+/**
+ * Hedged reads: if one worker is slow to send the first byte, the next replica is requested too.
+ * The first worker to respond wins, and the other request is cancelled.
+ *
+ * Invariants
+ * 1. At most two requests run at once, the second only if the hedging budget allows it.
+ * 2. The slower worker does not count as failed. It is tried again if all others fail.
+ */
+import { hasCode, WeirError } from "../../lib/errors.ts";
+import type { WorkerId } from "../../lib/ids.ts";
+import type { BlockRead } from "../types.ts";
+
+export interface ReadSource {
+  readonly worker: WorkerId;
+  readonly ufs: BlockRead["ufs"];
+  /**
+   * Whether the master listed this worker as having a replica. If not, the worker must read the
+   * UFS.
+   */
+  readonly hasReplica: boolean;
+}
+
+/** The replica selection and hedging policy. */
+export interface Replicas {
+  /** Sorts workers by preference. */
+  inOrder(workers: readonly WorkerId[]): readonly WorkerId[];
+  /** Records the start of a read from `worker`. */
+  begin(worker: WorkerId): ReplicaRead;
+  /** Schedules `onLate` after the hedging delay. Returns a function that cancels it. */
+  whenLate(onLate: () => void): () => void;
+  /** Takes one hedged read from the budget. Returns false if the budget is exhausted. */
+  tryHedge(): boolean;
+}
+
+export interface ReplicaRead {
+  /** Records the arrival of a replica's first byte. */
+  answered(): void;
+  ended(outcome: End): void;
+}
+
+/**
+ * How a read ended. `late` means that another source responded first. `failed` means that the
+ * worker is unreachable or overloaded.
+ */
+export type End = "done" | "failed" | "late";
+
+export interface HedgedReadOptions {
+  readonly read: (place: ReadSource, signal: AbortSignal) => AsyncIterable<Uint8Array>;
+  readonly signal: AbortSignal;
+  readonly replicas: Replicas | undefined;
+  /** Called for each failed source. Throwing aborts the read. */
+  readonly onFailure: (place: ReadSource, error: unknown) => void;
+}
+
+type First = { readonly chunk: IteratorResult<Uint8Array> } | { readonly error: unknown };
+
+/** A read in flight from one source. */
+class Reading {
+  readonly place: ReadSource;
+  /** Resolves with the first chunk or with the read's error. Never rejects. */
+  readonly first: Promise<{ readonly reading: Reading; readonly result: First }>;
+  readonly #chunks: AsyncIterator<Uint8Array>;
+  readonly #abort = new AbortController();
+  readonly #outer: AbortSignal;
+  readonly #tracker: ReplicaRead | undefined;
+
+  constructor(place: ReadSource, { read, signal, replicas }: HedgedReadOptions) {
+    this.place = place;
+    this.#outer = signal;
+    signal.addEventListener("abort", this.#onAbort, { once: true });
+    this.#tracker = replicas?.begin(place.worker);
+    this.#chunks = read(place, this.#abort.signal)[Symbol.asyncIterator]();
+    this.first = this.#chunks.next().then(
+      (chunk) => {
+        if (place.hasReplica) this.#tracker?.answered();
+        return { reading: this, result: { chunk } };
+      },
+      (error: unknown) => ({ reading: this, result: { error } }),
+    );
+  }
+
+  next(): Promise<IteratorResult<Uint8Array>> {
+    return this.#chunks.next();
+  }
+
+  async end(outcome: End): Promise<void> {
+    this.#outer.removeEventListener("abort", this.#onAbort);
+    this.#tracker?.ended(outcome);
+    await this.#chunks.return?.();
+  }
+
+  /** Cancels a read that has not responded. */
+  cancel(outcome: "done" | "late"): void {
+    this.#abort.abort(new WeirError("Cancelled", "Another replica responded first"));
+    this.end(outcome).catch(() => undefined);
+  }
+
+  readonly #onAbort = (): void => {
+    this.#abort.abort(this.#outer.reason);
+  };
+}
+
+/**
+ * Yields chunks from the first worker to respond, until its read ends or fails. `places` lists the
+ * candidate workers and must not be empty; those that were used are removed from it.
+ */
+export async function* hedgedRead(
+  places: ReadSource[],
+  options: HedgedReadOptions,
+): AsyncGenerator<Uint8Array, void, undefined> {
+  const { replicas, onFailure } = options;
+  const preferred = new Reading(places.shift()!, options);
+  let asked = [preferred];
+  let reading: Reading | undefined;
+  let outcome: End = "done";
+  let cancelHedge: (() => void) | undefined;
+  try {
+    let late: Promise<undefined> | undefined;
+    if (replicas !== undefined && places[0]?.hasReplica === true) {
+      late = new Promise((resolve) => {
+        cancelHedge = replicas.whenLate(() => resolve(undefined));
+      });
+    }
+    let first: IteratorResult<Uint8Array> | undefined;
+    while (first === undefined) {
+      const answers = asked.map((each) => each.first);
+      const answer = await Promise.race(late === undefined ? answers : [...answers, late]);
+      if (answer === undefined) {
+        late = undefined;
+        if (replicas?.tryHedge() === true) asked.push(new Reading(places.shift()!, options));
+        continue;
+      }
+      const { result } = answer;
+      asked = asked.filter((each) => each !== answer.reading);
+      reading = answer.reading;
+      if ("chunk" in result) {
+        first = result.chunk;
+      } else if (asked.length === 0) {
+        throw result.error;
+      } else {
+        onFailure(reading.place, result.error);
+        await reading.end(endBy(result.error));
+        reading = undefined;
+      }
+    }
+    cancelHedge?.();
+    for (const slower of asked) {
+      // Record the losing worker as slow only if it was asked first. The hedged request started
+      // later, so its losing says nothing about its worker's speed.
+      slower.cancel(slower === preferred ? "late" : "done");
+      places.push(slower.place);
+    }
+    asked = [];
+    for (let next = first; next.done !== true; next = await reading!.next()) yield next.value;
+  } catch (error) {
+    if (reading === undefined) throw error;
+    outcome = endBy(error);
+    onFailure(reading.place, error);
+  } finally {
+    cancelHedge?.();
+    for (const each of asked) each.cancel("done");
+    await reading?.end(outcome);
+  }
+}
+
+function endBy(error: unknown): End {
+  return hasCode(error, "Unavailable", "DeadlineExceeded", "Busy") ? "failed" : "done";
+}

@@ -1,0 +1,201 @@
+/**
+ * Reads a file using its layout, which maps byte ranges to blocks and workers. Tries a local
+ * replica, then remote replicas, then the UFS, resuming at the byte where the last attempt failed.
+ * The layout types are redeclared here to avoid importing the RPC layer.
+ */
+import { hasCode, WeirError } from "../../lib/errors.ts";
+import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import { type Replicas, type ReadSource, hedgedRead } from "./hedged-read.ts";
+import type { BlockClient, BlockFileId, UfsSource } from "../types.ts";
+import type { BlockToken } from "../../security/block-tokens.ts";
+import { allowsRead } from "../access.ts";
+
+/** The subset of the RPC type `FileLayout` needed for reading. */
+export interface Layout {
+  readonly status: { readonly inode: InodeId; readonly size: number };
+  readonly blockSizeBytes: number;
+  readonly segments: readonly LayoutSegment[];
+  readonly tokens?: readonly BlockToken[] | undefined;
+  readonly ufs?: (Omit<UfsSource, "blockOffset"> & { readonly writeId: WriteId }) | undefined;
+}
+
+export interface LayoutSegment {
+  readonly fileOffset: number;
+  readonly length: number;
+  /** Undefined if the segment is a hole, which reads as zeros. */
+  readonly block?:
+    | {
+        readonly writeId: WriteId;
+        readonly blockIndex: number;
+        readonly offset: number;
+        readonly length: number;
+        readonly staged?: Omit<UfsSource, "blockOffset"> | undefined;
+      }
+    | undefined;
+  readonly locations: readonly WorkerId[];
+}
+
+export interface LayoutSources {
+  /** Reads 1 to `length` bytes locally, or returns undefined if they are not available. */
+  readonly local?: (
+    blockFile: BlockFileId,
+    blockIndex: number,
+    offset: number,
+    length: number,
+  ) => Promise<Uint8Array | undefined>;
+  readonly client: Pick<BlockClient, "read">;
+  /** Replica selection and hedging. Default: try replicas one at a time in layout order. */
+  readonly replicas?: Replicas;
+  /** Returns the workers that could read from the UFS, in order of preference. */
+  anyWorker(): readonly WorkerId[];
+  readonly signal: AbortSignal;
+  /** Whether the worker caches data that it reads from the UFS. Default: true. */
+  readonly cache?: boolean;
+  /** Whether even a small read caches its whole block. Has no effect if `cache` is false. */
+  readonly eager?: boolean | undefined;
+  /** Whether the worker moves the blocks that are read to its fastest tier. */
+  readonly promote?: boolean | undefined;
+}
+
+const zeros = new Uint8Array(256 * 1024);
+
+/**
+ * Yields bytes [offset, offset + length), clamped to the file size, in chunks of any size.
+ * @throws WeirError `Unavailable` if no source can serve a range; `Corrupt` if all replicas are
+ *   corrupt; `Stale` if the UFS object has changed and a new layout is needed
+ */
+export async function* readLayout(
+  layout: Layout,
+  range: { readonly offset: number; readonly length: number },
+  sources: LayoutSources,
+): AsyncIterable<Uint8Array> {
+  const end = Math.min(range.offset + range.length, layout.status.size);
+  let at = range.offset;
+  for (const segment of layout.segments) {
+    const segmentEnd = segment.fileOffset + segment.length;
+    if (at >= end) return;
+    if (segmentEnd <= at) continue;
+    if (segment.fileOffset > at) {
+      const holeEnd = Math.min(segment.fileOffset, end);
+      yield* hole(holeEnd - at);
+      at = holeEnd;
+    }
+    const stretchEnd = Math.min(segmentEnd, end);
+    if (stretchEnd <= at) continue;
+    if (segment.block === undefined) yield* hole(stretchEnd - at);
+    else yield* readSegment(layout, segment, { from: at, to: stretchEnd }, sources);
+    at = stretchEnd;
+  }
+  if (at < end) yield* hole(end - at);
+}
+
+/** Yields `length` zero bytes in shared chunks that must not be modified. */
+export function* hole(length: number): Iterable<Uint8Array> {
+  for (let left = length; left > 0; left -= zeros.length) {
+    yield zeros.subarray(0, Math.min(left, zeros.length));
+  }
+}
+
+/**
+ * Returns the location of a block in the UFS, if any: either the file's own object or a temporary
+ * (staging) object.
+ */
+export function sourceOf(
+  { ufs, blockSizeBytes }: Pick<Layout, "ufs" | "blockSizeBytes">,
+  { writeId, blockIndex, staged }: NonNullable<LayoutSegment["block"]>,
+): UfsSource | undefined {
+  const object = ufs?.writeId === writeId ? ufs : staged;
+  if (object === undefined) return undefined;
+  const { mountId, path, fingerprint } = object;
+  return { mountId, path, fingerprint, blockOffset: blockIndex * blockSizeBytes };
+}
+
+async function* readSegment(
+  layout: Layout,
+  segment: LayoutSegment,
+  range: { readonly from: number; readonly to: number },
+  sources: LayoutSources,
+): AsyncIterable<Uint8Array> {
+  const block = segment.block!;
+  const { inode } = layout.status;
+  const blockFile = { inode, writeId: block.writeId };
+  let at = range.from;
+  const offsetInBlock = (): number => block.offset + at - segment.fileOffset;
+
+  if (sources.local !== undefined) {
+    while (at < range.to) {
+      const bytes = await sources.local(
+        blockFile,
+        block.blockIndex,
+        offsetInBlock(),
+        range.to - at,
+      );
+      if (bytes === undefined || bytes.length === 0) break;
+      at += bytes.length;
+      yield bytes;
+    }
+  }
+
+  const source = sourceOf(layout, block);
+  const holders = sources.replicas?.inOrder(segment.locations) ?? segment.locations;
+  // Send the UFS location even to workers that have a replica, so that they can still serve the
+  // read if they have evicted it in the meantime.
+  const places: ReadSource[] = holders.map((worker) => ({ worker, ufs: source, hasReplica: true }));
+  if (source !== undefined) {
+    for (const worker of sources.anyWorker()) {
+      if (!holders.includes(worker)) places.push({ worker, ufs: source, hasReplica: false });
+    }
+  }
+  const read = (place: ReadSource, signal: AbortSignal): AsyncIterable<Uint8Array> => {
+    const request = {
+      blockFile,
+      blockIndex: block.blockIndex,
+      blockLength: block.length,
+      offset: offsetInBlock(),
+      length: range.to - at,
+      ufs: place.ufs,
+      cache: sources.cache ?? true,
+      ...(sources.eager === true ? { eager: true } : {}),
+      ...(sources.promote === true ? { promote: true } : {}),
+    };
+    const token = layout.tokens?.find((each) => allowsRead(each, request, layout.blockSizeBytes));
+    return sources.client.read(place.worker, token ? { ...request, token } : request, { signal });
+  };
+  let failures: WeirError[] = [];
+  for (let left = places; left.length > 0; ) {
+    const before = at;
+    const damaged: ReadSource[] = [];
+    failures = [];
+    const onFailure = (place: ReadSource, error: unknown): void => {
+      // Failover cannot help if the UFS object has changed.
+      if (!(error instanceof WeirError) || sources.signal.aborted || hasCode(error, "Stale")) {
+        throw error;
+      }
+      failures.push(error);
+      if (hasCode(error, "Corrupt")) damaged.push(place);
+    };
+    const { signal, replicas } = sources;
+    while (left.length > 0) {
+      if (at >= range.to) return;
+      signal.throwIfAborted();
+      for await (const chunk of hedgedRead(left, { read, signal, replicas, onFailure })) {
+        at += chunk.length;
+        yield chunk;
+      }
+    }
+    // A corrupt replica may be intact at later offsets, so retry it once the read has advanced.
+    left = at > before ? damaged : [];
+  }
+  if (at >= range.to) return;
+  const [first] = failures;
+  const corrupt = failures.length > 0 && failures.every((error) => hasCode(error, "Corrupt"));
+  throw new WeirError(
+    corrupt ? "Corrupt" : "Unavailable",
+    `Cannot read bytes ${at} to ${range.to} of inode ${inode}: ${
+      first === undefined
+        ? "no worker has them"
+        : `${failures.length} sources failed, first: ${first.message}`
+    }`,
+    { cause: first },
+  );
+}

@@ -1,0 +1,142 @@
+/**
+ * The client side of a block read. Verifies the order and CRC of each chunk. For flow control, it
+ * grants the worker credit (permission to send more bytes) as the caller consumes data.
+ */
+import { crc32 } from "../../lib/codec/crc32.ts";
+import { WeirError } from "../../lib/errors.ts";
+import type { WorkerId } from "../../lib/ids.ts";
+import { ClientStream } from "../client-stream.ts";
+import type { BlockConnection } from "../nats/connection.ts";
+import { smallestChunkBytes } from "../credit.ts";
+import type { Message } from "../messages.ts";
+import { type BlockRead, blockFileName } from "../types.ts";
+
+export interface ReadOptions {
+  readonly connection: BlockConnection;
+  readonly clusterName: string;
+  readonly worker: WorkerId;
+  readonly request: BlockRead;
+  readonly deadlineMs: number;
+  readonly signal: AbortSignal;
+  /** Aborted when the client closes. */
+  readonly closing: AbortSignal;
+}
+
+/**
+ * To save messages, the reader waits until it can grant at least this fraction of its flow-control
+ * window at once. It grants less only if the worker would otherwise stall.
+ */
+const smallGrant = 1 / 4;
+
+/**
+ * Yields the requested bytes in chunks that the caller may keep. After an error the chunks already
+ * yielded are valid, so the caller can resume on another worker.
+ * @throws WeirError `Unavailable`, `Corrupt`, `NotFound`, `Busy`, or the worker's error
+ */
+export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array> {
+  const { connection, request, signal, deadlineMs } = options;
+  const operation = `Cannot read block ${request.blockIndex} of "${blockFileName(request.blockFile)}"`;
+  await connection.ready(Math.min(deadlineMs, 1000), signal);
+  const share = await connection.credit.open({ waitMs: deadlineMs, signal });
+  const received: Uint8Array[] = [];
+  const endOffset = request.offset + request.length;
+  let nextOffset = request.offset;
+  let finished = false;
+  let failure: Error | undefined;
+  let wake: (() => void) | undefined;
+
+  const onMessage = ({ header, payload }: Message): void => {
+    if (header.kind !== "chunk" || finished) {
+      throw new WeirError("ProtocolError", `${operation}: unexpected "${header.kind}" message`);
+    }
+    if (header.offset !== nextOffset) {
+      throw stream.unavailable(`byte ${nextOffset} was lost in transit`);
+    }
+    if (crc32(payload) !== header.crc) {
+      throw new WeirError(
+        "Corrupt",
+        `${operation}: ${payload.length} bytes at ${header.offset} from worker ${options.worker} do not match their checksum`,
+      );
+    }
+    nextOffset += payload.length;
+    if (nextOffset > endOffset || (header.last && nextOffset !== endOffset)) {
+      throw new WeirError(
+        "ProtocolError",
+        `${operation}: received data up to offset ${nextOffset}, expected ${endOffset}`,
+      );
+    }
+    if (payload.length > 0) received.push(payload);
+    finished = header.last;
+    stream.expecting = nextOffset < grantedTo && !finished;
+    if (finished) stream.end({ cancel: false });
+    wake?.();
+  };
+  /**
+   * Reserves flow-control credit for up to `remaining` bytes. Rounds down to whole chunks, because
+   * a partial chunk would cost an extra message.
+   */
+  const takeCredit = (remaining: number): number => {
+    const taken = share.take(remaining);
+    const { maxChunkBytes } = connection;
+    const rest = taken < remaining && taken > maxChunkBytes ? taken % maxChunkBytes : 0;
+    share.give(rest);
+    return taken - rest;
+  };
+  let grantedTo = request.offset + takeCredit(request.length);
+  const stream = new ClientStream({
+    ...options,
+    operation,
+    onMessage,
+    onFailure: (error) => {
+      failure = error;
+      wake?.();
+    },
+  });
+  const onAbort = (event: Event): void => {
+    failure ??= (event.target as AbortSignal).reason as Error;
+    stream.end({ cancel: true });
+    wake?.();
+  };
+  const signals = [signal, options.closing];
+  for (const each of signals) each.addEventListener("abort", onAbort, { once: true });
+  try {
+    stream.request("read", {
+      kind: "read",
+      ...request,
+      ufs: request.ufs,
+      credit: grantedTo - request.offset,
+    });
+    for (;;) {
+      const chunk = received.shift();
+      if (chunk !== undefined) {
+        yield chunk;
+        share.give(chunk.length);
+        const remaining = endOffset - grantedTo;
+        if (remaining > 0 && !stream.ended) {
+          // If the sender has too little credit left for one chunk, send even a small grant now.
+          // Otherwise both sides would wait forever.
+          const isShort = received.length === 0 && grantedTo - nextOffset < smallestChunkBytes;
+          const more = takeCredit(remaining);
+          if (more >= Math.min(share.held * smallGrant, remaining) || isShort) {
+            grantedTo += more;
+            stream.expecting = true;
+            stream.send({ kind: "grant", bytes: more });
+          } else share.give(more);
+        }
+      } else if (failure !== undefined) {
+        throw failure;
+      } else if (finished) {
+        return;
+      } else {
+        await new Promise<void>((resolve) => {
+          wake = resolve;
+        });
+        wake = undefined;
+      }
+    }
+  } finally {
+    for (const each of signals) each.removeEventListener("abort", onAbort);
+    stream.end({ cancel: !finished });
+    share.close();
+  }
+}

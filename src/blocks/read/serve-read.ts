@@ -1,0 +1,69 @@
+/** Streams a block to a reader. The reader grants credit: the number of bytes it can accept. */
+import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { partOf, bufferChecksumOf } from "../../lib/codec/chunk-checksums.ts";
+import { SendWindow, smallestChunkBytes } from "../credit.ts";
+import type { Message, ReadHeader } from "../messages.ts";
+import type { ServerStream } from "../server-stream.ts";
+import { type BlockService, blockFileName } from "../types.ts";
+
+/**
+ * Streams the requested range until it is sent, fails or is cancelled. Never rejects. `fairBytes`
+ * caps each read from storage, so that a reader cannot tie up memory by granting a huge credit.
+ */
+export async function serveRead(
+  service: BlockService,
+  request: ReadHeader,
+  stream: ServerStream,
+  fairBytes: () => number,
+): Promise<void> {
+  const operation = `Cannot send block ${request.blockIndex} of "${blockFileName(request.blockFile)}"`;
+  const window = new SendWindow(request.credit);
+  stream.onMessage = ({ header }: Message): void => {
+    if (header.kind === "grant") window.grant(header.bytes);
+  };
+  const onAbort = (): void => {
+    window.abort(stream.signal.reason as Error);
+  };
+  stream.signal.addEventListener("abort", onAbort, { once: true });
+  const endOffset = request.offset + request.length;
+  let offset = request.offset;
+  try {
+    if (request.length === 0) {
+      await stream.sendChunk({ kind: "chunk", offset, crc: 0, last: true }, new Uint8Array(0));
+      return;
+    }
+    // Read only as much as can be sent, so that a stalled reader ties up no memory.
+    const demand = async (): Promise<number> => {
+      stream.stopIoTimeout();
+      await window.has(Math.min(endOffset - offset, smallestChunkBytes));
+      stream.startIoTimeout();
+      return Math.min(window.available, Math.max(smallestChunkBytes, fairBytes()));
+    };
+    stream.startIoTimeout();
+    for await (const piece of service.read(request, stream.signal, demand)) {
+      stream.stopIoTimeout();
+      let at = 0;
+      while (at < piece.length) {
+        const max = Math.min(piece.length - at, stream.maxChunkBytes);
+        const taken = await window.take(Math.min(max, smallestChunkBytes), max);
+        const chunk = partOf(piece, at, at + taken);
+        const last = offset + taken >= endOffset;
+        await stream.sendChunk(
+          { kind: "chunk", offset, crc: bufferChecksumOf(chunk), last },
+          chunk,
+        );
+        at += taken;
+        offset += taken;
+      }
+      stream.startIoTimeout();
+    }
+    if (offset !== endOffset) {
+      throw new WeirError("Internal", `${operation}: it ends at ${offset}, expected ${endOffset}`);
+    }
+  } catch (error) {
+    if (!stream.signal.aborted) stream.fail(toWeirError(error, operation));
+  } finally {
+    stream.signal.removeEventListener("abort", onAbort);
+    stream.end();
+  }
+}

@@ -1,0 +1,223 @@
+/**
+ * The sender of a block file write. Data goes to the first worker of the chain, which forwards it;
+ * `flush` confirms that all workers have it. After an error, every call fails with that error.
+ */
+import { WeirError } from "../../lib/errors.ts";
+import type { WorkerId } from "../../lib/ids.ts";
+import { partOf, bufferChecksumOf } from "../../lib/codec/chunk-checksums.ts";
+import { ClientStream } from "../client-stream.ts";
+import type { BlockConnection } from "../nats/connection.ts";
+import { chunkCost, SendWindow, smallestChunkBytes } from "../credit.ts";
+import type { Message } from "../messages.ts";
+import {
+  type BlockFileId,
+  blockFileName,
+  type BlockFileWriter,
+  type FlushOptions,
+} from "../types.ts";
+import type { BlockToken } from "../../security/block-tokens.ts";
+
+export interface OpenOptions {
+  readonly connection: BlockConnection;
+  readonly clusterName: string;
+  readonly chain: readonly WorkerId[];
+  readonly blockFile: BlockFileId;
+  readonly resumeAt: number;
+  readonly token?: BlockToken | undefined;
+  readonly degrade: boolean;
+  readonly deadlineMs: number;
+  readonly signal: AbortSignal;
+}
+
+interface Acknowledgement {
+  readonly holders: readonly WorkerId[];
+  readonly trouble: string | undefined;
+}
+
+/** Opens the block file for writing on every worker in `chain`. See `BlockClient.openBlockFile`. */
+export async function openWriter(options: OpenOptions): Promise<BlockFileWriter> {
+  const { connection, chain, deadlineMs, signal } = options;
+  if (chain.length === 0 || new Set(chain).size !== chain.length) {
+    throw new WeirError(
+      "InvalidArgument",
+      `Cannot write "${blockFileName(options.blockFile)}" to workers [${chain.join(", ")}]: expected one or more distinct workers`,
+    );
+  }
+  await connection.ready(Math.min(deadlineMs, 1000), signal);
+  const writer = new StreamWriter(options);
+  const onAbort = (): void => {
+    writer.stop(signal.reason as Error);
+  };
+  signal.addEventListener("abort", onAbort, { once: true });
+  try {
+    await writer.open();
+    return writer;
+  } finally {
+    signal.removeEventListener("abort", onAbort);
+  }
+}
+
+class StreamWriter implements BlockFileWriter {
+  readonly #options: OpenOptions;
+  readonly #stream: ClientStream;
+  readonly #window = new SendWindow(0);
+  readonly #operation: string;
+  readonly #waiting = new Map<
+    number,
+    { resolve(answer: Acknowledgement): void; reject(error: Error): void }
+  >();
+  #workers: readonly WorkerId[];
+  #length: number;
+  #calls = 0;
+  #failure: Error | undefined;
+  #closed = false;
+
+  constructor(options: OpenOptions) {
+    this.#options = options;
+    this.#workers = options.chain;
+    this.#length = options.resumeAt;
+    this.#operation = `Cannot write block file "${blockFileName(options.blockFile)}"`;
+    this.#stream = new ClientStream({
+      ...options,
+      worker: options.chain[0]!,
+      operation: this.#operation,
+      onMessage: (message) => this.#receive(message),
+      onFailure: (error) => this.stop(error),
+    });
+  }
+
+  get workers(): readonly WorkerId[] {
+    return this.#workers;
+  }
+
+  get length(): number {
+    return this.#length;
+  }
+
+  async open(): Promise<void> {
+    const { blockFile, resumeAt, token, chain, deadlineMs } = this.#options;
+    await this.#call((id) => {
+      if (id !== 0) throw new WeirError("Internal", `${this.#operation}: it is already open`);
+      const next = { chain: chain.slice(1), silenceMs: Math.ceil(deadlineMs) };
+      this.#stream.request("open", { kind: "open", blockFile, resumeAt, token, ...next });
+    });
+  }
+
+  async write(chunk: Uint8Array): Promise<void> {
+    let at = 0;
+    while (at < chunk.length) {
+      const max = Math.min(chunk.length - at, this.#options.connection.maxChunkBytes);
+      this.#check();
+      const min = chunkCost(Math.min(max, smallestChunkBytes));
+      if (this.#window.available < min) this.#stream.expecting = true;
+      const taken = Math.min(max, await this.#window.take(min, chunkCost(max)));
+      this.#expectIfDue();
+      const piece = partOf(chunk, at, at + taken);
+      const header = {
+        kind: "chunk",
+        offset: this.#length,
+        crc: bufferChecksumOf(piece),
+        last: false,
+      } as const;
+      this.#length += taken;
+      at += taken;
+      await this.#stream.sendChunk(header, piece).catch((error: unknown) => {
+        this.stop(error as Error);
+        throw error;
+      });
+    }
+    this.#check();
+  }
+
+  async flush(options: FlushOptions): Promise<void> {
+    this.#check();
+    await this.#call((id) =>
+      this.#stream.send({ kind: "flush", id, sync: options.sync, toDisk: options.toDisk }),
+    );
+  }
+
+  async close(options: { keep: boolean }): Promise<void> {
+    if (this.#closed) return;
+    this.#closed = true;
+    try {
+      // A failed stream needs no close message: the worker discards unflushed data by itself when
+      // the stream ends.
+      if (this.#failure === undefined) {
+        await this.#call((id) => this.#stream.send({ kind: "close", id, keep: options.keep }));
+      } else if (options.keep) throw this.#failure;
+    } finally {
+      this.#stream.end({ cancel: this.#failure !== undefined });
+      this.#failure ??= new WeirError("InvalidArgument", `${this.#operation}: it is closed`);
+    }
+  }
+
+  async abort(): Promise<void> {
+    this.stop(new WeirError("Cancelled", `${this.#operation}: the write was aborted`));
+  }
+
+  /** Ends the stream. Pending and later calls fail with `error`. */
+  stop(error: Error): void {
+    if (this.#failure !== undefined) return;
+    this.#failure = error;
+    this.#stream.end({ cancel: true });
+    this.#window.abort(error);
+    for (const call of this.#waiting.values()) call.reject(error);
+    this.#waiting.clear();
+  }
+
+  #check(): void {
+    if (this.#failure !== undefined) throw this.#failure;
+  }
+
+  #expectIfDue(): void {
+    this.#stream.expecting = this.#waiting.size > 0;
+  }
+
+  async #call(send: (id: number) => void): Promise<void> {
+    const id = this.#calls++;
+    const { holders, trouble } = await new Promise<Acknowledgement>((resolve, reject) => {
+      this.#waiting.set(id, { resolve, reject });
+      this.#stream.expecting = true;
+      try {
+        send(id);
+      } catch (error) {
+        this.stop(error as Error);
+      }
+    });
+    if (holders.length < this.#workers.length && !this.#options.degrade) {
+      const missing = this.#workers.filter((worker) => !holders.includes(worker)).join(", ");
+      this.stop(
+        new WeirError(
+          "Unavailable",
+          `${this.#operation} on worker ${missing}: ${trouble ?? "it is unreachable"}`,
+        ),
+      );
+      this.#workers = holders;
+      this.#check();
+    }
+    this.#workers = holders;
+  }
+
+  #receive({ header }: Message): void {
+    if (header.kind === "opened") {
+      this.#window.grant(header.credit);
+      this.#answer(0, header);
+    } else if (header.kind === "done") {
+      this.#answer(header.id, header);
+    } else if (header.kind === "grant") {
+      this.#window.grant(header.bytes);
+    } else {
+      throw new WeirError(
+        "ProtocolError",
+        `${this.#operation}: unexpected "${header.kind}" message`,
+      );
+    }
+  }
+
+  #answer(id: number, answer: Acknowledgement): void {
+    const call = this.#waiting.get(id);
+    this.#waiting.delete(id);
+    this.#expectIfDue();
+    call?.resolve(answer);
+  }
+}

@@ -1,0 +1,251 @@
+/** Parses a YAML pipeline file into jobs in dependency order. Errors include line numbers. */
+import { isMap, isScalar, isSeq, LineCounter, parseDocument, visit } from "yaml";
+import * as z from "zod";
+import { atMountPoint } from "../../client/lineage/lineages.ts";
+import { inDependencyOrder, Producers } from "../../client/lineage/incremental-runs/producers.ts";
+import { WeirError } from "../../lib/errors.ts";
+import { validateJob } from "../../rpc/protocol/lineage/job-validation.ts";
+import type { Job } from "../../rpc/protocol/namespace.ts";
+import { parsePath } from "../paths.ts";
+import { type Place, Template, type ValidationError } from "./template.ts";
+import { parseDuration, parseSize } from "../format/units.ts";
+
+/** A named job. Its inputs and outputs are namespace paths. */
+export interface PipelineJob {
+  readonly name: string;
+  readonly inputs: readonly string[];
+  readonly outputs: readonly string[];
+  readonly job: Job;
+  /** Local files and directories to snapshot, relative to the pipeline file. */
+  readonly code: readonly string[];
+  /** The key under `jobs` that defines the job. */
+  readonly key: string;
+}
+
+const defaultTimeoutMs = 600_000;
+
+const path = z.string().transform((text, context) => {
+  try {
+    return text.endsWith("/") ? parsePath(text).replace(/\/?$/, "/") : parsePath(text);
+  } catch {
+    context.addIssue("expected an absolute path, such as /logs/monday");
+    return z.NEVER;
+  }
+});
+const expectedPaths = "expected a path, or a list of them";
+const oneOrMore = <T extends z.ZodType>(item: T) =>
+  z.preprocess(
+    (value) => (typeof value === "string" ? [value] : value),
+    z.array(item, expectedPaths),
+  );
+const paths = oneOrMore(path);
+/** A schema for values with units, such as `90s` or `2GiB`. */
+const measure = (parse: (text: string) => number) =>
+  z
+    .union([z.string(), z.number()], "expected a value such as 90s or 2GiB")
+    .transform((value, context) => {
+      try {
+        return parse(String(value));
+      } catch (error) {
+        context.addIssue(error instanceof Error ? error.message : String(error));
+        return z.NEVER;
+      }
+    });
+const plain = z.union([z.string(), z.number(), z.boolean()], "expected a string");
+const texts = z.record(z.string(), plain.transform(String));
+
+const options = z.strictObject({
+  env: texts.optional(),
+  labels: texts.optional(),
+  timeout: measure(parseDuration).optional(),
+  stdout: z.boolean().optional(),
+  directory: z.string().optional(),
+  mountPoint: z.string().optional(),
+  deterministic: z.boolean().optional(),
+  checkpoint: z.enum(["eager", "lazy"]).optional(),
+  code: oneOrMore(z.string()).optional(),
+  attempts: z.coerce.number().int().min(1).max(100).optional(),
+  cpus: z.coerce.number().min(0.01).optional(),
+  memory: measure(parseSize).optional(),
+});
+const jobSchema = options.extend({
+  in: paths.default([]),
+  out: paths.refine((made) => made.length > 0, expectedPaths),
+  run: z.union(
+    [z.string().min(1), z.array(plain.transform(String)).min(1)],
+    'expected a shell command, such as sort "$WEIR_IN_0" > "$WEIR_OUT_0", or a list of a program and its arguments',
+  ),
+});
+const file = z.strictObject({
+  name: z.string().min(1).optional(),
+  params: z.record(z.string(), z.unknown()).default({}),
+  defaults: z.unknown().default({}),
+  jobs: z
+    .record(z.string().min(1), z.unknown())
+    .refine((jobs) => Object.keys(jobs).length > 0, "expected at least one named job"),
+});
+
+/**
+ * Returns a pipeline's jobs in topological order. `source` names the file in errors, and
+ * `overrides` replace the values of its `params`.
+ * @throws WeirError `InvalidArgument` with one line per problem
+ */
+export function parsePipeline(
+  text: string,
+  source: string,
+  overrides: Readonly<Record<string, string>> = {},
+): readonly PipelineJob[] {
+  const lines = new LineCounter();
+  const document = parseDocument(text, { lineCounter: lines, prettyErrors: false });
+  const refuse = (
+    validationErrors: readonly { readonly line: number; readonly message: string }[],
+  ) => {
+    const details = validationErrors.map(({ line, message }) => `  line ${line}: ${message}`);
+    return new WeirError(
+      "InvalidArgument",
+      `Cannot use "${source}":\n${[...new Set(details)].join("\n")}`,
+    );
+  };
+  if (document.errors.length > 0) {
+    throw refuse(
+      document.errors.map(({ pos, message }) => ({ line: lines.linePos(pos[0]).line, message })),
+    );
+  }
+  const offsetOf = (place: Place) => lines.linePos(keyOffset(document.contents, place)).line;
+  const withLine = ({ place, message }: ValidationError) => ({ line: offsetOf(place), message });
+  // Keep numbers such as 01 and 3.10 as they were written, since they end up in paths and commands.
+  visit(document, {
+    Scalar(_, node) {
+      if (typeof node.value === "number" && String(node.value) !== node.source)
+        node.value = node.source;
+    },
+  });
+  const { jobs, errors } = expand(document.toJS(), overrides);
+  const producers = new Producers<PipelineJob>();
+  errors.push(...validateJobs(jobs), ...addOutputs(jobs, producers));
+  if (errors.length > 0) throw refuse(errors.map(withLine));
+  // A job may write into a directory that it reads, but not read its own output by name.
+  const parentsOf = (job: PipelineJob) =>
+    producers
+      .of(job.inputs)
+      .filter((each) => each !== job || job.inputs.some((input) => job.outputs.includes(input)));
+  const { ordered, blocked } = inDependencyOrder(new Map(jobs.map((job) => [job, parentsOf(job)])));
+  if (blocked.length === 0) return ordered;
+  const names = blocked.map(({ name }) => `"${name}"`).join(", ");
+  const message = `the jobs ${names} are blocked by a dependency cycle`;
+  throw refuse([withLine({ place: ["jobs", blocked[0]!.key], message })]);
+}
+
+/** Substitutes the parameters and loops of a file, and checks the result against the schemas. */
+function expand(
+  content: unknown,
+  overrides: Readonly<Record<string, string>>,
+): { jobs: PipelineJob[]; errors: ValidationError[] } {
+  const errors: ValidationError[] = [];
+  const check = <T>(schema: z.ZodType<T>, value: unknown, place: Place) => {
+    const { data, error } = schema.safeParse(value, { reportInput: true });
+    for (const issue of error?.issues ?? [])
+      errors.push(validationErrorOf({ ...issue, path: [...place, ...issue.path] }));
+    return data;
+  };
+  const top = check(file, content, []);
+  if (top === undefined) return { jobs: [], errors };
+  const template = new Template(top.params, overrides);
+  const prefix = top.name === undefined ? "" : String(template.fill(`${top.name}.`, ["name"]));
+  const defaults = check(options, template.fill(top.defaults, ["defaults"]), ["defaults"]) ?? {};
+  const jobs = Object.entries(top.jobs).flatMap(([key, body]) =>
+    template.jobs(key, body).flatMap(({ name, definition }) => {
+      const checked = check(jobSchema, definition, ["jobs", key]);
+      return checked === undefined ? [] : jobOf({ key, name: prefix + name }, checked, defaults);
+    }),
+  );
+  return { jobs, errors: [...template.errors, ...errors] };
+}
+
+function validationErrorOf(issue: z.core.$ZodIssue): ValidationError {
+  const shown = issue.path.slice(issue.path[0] === "jobs" ? 1 : 0).join(".");
+  if (issue.code === "unrecognized_keys") {
+    const [key = ""] = issue.keys;
+    const at = shown === "" ? "" : ` of "${shown}"`;
+    return { place: [...issue.path, key], message: `"${key}" is not a key${at}` };
+  }
+  const input = issue.input === undefined ? "missing" : JSON.stringify(issue.input);
+  return { place: issue.path, message: `"${shown}" is ${input}: ${issue.message}` };
+}
+
+/**
+ * Locates a key path in the YAML text, for error messages. Returns the character offset of the key,
+ * or of its nearest ancestor if the key is missing.
+ */
+function keyOffset(contents: unknown, place: Place): number {
+  let at = contents;
+  let offset = 0;
+  for (const part of place) {
+    if (isMap(at)) {
+      const pair = at.items.find(({ key }) => isScalar(key) && String(key.value) === String(part));
+      if (pair === undefined || !isScalar(pair.key)) break;
+      offset = pair.key.range?.[0] ?? offset;
+      at = pair.value;
+    } else if (isSeq(at)) {
+      at = at.items[Number(part)];
+      if (isScalar(at)) offset = at.range?.[0] ?? offset;
+    } else break;
+  }
+  return offset;
+}
+
+function jobOf(
+  { key, name }: Pick<PipelineJob, "key" | "name">,
+  definition: z.infer<typeof jobSchema>,
+  defaults: z.infer<typeof options>,
+): PipelineJob {
+  const { in: inputs, out: outputs, run, ...own } = definition;
+  const { timeout, stdout, directory, mountPoint, deterministic, attempts, cpus, memory } = {
+    ...defaults,
+    ...own,
+  };
+  return {
+    ...{ key, name, inputs, outputs },
+    code: [...(defaults.code ?? []), ...(own.code ?? [])],
+    job: {
+      argv: typeof run === "string" ? [run] : run,
+      environment: { ...defaults.env, ...own.env },
+      timeoutMs: timeout ?? defaultTimeoutMs,
+      captureStdout: stdout ?? false,
+      shell: typeof run === "string" ? true : undefined,
+      ...{ directory, attempts, memoryBytes: memory },
+      checkpoint: own.checkpoint ?? defaults.checkpoint,
+      ...atMountPoint(mountPoint),
+      deterministic: deterministic === false ? false : undefined,
+      cpuMillis: cpus === undefined ? undefined : Math.round(1000 * cpus),
+      labels: { job: key, ...defaults.labels, ...own.labels },
+    },
+  };
+}
+
+function validateJobs(jobs: readonly PipelineJob[]): ValidationError[] {
+  const names = new Set<string>();
+  return jobs.flatMap(({ key, name, job }) => {
+    const validationError = names.has(name) ? "two jobs have this name" : validateJob(job);
+    names.add(name);
+    return validationError === undefined
+      ? []
+      : [{ place: ["jobs", key], message: `"${name}": ${validationError}` }];
+  });
+}
+
+/** Indexes the jobs by their outputs, and reports outputs that overlap. */
+function addOutputs(
+  jobs: readonly PipelineJob[],
+  producers: Producers<PipelineJob>,
+): ValidationError[] {
+  return jobs.flatMap((job) =>
+    job.outputs.flatMap((output) => {
+      const [other] = producers.overlapping(output);
+      producers.add(job, [output]);
+      if (other === undefined) return [];
+      const message = `"${job.name}" and "${other.name}" both produce "${output}"`;
+      return [{ place: ["jobs", job.key, "out"], message }];
+    }),
+  );
+}

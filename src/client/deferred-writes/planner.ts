@@ -1,0 +1,243 @@
+/**
+ * Decides whether a user's change can be applied locally now and sent to the masters later. If so,
+ * returns a plan: the command to send and its predicted effects.
+ *
+ * Invariants
+ * 1. Planning is synchronous. If the caller queues the plan without awaiting anything, the
+ *    exclusive directory leases that were checked are still held. Releasing them waits for the
+ *    commit.
+ * 2. A plan is returned only if the masters would accept the change. On undefined, the caller must
+ *    send the change to the masters and wait for the result.
+ */
+import type { InodeId } from "../../lib/ids.ts";
+import { isDeniedBySticky, permission } from "../../rpc/posix/access.ts";
+import type { DeferralTerms } from "../../rpc/protocol/directory-leases.ts";
+import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { Operation } from "../commit/operations.ts";
+import type { AttributeChanges, RenameOptions } from "../file-system.ts";
+import type { InodeClient } from "../inode-client.ts";
+import type { DirectoryLeases } from "../directory-leases/directory-leases.ts";
+import { pageSize } from "../directory-leases/page-loader.ts";
+import type { PathPlace } from "../path-names.ts";
+import type { Effects } from "./overlay.ts";
+import type { PendingChanges } from "./pending-changes.ts";
+import {
+  isPlainName,
+  may,
+  mayCreate,
+  type NewAttributes,
+  pathBytesOf,
+  statusOfNew,
+  withAttributes,
+  withEntries,
+} from "./predictions.ts";
+
+export interface Plan extends Effects {
+  readonly operation: Operation;
+}
+
+export class Planner {
+  readonly #client: InodeClient;
+  readonly #leases: DirectoryLeases;
+  readonly #pending: PendingChanges;
+  readonly #caller: Caller | undefined;
+
+  /** `client` must have directory leases enabled. `caller` is the user whose permissions apply. */
+  constructor(client: InodeClient, pending: PendingChanges, caller: Caller | undefined) {
+    this.#client = client;
+    this.#leases = client.leases!;
+    this.#pending = pending;
+    this.#caller = caller;
+  }
+
+  /** Leases a directory that is about to change, if that is likely to pay off. */
+  async prepare(directory: InodeId): Promise<void> {
+    const { overlay, queue, demand } = this.#pending;
+    if (queue.isFull) await queue.wait();
+    if (overlay.has(directory)) return;
+    if (!this.#leases.holds(directory, "exclusive")) {
+      // Acquiring a lease requires listing the directory, so wait until it has seen several
+      // changes. The larger the directory, the more changes are required.
+      const changes = demand.get(directory) ?? (queue.isOrdered ? 1 : 0);
+      demand.set(directory, changes + 1);
+      if (changes === 0) return;
+      const status = await this.#client.getStatus(directory);
+      const isListed = this.#leases.holds(directory, "shared");
+      if (!status.loaded || (!isListed && status.size > changes * pageSize)) return;
+      if (!may(this.#caller, status, permission.read | permission.write)) return;
+      demand.delete(directory);
+      if (!(await this.#leases.acquire(directory, "exclusive"))) return;
+    }
+    if (this.#status(directory) === undefined) await this.#client.getStatus(directory);
+  }
+
+  /**
+   * Calls `prepare` on the parent directory and, if necessary, checks that a new name does not
+   * already exist in the UFS. Returns whether a deferred create or rename may use the name.
+   */
+  async prepareName(place: PathPlace): Promise<boolean> {
+    const { parent, name } = place;
+    await this.prepare(parent);
+    if (!this.#mayName(place) || this.child(place) === undefined) return false;
+    const isKnown =
+      this.#pending.overlay.child(place) !== undefined || this.child(place) !== "absent";
+    if (isKnown || !this.#leases.table.needsUfsCheck(parent)) return true;
+    // On an error, do not defer. The masters then repeat the check and report any error.
+    return this.#client.commits.isNameFree(parent, name).catch(() => false);
+  }
+
+  child(place: PathPlace): InodeId | "absent" | undefined {
+    return this.#pending.overlay.child(place) ?? this.#leases.child(place.parent, place.name);
+  }
+
+  /**
+   * Predicts the effects of creating an inode, or returns undefined if that cannot be deferred.
+   * `statuses` in the result holds the new inode, then its parent.
+   */
+  create(place: PathPlace, inode: InodeId, attributes: NewAttributes): Effects | undefined {
+    const parent = this.#directory(place.parent);
+    if (parent === undefined || !this.#mayName(place)) return undefined;
+    if (this.child(place) !== "absent" || !mayCreate(this.#caller, attributes)) return undefined;
+    const now = this.#pending.now();
+    const status = statusOfNew(parent, inode, attributes, now);
+    return {
+      statuses: [status, withEntries(parent, 1, status.kind, now)],
+      names: [{ child: inode, ...place }],
+      created: { inode, ...place },
+    };
+  }
+
+  remove(kind: "unlink" | "rmdir", place: PathPlace): Plan | undefined {
+    const child = this.#removable(place);
+    if (child === undefined || (child.kind === "directory") !== (kind === "rmdir"))
+      return undefined;
+    const isEmpty = child.size === 0 && child.loaded && !child.mountPoint;
+    if (kind === "rmdir" && (!isEmpty || this.#terms(child.inode) === undefined)) return undefined;
+    const parent = this.#status(place.parent);
+    if (parent === undefined) return undefined;
+    const now = this.#pending.now();
+    return {
+      operation:
+        kind === "rmdir"
+          ? { kind, ...place }
+          : { kind, ...place, held: false, expected: versionOf(child) },
+      statuses: [{ ...child, nlink: 0, ctime: now }, withEntries(parent, -1, child.kind, now)],
+      names: [{ child: "absent", ...place }],
+    };
+  }
+
+  rename(source: PathPlace, target: PathPlace, options: RenameOptions): Plan | undefined {
+    const [from, to] = [this.#directory(source.parent), this.#directory(target.parent)];
+    const [moved, replaced] = [this.#removable(source), this.#removable(target)];
+    if (from === undefined || to?.mountId !== from.mountId || options.exchange === true)
+      return undefined;
+    if (moved === undefined || !isUnpersistedFile(moved) || !this.#mayName(target))
+      return undefined;
+    const isAllowed =
+      replaced === undefined
+        ? this.child(target) === "absent"
+        : options.noReplace !== true &&
+          replaced.inode !== moved.inode &&
+          isUnpersistedFile(replaced);
+    if (!isAllowed) return undefined;
+    const now = this.#pending.now();
+    const left = withEntries(from, -1, "file", now);
+    const entered = withEntries(to.inode === from.inode ? left : to, replaced ? 0 : 1, "file", now);
+    const removed = replaced === undefined ? [] : [{ ...replaced, nlink: 0, ctime: now }];
+    return {
+      operation: {
+        kind: "rename",
+        sourceParent: source.parent,
+        sourceName: source.name,
+        targetParent: target.parent,
+        targetName: target.name,
+        noReplace: replaced === undefined,
+        expectedSource: versionOf(moved),
+        expectedTarget: replaced && versionOf(replaced),
+      },
+      statuses: [{ ...moved, ctime: now }, left, entered, ...removed],
+      names: [
+        { ...source, child: "absent" },
+        { ...target, child: moved.inode },
+      ],
+    };
+  }
+
+  setAttributes(inode: InodeId, changes: AttributeChanges): Plan | undefined {
+    const { overlay } = this.#pending;
+    const before = this.#status(inode);
+    if (before === undefined || before.nlink === 0 || this.#isInUse(inode)) return undefined;
+    const directory = before.kind === "directory" ? inode : overlay.originOf(inode)?.parent;
+    if (directory === undefined || this.#terms(directory) === undefined) return undefined;
+    const status = withAttributes(this.#caller, before, changes, this.#pending.now());
+    if (status === undefined) return undefined;
+    const { mode, uid, gid } = changes;
+    const { atime, mtime } = changes.touch === true ? status : changes;
+    const operation = { kind: "setAttributes", inode, mode, uid, gid, atime, mtime } as const;
+    return { operation, statuses: [status], names: [] };
+  }
+
+  #status(inode: InodeId): FileStatus | undefined {
+    return this.#pending.overlay.status(inode) ?? this.#leases.status(inode);
+  }
+
+  /**
+   * Returns the limits that the directory's exclusive lease puts on deferred changes, or undefined
+   * if none may be deferred. A directory whose own mkdir is still queued uses its parent's lease.
+   */
+  #terms(directory: InodeId): DeferralTerms | undefined {
+    if (!this.#pending.accepts(directory)) return undefined;
+    const origin = this.#pending.overlay.originOf(directory);
+    if (origin === undefined) {
+      const isHeld = this.#leases.holds(directory, "exclusive");
+      return isHeld ? this.#leases.table.termsOf(directory) : undefined;
+    }
+    const terms = this.#terms(origin.parent);
+    return terms && { ...terms, roomBytes: terms.roomBytes - pathBytesOf(origin.name) };
+  }
+
+  /** Returns a directory's status if the user may write to it and changes to it can be deferred. */
+  #directory(inode: InodeId): FileStatus | undefined {
+    const status = this.#terms(inode) && this.#status(inode);
+    if (status?.kind !== "directory" || status.nlink === 0) return undefined;
+    return may(this.#caller, status, permission.write | permission.execute) ? status : undefined;
+  }
+
+  #mayName({ parent, name }: PathPlace): boolean {
+    return isPlainName(name, this.#terms(parent)?.roomBytes ?? 0);
+  }
+
+  #removable(place: PathPlace): FileStatus | undefined {
+    const [parent, inode] = [this.#directory(place.parent), this.child(place)];
+    if (parent === undefined || inode === undefined || inode === "absent") return undefined;
+    const isNew = this.#pending.overlay.originOf(inode) !== undefined;
+    if (!isNew && this.#terms(parent.inode)?.mayHaveImmutables !== false) return undefined;
+    const child = this.#status(inode);
+    if (child === undefined || this.#isInUse(inode)) return undefined;
+    if ((child.lineageId ?? child.draft) !== undefined) return undefined;
+    if (child.attributesPending === true && this.#caller !== undefined) return undefined;
+    if (child.kind !== "directory" && child.nlink !== 1) return undefined;
+    return isDeniedBySticky(this.#caller, parent, child) ? undefined : child;
+  }
+
+  #isInUse(inode: InodeId): boolean {
+    const pending = this.#pending;
+    return (
+      !pending.accepts(inode) ||
+      pending.files.get(inode)?.isOpen === true ||
+      this.#client.isOpen(inode)
+    );
+  }
+}
+
+/**
+ * Only renames of unpersisted files can be deferred. Before a persisted file is renamed or
+ * replaced, the masters must check it against the UFS.
+ */
+function isUnpersistedFile({ kind, persistence }: FileStatus): boolean {
+  return kind === "file" && persistence !== "persisted";
+}
+
+function versionOf({ inode, version }: FileStatus) {
+  return { inode, version };
+}

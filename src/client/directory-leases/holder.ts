@@ -1,0 +1,206 @@
+/**
+ * Keeps a client's directory leases and cached directory listings up to date, using the results of
+ * its own requests and the masters' change notifications. All users of a client share one instance.
+ *
+ * Invariants
+ * 1. A directory's listing is cached only while its lease has been held without interruption.
+ * 2. Nothing is cached while a command with an unknown outcome can still take effect.
+ */
+import type { Clock } from "../../lib/clock.ts";
+import { type InodeId, indexOfPosition, type Position } from "../../lib/ids.ts";
+import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import { timestampAt } from "../../rpc/posix/relatime.ts";
+import type { CommandOf } from "../../rpc/protocol/commands.ts";
+import { type LeaseRelease, maxLeasesPerSession } from "../../rpc/protocol/directory-leases.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { type FileLayout, type FileStatus, fileStatus } from "../../rpc/protocol/namespace.ts";
+import type { BlockToken } from "../../security/block-tokens.ts";
+import type { ChangeListener } from "../metadata/change-feed.ts";
+import type { Mutated, SentRequest, Session, SessionObserver } from "../session/session.ts";
+import { Demand } from "./demand.ts";
+import { Listings, positionOfRead } from "./listings.ts";
+import { isHarmless, OwnChanges } from "./own-changes.ts";
+import { LeaseTable } from "./table.ts";
+
+const sweepIntervalMs = 2000;
+const idleExclusiveMs = 5000;
+const idleMs = 300_000;
+/**
+ * When the cache is nearly full, directory leases are released after this much idle time. Only idle
+ * directories are evicted, so a scan that exceeds the cache still gets hits for the part that fits.
+ */
+const idleWhenFullMs = 20_000;
+const nearlyFull = 0.9;
+/**
+ * Largest file that can be opened from cached metadata under a directory lease. For larger files, a
+ * request to the masters costs little compared with reading the data.
+ */
+export const maxLeasedOpenBytes = 1024 ** 2;
+
+interface HolderOptions {
+  readonly masters: Pick<MasterConnection, "call">;
+  readonly session: Pick<Session, "current" | "mutate">;
+  readonly clock: Clock;
+  /** Maximum total number of entries in the cached directory listings. */
+  readonly capacity: number;
+}
+
+export class LeaseHolder implements ChangeListener, SessionObserver {
+  readonly table: LeaseTable;
+  readonly listings = new Listings();
+  readonly ownChanges: OwnChanges;
+  readonly demand: Demand;
+  /** The request in flight for the next page of each directory's listing. */
+  readonly loading = new Map<InodeId, Promise<boolean>>();
+  readonly #options: HolderOptions;
+  /** The highest sequence number of a request that failed and may still be applied. */
+  #inDoubt: number | undefined;
+  #isFencing = false;
+  #isLive = false;
+  #sweptMs = 0;
+
+  constructor(options: HolderOptions) {
+    const { masters, session, clock, capacity } = options;
+    this.#options = options;
+    this.ownChanges = new OwnChanges(this.listings, capacity);
+    this.demand = new Demand(clock);
+    this.table = new LeaseTable({
+      clock,
+      release: (leases) => this.#release(leases),
+      fetch: async () => {
+        if (session.current === undefined) return { appliedIndex: 0, leases: [], recalls: [] };
+        const limits = { deadlineMs: 2000, idempotent: true };
+        return masters.call(masterApi.directoryLeases, { session: session.current }, limits);
+      },
+      onEnded: (directory) => this.listings.drop(directory),
+    });
+  }
+
+  /** Returns whether leases are usable now, with capacity for this one and `count` more names. */
+  mayLoad(directory: InodeId | undefined, count: number): boolean {
+    if (!this.#isLive || this.#inDoubt !== undefined) return false;
+    if (this.listings.size + count > this.#options.capacity) return false;
+    const isLeased = directory !== undefined && this.table.has(directory);
+    return isLeased || this.table.size < maxLeasesPerSession;
+  }
+
+  /**
+   * Updates the cached attributes with a status that a master returned at Raft log index `index`.
+   */
+  onStatus(status: FileStatus, index: number): void {
+    this.listings.update(status.inode, status, positionOfRead(index));
+  }
+
+  /**
+   * Caches the block locations of a small file that consists of a single extent. This is safe
+   * because compaction never moves the data of such a file.
+   */
+  onLayout(layout: FileLayout, token: BlockToken | undefined = layout.tokens?.[0]): void {
+    const { inode, size } = layout.status;
+    if (size > maxLeasedOpenBytes || (layout.segments[0]?.length ?? 0) !== size) return;
+    this.listings.covered(inode)?.setLayout(layout, token);
+  }
+
+  onChange(change: Parameters<ChangeListener["onChange"]>[0]): void {
+    const { index, inodes, links = [], leaseRecalls = [] } = change;
+    for (const recall of leaseRecalls) {
+      if (recall.session !== this.#options.session.current) continue;
+      this.table.onRecall(recall);
+      this.demand.refuse(recall.directory, recall.keepsShared ? "exclusive" : "shared");
+    }
+    for (const inode of inodes) {
+      const entry = this.listings.covered(inode);
+      const isOlder = entry?.state === "current" && entry.position <= positionOfRead(index - 1);
+      if (isOlder && entry.touchedIndex < index) entry.state = "lagging";
+    }
+    // Invalidate the cached attributes of directories whose name changed or was removed. This is
+    // needed even for our own rmdir or rename, whose result does not identify the removed inode.
+    for (const [, child] of links) {
+      const self = this.listings.of(child)?.self;
+      const position = positionOfRead(index - 1);
+      if (self !== undefined && self.position <= position) self.update(undefined, position + 0.5);
+    }
+  }
+
+  onGap(index: number): void {
+    this.table.onGap(index);
+  }
+
+  onLive(live: boolean, index: number): void {
+    this.#isLive = live;
+    if (live) this.table.onGap(index);
+  }
+
+  onConfirmed(atMs: number): void {
+    const { table, listings } = this;
+    table.onConfirmed(atMs);
+    if (atMs - this.#sweptMs < sweepIntervalMs) return;
+    this.#sweptMs = atMs;
+    const fill = Math.max(table.size / maxLeasesPerSession, listings.size / this.#options.capacity);
+    table.releaseIdle(fill > nearlyFull ? idleWhenFullMs : idleMs);
+    table.releaseIdle(idleExclusiveMs, "exclusive");
+    if (this.#inDoubt !== undefined && !this.#isFencing) void this.#fence();
+  }
+
+  onResponse({ session, acknowledgedBelow, commands }: SentRequest, response: Mutated): void {
+    const { position, index, results, requestedAtMs, leases = [] } = response;
+    if (session !== this.#options.session.current) return;
+    if (this.#inDoubt !== undefined && acknowledgedBelow > this.#inDoubt) this.#inDoubt = undefined;
+    const granted = leases.filter((grant) => this.table.onGrant(grant, requestedAtMs));
+    for (const [place, command] of commands.entries()) {
+      const result = results[place]!;
+      this.ownChanges.onResult(command, result, position + place);
+      if (!result.ok) continue;
+      if (command.kind === "touchAtimes" && result.id === command.reads.length) {
+        this.#touch(command, position + place);
+      }
+      if (command.kind !== "create" || !command.exclusive || this.#inDoubt !== undefined) continue;
+      const grant = granted.find(({ directory }) => directory === result.status?.inode);
+      if (grant === undefined || indexOfPosition(grant.id) !== index) continue;
+      if (!this.ownChanges.hasChangedAfter(grant.directory, position + place)) {
+        this.listings.begin(result.status!, position + place).isComplete = true;
+      }
+    }
+  }
+
+  onUnknownOutcome({ session, sequence, commands }: SentRequest): void {
+    if (session !== this.#options.session.current || commands.every(isHarmless)) return;
+    this.#inDoubt = Math.max(this.#inDoubt ?? 0, sequence);
+    this.ownChanges.discardAll();
+  }
+
+  onExpired(): void {
+    this.#inDoubt = undefined;
+    this.table.clear();
+  }
+
+  /** Copies committed atime updates into the cache, so that later reads do not send them again. */
+  #touch({ reads }: CommandOf<"touchAtimes">, position: number): void {
+    const wallMs = this.#options.clock.wallMs();
+    for (const { inode, agoMs } of reads) {
+      const entry = this.listings.covered(inode);
+      if (entry === undefined || entry.state === "unknown" || entry.position > position) continue;
+      const atime = timestampAt(wallMs - agoMs);
+      // Do not advance the entry's log position. The result of an earlier command may still arrive,
+      // and would then be ignored as outdated.
+      entry.update(fileStatus.with(entry.status, { atime }), entry.position);
+      entry.touchedIndex = indexOfPosition(position as Position);
+    }
+  }
+
+  /**
+   * Sends a no-op request. Once it is applied, the masters reject earlier requests that this client
+   * has given up on, so caching is safe again.
+   */
+  async #fence(): Promise<void> {
+    this.#isFencing = true;
+    await this.#release([]).catch(() => undefined);
+    this.#isFencing = false;
+  }
+
+  async #release(leases: readonly LeaseRelease[]): Promise<void> {
+    const session = this.#options.session.current;
+    if (session === undefined) return;
+    await this.#options.session.mutate([{ kind: "releaseDirectories", leases }], { session });
+  }
+}

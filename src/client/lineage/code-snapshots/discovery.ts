@@ -1,0 +1,57 @@
+/** Finds the local files that a job's command refers to. */
+import { dirname, isAbsolute, join, resolve } from "node:path";
+import { pathWord } from "../../../rpc/protocol/lineage/job-code.ts";
+import type { Job } from "../../../rpc/protocol/namespace.ts";
+import { pythonImports, pythonModule } from "./imports.ts";
+import { isEnvironment, isScript, kindAt } from "./local-files.ts";
+
+/** Installed software, which workers must provide and which may not work from a copy. */
+const installedPath =
+  /^\/(usr(?!\/src\/)|s?bin|lib\w*|etc|nix|snap)\/|\/(node_modules|site-packages|shims)\//;
+
+/** Returns whether a file belongs to the system or to a Python environment. */
+async function isInstalled(path: string): Promise<boolean> {
+  if (installedPath.test(path)) return true;
+  return dirname(path).endsWith("/bin") && isEnvironment(dirname(dirname(path)));
+}
+
+/**
+ * Returns the scripts that a command names, and the other files that it names by a relative path,
+ * which would otherwise be missing from its working directory `startsIn`.
+ */
+export async function namedFiles(job: Job, startsIn: string): Promise<string[]> {
+  const found: string[] = [];
+  const [program = "", ...rest] = job.argv;
+  // A program without a slash is looked up in PATH.
+  const args = job.shell === true || program.includes("/") ? job.argv : rest;
+  for (const word of new Set(args.flatMap(candidatesIn))) {
+    const path = resolve(startsIn, word);
+    if ((await kindAt(path)) !== "file" || (await isInstalled(path))) continue;
+    const isOnMount = job.mount !== undefined && path.startsWith(join(job.mount.point, "/"));
+    if ((!isAbsolute(word) && !isOnMount) || (await isScript(path))) found.push(path);
+  }
+  const command = job.argv.join(" ");
+  const roots = [startsIn, ...pythonPath(job, startsIn)];
+  for (const [, name] of command.matchAll(/python[\d.]*'? (?:-\w+ )*-m ?([\w.]+)/g)) {
+    found.push(...(await pythonModule(`${name}.__main__`, roots)));
+  }
+  const inline = /python[\d.]*'? (?:-\w+ )*-c ["']?(.*)/s.exec(command)?.[1] ?? "";
+  return [...found, ...(await pythonImports(inline, startsIn, roots))];
+}
+
+/** Returns an argument, its quoted strings and its words, except the targets of redirections. */
+function candidatesIn(argument: string): string[] {
+  const text = argument.replace(/>\s*\S+/g, "");
+  const quoted = [...text.matchAll(/(["'])(.*?)\1/g)].map((match) => match[2]!);
+  return [argument, ...quoted, ...(text.match(pathWord) ?? [])];
+}
+
+/** Returns the directories in which the job's scripts may find local modules. */
+export function importRoots(job: Job, startsIn: string, scripts: readonly string[]): string[] {
+  return [...new Set([startsIn, ...scripts.map(dirname), ...pythonPath(job, startsIn)])];
+}
+
+function pythonPath({ environment }: Job, startsIn: string): string[] {
+  const paths = environment["PYTHONPATH"]?.split(":").map((path) => resolve(startsIn, path));
+  return paths?.filter((path) => !installedPath.test(`${path}/`)) ?? [];
+}

@@ -1,0 +1,220 @@
+/**
+ * Incremental runs: records or updates jobs, reports the stale ones, and brings them up to date.
+ * All progress is kept in lineage records, so an interrupted call can simply be repeated.
+ */
+import pMap from "p-map";
+import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
+import type { LineageId } from "../../../lib/ids.ts";
+import type { JobCode } from "../../../rpc/protocol/lineage/job-code.ts";
+import { masterApi } from "../../../rpc/protocol/master-api.ts";
+import type { Lineages } from "../lineages.ts";
+import { fromText, toText } from "../../path-names.ts";
+import type { Paths } from "../../paths.ts";
+import type { JobDefinition, StaleReason } from "./definition.ts";
+import { plainPath } from "./producers.ts";
+import { survey, type SurveyContext, type SurveyedJob, type SurveyOptions } from "./survey.ts";
+import { type Submitted, Versions } from "./versions.ts";
+
+export interface JobSummary {
+  /** The newest version. Absent only for a definition that has not been recorded. */
+  readonly id: LineageId | undefined;
+  readonly name: string | undefined;
+  /** The first output. */
+  readonly path: string;
+  readonly reasons: readonly StaleReason[];
+}
+
+export interface JobFreshness extends JobSummary {
+  readonly stale: boolean;
+  /** False for another user's job, which only admins see. */
+  readonly own: boolean;
+  readonly parents: readonly LineageId[];
+  /** The recorded code. */
+  readonly code: JobCode | undefined;
+}
+
+export interface ReproStep extends JobSummary {
+  /** `skipped`: the job is stale, but belongs to another user. */
+  readonly result: "ran" | "unchanged" | "skipped";
+}
+
+export interface ReproOptions extends SurveyOptions {
+  /** Stops waiting and starts no further jobs. Running jobs continue. */
+  readonly signal?: AbortSignal | undefined;
+  /** Called before a job is run. */
+  readonly onRun?: (() => void) | undefined;
+  /** Called as each of the `total` jobs is finished. */
+  readonly onStep?: ((step: ReproStep, total: number) => void) | undefined;
+}
+
+/** Jobs in progress at once. The leader queues those for which no worker has a slot. */
+const concurrency = 128;
+
+export class Jobs {
+  readonly #context: SurveyContext;
+
+  constructor(paths: Paths, lineages: Lineages) {
+    this.#context = { paths, lineages, versions: new Versions(paths, lineages) };
+  }
+
+  /**
+   * Returns a lineage id as it is, or the newest version of the caller's job with this name.
+   * @throws WeirError `NotFound` for an unknown name
+   */
+  async resolve(job: number | string): Promise<LineageId> {
+    if (typeof job === "number" || /^\d{1,15}$/.test(job)) return Number(job) as LineageId;
+    const { lineage } = await this.#context.paths.read(masterApi.findLineage, {
+      name: job,
+      outputs: [],
+    });
+    if (lineage !== undefined) return lineage;
+    const reason = "expected the id or name of one of your jobs, as in weir lineage ls";
+    throw new WeirError("NotFound", `Cannot find lineage "${fromText(job)}": ${reason}`);
+  }
+
+  /**
+   * Records a job without running it. If the caller has a job with this name or these outputs,
+   * records a new version of it, or does nothing if its definition and files are unchanged.
+   * @throws WeirError `AlreadyExists` if the name or an output belongs to something else
+   */
+  async submit(definition: JobDefinition): Promise<Submitted> {
+    const { versions } = this.#context;
+    return versions.update(await versions.find(definition), definition);
+  }
+
+  /**
+   * Submits a job and waits for its outputs. If it fails, its new version is removed.
+   * @throws WeirError as `submit`; `JobFailed`
+   */
+  async run(
+    definition: JobDefinition,
+    options: {
+      readonly signal?: AbortSignal | undefined;
+      readonly onSubmit?: (submitted: Submitted) => void;
+    } = {},
+  ): Promise<Submitted> {
+    const { versions, lineages } = this.#context;
+    const submitted = await this.submit(definition);
+    options.onSubmit?.(submitted);
+    try {
+      return { ...submitted, id: await versions.run(submitted.id, definition, options.signal) };
+    } catch (error) {
+      if (submitted.isReversible && !hasCode(error, "Cancelled", "DeadlineExceeded")) {
+        // The job may have succeeded although the call failed.
+        const record = await lineages.get(submitted.id).catch(() => undefined);
+        if (record && record.committed !== true)
+          await lineages.delete(record.id).catch(() => undefined);
+      }
+      throw error;
+    }
+  }
+
+  /**
+   * Reports which of the selected jobs and their upstream jobs are stale, in dependency order.
+   * @throws WeirError `NotFound` if `path` or `job` selects no job
+   */
+  async status(options: SurveyOptions = {}): Promise<JobFreshness[]> {
+    const stale = new Set<SurveyedJob>();
+    return (await survey(this.#context, options)).map((job) => {
+      const upstream = job.parents.filter((parent) => stale.has(parent)).map(upstreamReason);
+      const reasons = [...job.reasons, ...upstream];
+      if (reasons.length > 0) stale.add(job);
+      const parents = job.parents.flatMap(({ record }) => record?.id ?? []);
+      return {
+        ...summaryOf(job),
+        reasons,
+        stale: stale.has(job),
+        own: job.own,
+        parents,
+        code: job.record?.job.code,
+      };
+    });
+  }
+
+  /**
+   * Runs the stale jobs that `status` reports, except those whose inputs come out unchanged.
+   * Returns a step for every selected job. A failure stops only the jobs downstream of it.
+   * @throws WeirError as `status`; the first failure, once the other jobs have finished
+   */
+  async repro(options: ReproOptions = {}): Promise<ReproStep[]> {
+    const { signal, onStep } = options;
+    const jobs = await survey(this.#context, options);
+    const steps = new Map<SurveyedJob, Promise<ReproStep | undefined>>();
+    const failures = new Map<SurveyedJob, unknown>();
+    const stale = new Set<SurveyedJob>();
+    const visit = async (job: SurveyedJob) => {
+      const before = await Promise.all(job.parents.map((parent) => steps.get(parent)!));
+      if (before.includes(undefined) || signal?.aborted === true) return undefined;
+      if (job.reasons.length > 0 || job.parents.some((parent) => stale.has(parent))) stale.add(job);
+      try {
+        const step = stale.has(job)
+          ? await this.#refresh(job, options)
+          : ({ ...summaryOf(job), result: "unchanged" } as const);
+        // A version that is being replaced keeps its settings, because recovery may rerun it.
+        if (job.own && job.record && step.result === "unchanged" && step.id === job.record.id) {
+          await this.#context.versions.configure(job.record, job.wanted);
+        }
+        onStep?.(step, jobs.length);
+        return step;
+      } catch (error) {
+        if (!(options.signal?.aborted === true && hasCode(error, "Cancelled")))
+          failures.set(job, error);
+        return undefined;
+      }
+    };
+    // Jobs start in dependency order, so the parents of a waiting job have already started.
+    const results = await pMap(jobs, (job) => steps.set(job, visit(job)).get(job)!, {
+      concurrency,
+    });
+    if (failures.size > 0) throw failureOf(failures);
+    const finished = results.filter((step) => step !== undefined);
+    if (finished.length < jobs.length)
+      throw new WeirError("Cancelled", "Cannot finish the jobs: the call was cancelled");
+    return finished;
+  }
+
+  /** Checks a job again, now that its upstream jobs are up to date, and runs it if it is stale. */
+  async #refresh(job: SurveyedJob, { signal, onRun }: ReproOptions): Promise<ReproStep> {
+    const { versions, lineages } = this.#context;
+    const { wanted, own } = job;
+    const newest = own ? await versions.find(wanted) : undefined;
+    const record = newest ?? (job.record && (await lineages.get(job.record.id)));
+    const { reasons } = await versions.inspect(record, wanted);
+    const step = { ...summaryOf(job), id: record?.id, reasons };
+    if (reasons.length === 0) return { ...step, result: "unchanged" };
+    if (!own) return { ...step, result: "skipped" };
+    const { id } = await versions.update(record, wanted);
+    if (id === record?.replaces) return { ...step, id, reasons: [], result: "unchanged" };
+    onRun?.();
+    return { ...step, id: await versions.run(id, wanted, signal), result: "ran" };
+  }
+}
+
+function summaryOf({ record, wanted, reasons }: SurveyedJob): JobSummary {
+  return {
+    id: record?.id,
+    name: wanted.name ?? record?.name,
+    path: plainPath(wanted.outputs[0]!),
+    reasons,
+  };
+}
+
+function labelOf(job: SurveyedJob): string {
+  const { name, path } = summaryOf(job);
+  return name === undefined ? `job for "${toText(path)}"` : `job "${name}"`;
+}
+
+function upstreamReason(job: SurveyedJob): StaleReason {
+  return { kind: "upstream", message: `stale upstream ${labelOf(job)}`, job: job.record?.id };
+}
+
+function failureOf(failures: ReadonlyMap<SurveyedJob, unknown>): WeirError {
+  const [job, cause] = [...failures][0]!;
+  const others = failures.size > 1 ? ` (and ${failures.size - 1} more)` : "";
+  const { code, message, outcome } = toWeirError(cause, "Cannot run it");
+  const reason = message.charAt(0).toLowerCase() + message.slice(1);
+  return new WeirError(code, `Cannot reproduce the ${fromText(labelOf(job))}${others}: ${reason}`, {
+    cause,
+    outcome,
+  });
+}

@@ -1,0 +1,221 @@
+/** Finds the recorded version of one job, checks whether it is stale, and updates it. */
+import { isDeepStrictEqual } from "node:util";
+import { hasCode, undefinedOn, WeirError } from "../../../lib/errors.ts";
+import type { LineageId } from "../../../lib/ids.ts";
+import { masterApi } from "../../../rpc/protocol/master-api.ts";
+import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
+import type { Lineages } from "../lineages.ts";
+import { placeholdersOf } from "../trace-placeholders.ts";
+import { fromText, toText } from "../../path-names.ts";
+import type { Paths } from "../../paths.ts";
+import {
+  definitionChanges,
+  type JobDefinition,
+  settingsOf,
+  type StaleReason,
+} from "./definition.ts";
+import { plainPath } from "./producers.ts";
+
+export interface Submitted {
+  readonly id: LineageId;
+  readonly action: "recorded" | "updated" | "unchanged";
+  /** Whether deleting lineage `id` restores the previous state. */
+  readonly isReversible: boolean;
+}
+
+export interface Inspection {
+  /** Why the job must run, regardless of its upstream jobs. */
+  readonly reasons: readonly StaleReason[];
+  /** The jobs that produce its inputs now. */
+  readonly producers: readonly LineageId[];
+}
+
+const neverRan: StaleReason = { kind: "new", message: "has not run yet" };
+
+export class Versions {
+  readonly #paths: Paths;
+  readonly #lineages: Lineages;
+
+  constructor(paths: Paths, lineages: Lineages) {
+    this.#paths = paths;
+    this.#lineages = lineages;
+  }
+
+  /**
+   * Returns the newest version of the caller's job with this name, or else with these outputs.
+   * @throws WeirError `AlreadyExists` if that job seems unrelated, since an update would replace it
+   */
+  async find(wanted: JobDefinition): Promise<LineageInfo | undefined> {
+    const { name } = wanted;
+    const outputs = wanted.outputs.map(plainPath);
+    const { lineage } = await this.#paths.read(masterApi.findLineage, { name, outputs });
+    if (lineage === undefined) return undefined;
+    const record = await this.#lineages.get(lineage).catch(undefinedOn("NotFound"));
+    // A concurrent update has just replaced it.
+    if (record === undefined) return this.find(wanted);
+    const dropped = record.outputs.filter(({ path }) => !outputs.includes(plainPath(path)));
+    const isNamed = name !== undefined && name === record.name;
+    const holdsResults = record.committed === true || record.replaces !== undefined;
+    if (
+      dropped.length === 0 ||
+      (isNamed && (dropped.length < record.outputs.length || !holdsResults))
+    )
+      return record;
+    const conflict = isNamed
+      ? `is named "${fromText(name)}" and produces "${dropped[0]!.path}". Hint: choose another name`
+      : `produces one of its outputs, and also "${dropped[0]!.path}". Hint: choose other outputs`;
+    throw new WeirError(
+      "AlreadyExists",
+      `Cannot record the job: lineage ${lineage} ${conflict}, or remove that job with weir lineage rm`,
+    );
+  }
+
+  /** Compares `wanted` and the current files with the job's last successful run. */
+  async inspect(record: LineageInfo | undefined, wanted: JobDefinition): Promise<Inspection> {
+    if (record === undefined) return { reasons: [neverRan], producers: [] };
+    const own = await this.#changes(record, wanted);
+    if (record.committed === true) return own;
+    const previous = await this.#published(record);
+    const reasons =
+      previous === undefined ? [] : [...(await this.#changes(previous, wanted)).reasons];
+    if (record.state === "failed") reasons.push({ kind: "new", message: "its last run failed" });
+    return { reasons: reasons.length > 0 ? reasons : [neverRan], producers: own.producers };
+  }
+
+  /** Records `wanted` as the successor of `record`, unless its result would be the same. */
+  async update(record: LineageInfo | undefined, wanted: JobDefinition): Promise<Submitted> {
+    if (record === undefined) return this.#record(undefined, wanted);
+    if (await this.#isCurrent(record, wanted)) {
+      const action = (await this.configure(record, wanted)) ? "updated" : "unchanged";
+      return { id: record.id, action, isReversible: false };
+    }
+    const previous = await this.#published(record);
+    if (previous !== undefined && (await this.#isCurrent(previous, wanted))) {
+      // The change was reverted before it ran. Other jobs may already depend on its new outputs.
+      const removed = await this.#lineages.delete(record.id).catch(undefinedOn("NotEmpty"));
+      if (removed !== undefined) {
+        await this.configure(previous, wanted);
+        return { id: previous.id, action: "updated", isReversible: false };
+      }
+    }
+    const { mount } = wanted.job;
+    if (mount?.trace === undefined) return this.#record(record, wanted);
+    const placeholders = await placeholdersOf(this.#paths, { ...record, job: wanted.job });
+    const job = { ...wanted.job, mount: { ...mount, trace: { ...mount.trace, placeholders } } };
+    return this.#record(record, { ...wanted, job });
+  }
+
+  /** Applies the settings that need no new version. Returns whether any of them changed. */
+  async configure(record: LineageInfo, wanted: JobDefinition): Promise<boolean> {
+    const settings = settingsOf({ name: wanted.name ?? record.name, job: wanted.job });
+    if (isDeepStrictEqual(settings, settingsOf(record))) return false;
+    const command = { kind: "configureLineage", lineage: record.id, ...settings } as const;
+    await this.#paths.execute(command, `Cannot update lineage ${record.id}`);
+    return true;
+  }
+
+  /** Runs version `id`, or the identical version with which a concurrent caller replaced it. */
+  async run(id: LineageId, wanted: JobDefinition, signal?: AbortSignal): Promise<LineageId> {
+    try {
+      return (await this.#lineages.run(id, signal)).id;
+    } catch (error) {
+      const twin = signal?.aborted === true ? undefined : await this.#newerTwin(id, wanted);
+      if (twin === undefined) throw error;
+      return this.run(twin, wanted, signal);
+    }
+  }
+
+  async #record(previous: LineageInfo | undefined, wanted: JobDefinition): Promise<Submitted> {
+    const action = previous === undefined ? "recorded" : "updated";
+    const isReversible = previous === undefined || previous.committed === true;
+    try {
+      return {
+        id: await this.#lineages.record({ ...wanted, replaces: previous?.id }),
+        action,
+        isReversible,
+      };
+    } catch (error) {
+      // The response may have been lost, or a concurrent caller may have recorded the same job.
+      const id = await this.#newerTwin(previous?.id ?? 0, wanted);
+      if (id === undefined) throw error;
+      const isOurs = error instanceof WeirError && error.outcome === "unknown";
+      return isOurs
+        ? { id, action, isReversible }
+        : { id, action: "unchanged", isReversible: false };
+    }
+  }
+
+  /** Returns a version after `id` that has the definition `wanted`, if one can be found. */
+  async #newerTwin(id: number, wanted: JobDefinition): Promise<LineageId | undefined> {
+    const found = await this.find(wanted).catch(() => undefined);
+    const isTwin = found && found.id > id && definitionChanges(found, wanted).length === 0;
+    return isTwin ? found.id : undefined;
+  }
+
+  /** Returns the version whose outputs stay in place until the pending `record` has run. */
+  async #published({ committed, replaces }: LineageInfo): Promise<LineageInfo | undefined> {
+    if (committed === true || replaces === undefined) return undefined;
+    const previous = await this.#lineages.get(replaces).catch(undefinedOn("NotFound"));
+    return previous?.committed === true && previous.isSuperseded !== true ? previous : undefined;
+  }
+
+  async #isCurrent(record: LineageInfo, wanted: JobDefinition): Promise<boolean> {
+    if (definitionChanges(record, wanted).length > 0) return false;
+    return (await this.#changes(record, wanted)).reasons.length === 0;
+  }
+
+  async #changes(record: LineageInfo, wanted: JobDefinition): Promise<Inspection> {
+    const reasons = definitionChanges(record, wanted);
+    const request = { lineage: record.id };
+    try {
+      // The outputs of a pending update are not at their paths yet.
+      if (record.committed === true || record.replaces === undefined) {
+        reasons.push(
+          ...fileReasons("output", await this.#paths.read(masterApi.outputChanges, request)),
+        );
+      }
+      const inputs = await this.#paths.read(masterApi.inputChanges, request);
+      return {
+        reasons: [...fileReasons("input", inputs), ...reasons],
+        producers: inputs.producers,
+      };
+    } catch (error) {
+      // A job that has unusable inputs, or was just replaced, must not fail the whole survey.
+      if (
+        !hasCode(
+          error,
+          "NotFound",
+          "NotDirectory",
+          "PermissionDenied",
+          "InvalidArgument",
+          "TooLarge",
+        )
+      )
+        throw error;
+      return {
+        reasons: [{ kind: "input", message: toText((error as Error).message) }, ...reasons],
+        producers: [],
+      };
+    }
+  }
+}
+
+const adjectives = { added: "new", removed: "missing", modified: "changed" } as const;
+
+interface FileChanges {
+  readonly changes: readonly { path: string; input?: string; change: keyof typeof adjectives }[];
+  readonly count: number;
+}
+
+function fileReasons(kind: "input" | "output", { changes, count }: FileChanges): StaleReason[] {
+  const reasons = changes.map(({ path, input = path, change }): StaleReason => {
+    const match = change === "added" && input !== path ? ` in "${input}"` : "";
+    return {
+      kind,
+      message: toText(`${adjectives[change]} ${kind} "${path}"${match}`),
+      path: toText(path),
+    };
+  });
+  if (count > changes.length) reasons.push({ kind, message: `and ${count - changes.length} more` });
+  return reasons;
+}

@@ -1,0 +1,401 @@
+/** Records, runs and manages lineage: the jobs that compute files and can recompute them. */
+import pMap from "p-map";
+import { WeirError, undefinedOn } from "../../lib/errors.ts";
+import type { InodeId, LineageId, WorkerId } from "../../lib/ids.ts";
+import {
+  hasLabels,
+  type FileStatus,
+  type Job,
+  type LineageInfo,
+  type LineageInput,
+  type LineageNode,
+  type LineageOutput,
+  type RecoveryBound,
+} from "../../rpc/protocol/namespace.ts";
+import type { JobStatus, LossImpact, RecoveryInfo } from "../../rpc/protocol/lineage/status.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { Paths } from "../paths.ts";
+import { declareInput, selectorOf } from "./inputs.ts";
+import { nameForeignFile, placeOutput } from "./outputs.ts";
+import { placeholdersOf } from "./trace-placeholders.ts";
+
+/** Timeout for an explicitly requested run or recovery. */
+const jobsTimeoutMs = 24 * 3_600_000;
+const pageLimit = 100;
+const concurrency = 32;
+const ifMissing = undefinedOn("NotFound", "NotDirectory");
+
+export interface LineageDefinition {
+  /** Files, directories and globs. */
+  readonly inputs: readonly string[];
+  /** A path that ends in "/" is a directory, whose files the job chooses. */
+  readonly outputs: readonly string[];
+  /** Paths at which to create the outputs, if different from the paths that the job sees. */
+  readonly madeAt?: readonly string[];
+  readonly job: Job;
+  /** Unique among the caller's jobs. Default: the name of the replaced version, if any. */
+  readonly name?: string | undefined;
+  /** The version to update. Its outputs stay in place until the new version has run. */
+  readonly replaces?: LineageId | undefined;
+}
+
+export class Lineages {
+  readonly #paths: Paths;
+
+  constructor(paths: Paths) {
+    this.#paths = paths;
+  }
+
+  /**
+   * Records a job and creates empty placeholders for its outputs. Persists its input files first,
+   * unless other jobs produce them.
+   */
+  async record(lineage: LineageDefinition): Promise<LineageId> {
+    const { job, name, replaces } = lineage;
+    const inputs = await Promise.all(lineage.inputs.map((path) => declareInput(this.#paths, path)));
+    const outputs = await Promise.all(
+      lineage.outputs.map(async (path, i) => ({
+        path: path.replace(/(?<=[^/])\/+$/, ""),
+        kind: path.endsWith("/") ? ("directory" as const) : undefined,
+        ...(await placeOutput(this.#paths, lineage.madeAt?.[i] ?? path)),
+      })),
+    );
+    const operation = "Cannot record the lineage";
+    const { id } = await this.#paths
+      .execute(
+        { kind: "recordLineage", inputs, outputs, job, name, replaces, ...this.#paths.owner },
+        operation,
+      )
+      .catch((error: unknown) => nameForeignFile(this.#paths, outputs, error));
+    if (id === undefined)
+      throw new WeirError("ProtocolError", `${operation}: the response has no id`);
+    return id as LineageId;
+  }
+
+  /** Runs the job and its prerequisites to completion. @throws WeirError `JobFailed` */
+  async run(lineage: LineageId, signal?: AbortSignal): Promise<LineageInfo> {
+    const options = { deadlineMs: jobsTimeoutMs, idempotent: true, signal };
+    return (await this.#paths.masters.call(masterApi.runLineage, { lineage }, options)).lineage;
+  }
+
+  async get(lineage: LineageId): Promise<LineageInfo> {
+    return (await this.#paths.read(masterApi.lineageOf, { lineage })).lineage;
+  }
+
+  /**
+   * Yields the files that a job produced, with their original paths, sizes and BLAKE3 hashes.
+   * With `diverged`, yields those of a differing rerun instead; they can be opened by inode.
+   */
+  async *manifest(
+    lineage: LineageId,
+    { diverged = false }: { readonly diverged?: boolean | undefined } = {},
+  ): AsyncGenerator<LineageOutput> {
+    const info = await this.get(lineage);
+    const outputs = diverged ? info.diverged?.outputs.map(({ output }) => output) : info.outputs;
+    for (const output of outputs ?? []) {
+      if (output.kind === undefined) yield output;
+      else yield* this.#filesOf(lineage, output.inode);
+    }
+  }
+
+  /** Returns a page of the files of the directory output `root`. Pass `next` as `from` to go on. */
+  manifestPage(lineage: LineageId, root: InodeId, from: number) {
+    return this.#paths.read(masterApi.lineageManifest, { lineage, root, from });
+  }
+
+  async *#filesOf(lineage: LineageId, root: InodeId): AsyncGenerator<LineageOutput> {
+    for (let from = 0; ; ) {
+      const page = await this.manifestPage(lineage, root, from);
+      yield* page.files;
+      if (page.next === undefined) return;
+      from = page.next;
+    }
+  }
+
+  /**
+   * Replaces a job's outputs with the result of a rerun that differed from them. Jobs that read the
+   * previous outputs become stale. Returns the job's id, which does not change.
+   * @throws WeirError `InvalidArgument` if no rerun has differed; `Lost` if its result is lost too;
+   *   `AlreadyExists` if a file that the job did not produce would be removed
+   */
+  async accept(lineage: LineageId): Promise<LineageId> {
+    const { diverged } = await this.get(lineage);
+    if (diverged === undefined) {
+      const reason = "no rerun has produced a different result";
+      throw new WeirError("InvalidArgument", `Cannot accept lineage ${lineage}: ${reason}`);
+    }
+    const request = { lineage, epoch: diverged.epoch };
+    const options = { deadlineMs: jobsTimeoutMs, idempotent: true };
+    try {
+      await this.#paths.masters.call(masterApi.acceptLineage, request, options);
+    } catch (error) {
+      // A call that was repeated after a failover is refused if the first one has taken effect.
+      const { outputs } = await this.get(lineage);
+      if (diverged.outputs.some(({ index, output }) => outputs[index]?.inode !== output.inode))
+        throw error;
+    }
+    return lineage;
+  }
+
+  /** Yields the lineages that have all of `labels`, ordered by id. */
+  async *all(labels: Readonly<Record<string, string>> = {}): AsyncGenerator<LineageInfo> {
+    let after: LineageId | undefined;
+    for (;;) {
+      const page = await this.page({ after, limit: pageLimit, labels });
+      for (const lineage of page.lineages) if (hasLabels(lineage.job, labels)) yield lineage;
+      after = page.next ?? page.lineages.at(-1)?.id;
+      if (!page.more || after === undefined) return;
+    }
+  }
+
+  /**
+   * Scans the next `limit` jobs, and returns those that the caller may see and that have `labels`.
+   */
+  page(request: { after: LineageId | undefined; limit: number; labels: Job["labels"] }) {
+    return this.#paths.read(masterApi.lineages, request);
+  }
+
+  /**
+   * Returns the live state of the newest `limit` jobs, in topological order. `path` or `lineage`
+   * selects the jobs upstream and downstream of it.
+   */
+  async statuses(options: {
+    readonly path?: string | undefined;
+    readonly lineage?: LineageId | undefined;
+    readonly limit: number;
+  }): Promise<{ jobs: readonly JobStatus[]; more: boolean }> {
+    const { path, lineage, limit } = options;
+    const inode = path === undefined ? undefined : (await this.#paths.stat(path)).inode;
+    return this.#paths.read(masterApi.jobStatuses, { inode, lineage, limit });
+  }
+
+  /**
+   * Lists recomputations of lost files: those in progress, then recent ones under the current
+   * leader.
+   */
+  async recoveries(): Promise<readonly RecoveryInfo[]> {
+    return (await this.#paths.read(masterApi.recoveries, {})).recoveries;
+  }
+
+  /** Predicts which files would be recomputed or lost if the worker died now. Superuser only. */
+  lossImpact(worker: WorkerId): Promise<LossImpact> {
+    return this.#paths.read(masterApi.lossImpact, { worker });
+  }
+
+  /** Returns the jobs upstream and downstream of a file, in topological order. */
+  async graph(path: string): Promise<readonly LineageNode[]> {
+    const { inode } = await this.#paths.stat(path);
+    return (await this.#paths.read(masterApi.lineageGraph, { inode, lineage: undefined })).nodes;
+  }
+
+  /** Returns the jobs needed to recover a file now, in topological order. */
+  async plan(path: string): Promise<readonly LineageNode[]> {
+    const { inode } = await this.#paths.stat(path);
+    return (await this.#paths.read(masterApi.recoveryPlan, { inode })).steps;
+  }
+
+  /** Returns the worst-case recovery time of unpersisted outputs and its configured limit. */
+  async bound(): Promise<RecoveryBound> {
+    return (await this.#paths.read(masterApi.recoveryBound, {})).bound;
+  }
+
+  /**
+   * Deletes a recorded job but keeps its output files. Returns the ids of the deleted jobs. With
+   * `cascade`, the outputs are persisted first. If an output was deleted or never produced, the
+   * jobs that read it could not run again, so `cascade` deletes them too.
+   * @throws WeirError `NotEmpty` without `cascade` if a file still needs the job
+   */
+  async delete(
+    lineage: LineageId,
+    { cascade = false }: { readonly cascade?: boolean } = {},
+  ): Promise<readonly LineageId[]> {
+    const all = cascade ? await this.#release(lineage) : [lineage];
+    for (const each of all) {
+      const operation = `Cannot delete lineage ${each}`;
+      await this.#paths.execute({ kind: "deleteLineage", lineage: each }, operation);
+    }
+    return all;
+  }
+
+  /**
+   * Prepares a cascading delete by persisting the job's outputs. Returns the jobs to delete: first
+   * those that depend on an output that does not exist, then the job itself.
+   */
+  async #release(lineage: LineageId): Promise<readonly LineageId[]> {
+    const { outputs, replacedBy, isSuperseded } = await this.get(lineage);
+    const hasPendingUpdate = replacedBy !== undefined && isSuperseded !== true;
+    const all = new Set(hasPendingUpdate ? await this.#release(replacedBy) : []);
+    if (outputs.every(({ hash }) => hash === undefined)) {
+      return [...new Set([...all, ...(await this.#withDependents(lineage)).reverse()])];
+    }
+    const deleted = new Map<InodeId, string>();
+    await pMap(
+      this.manifest(lineage),
+      async ({ inode, path }) => {
+        const status = await this.#paths.inodes.getStatus(inode).catch(ifMissing);
+        if (status?.lineageId !== lineage) return;
+        if (status.nlink > 0) await this.#persist(status);
+        else deleted.set(inode, path);
+      },
+      { concurrency },
+    );
+    for (const reader of deleted.size === 0 ? [] : await this.#readersOf(lineage, deleted)) {
+      for (const each of await this.#release(reader)) all.add(each);
+    }
+    return [...all, lineage];
+  }
+
+  /** Returns the lineages that read any of these outputs. */
+  async #readersOf(lineage: LineageId, files: ReadonlyMap<InodeId, string>): Promise<LineageId[]> {
+    const { nodes } = await this.#paths.read(masterApi.lineageGraph, { inode: undefined, lineage });
+    const readers: LineageId[] = [];
+    const mayRead = (input: LineageInput) =>
+      input.kind === undefined
+        ? files.has(input.inode)
+        : [...files.values()].some(selectorOf(input));
+    for (const { id, parents } of nodes) {
+      if (!parents.includes(lineage)) continue;
+      const { inputs } = await this.get(id);
+      if (inputs.some(mayRead)) readers.push(id);
+    }
+    return readers;
+  }
+
+  /** Returns a lineage and its transitive dependents, in topological order. */
+  async #withDependents(lineage: LineageId): Promise<LineageId[]> {
+    const { nodes } = await this.#paths.read(masterApi.lineageGraph, { inode: undefined, lineage });
+    const found = new Set([lineage]);
+    for (const { id, parents } of nodes) {
+      if (parents.some((parent) => found.has(parent))) found.add(id);
+    }
+    return [...found];
+  }
+
+  /**
+   * Marks a lineage and its dependents for recomputation from the current inputs at the next read
+   * or run. Returns their ids.
+   *
+   * If any of them uses directories or globs, or reads a job that has been updated since, they run
+   * now as new versions, whose ids are returned.
+   */
+  async invalidate(lineage: LineageId): Promise<readonly LineageId[]> {
+    const all = await this.#withDependents(lineage);
+    const records: LineageInfo[] = [];
+    for (const each of all) records.push(await this.get(each));
+    if (await this.#needNewVersions(records)) return this.#renew(records);
+    // Check all lineages first, so that a rejection does not leave only some invalidated.
+    const placeholders = new Map<LineageId, string[] | undefined>();
+    for (const each of all) {
+      await this.#untilPersisted(each);
+      placeholders.set(each, await placeholdersOf(this.#paths, await this.get(each)));
+    }
+    for (const each of all) {
+      const { inputs, outputs } = await this.get(each);
+      const command = {
+        ...{ kind: "invalidateLineage" as const, lineage: each },
+        inputs: await Promise.all(
+          inputs.map(
+            async (input) =>
+              (await declareInput(this.#paths, input.path).catch(ifMissing)) ?? input,
+          ),
+        ),
+        outputs: outputs.map(({ inode }) => inode),
+        placeholders: placeholders.get(each),
+      };
+      await this.#paths.execute(command, `Cannot invalidate lineage ${each}`);
+    }
+    return all;
+  }
+
+  async #needNewVersions(records: readonly LineageInfo[]): Promise<boolean> {
+    for (const { id, inputs, outputs, isSuperseded } of records) {
+      if (isSuperseded === true) {
+        const reason = "a newer version has replaced it";
+        throw new WeirError("NotFound", `Cannot invalidate lineage ${id}: ${reason}`);
+      }
+      if ([...inputs, ...outputs].some(({ kind }) => kind !== undefined)) return true;
+      for (const { path } of inputs) {
+        if (((await this.#paths.stat(path).catch(ifMissing))?.lineageId ?? 0) > id) return true;
+      }
+    }
+    return false;
+  }
+
+  /** Records and runs a new version of each job. Each must finish before its readers are bound. */
+  async #renew(records: readonly LineageInfo[]): Promise<LineageId[]> {
+    const renewed: LineageId[] = [];
+    for (const record of records) {
+      const { id: replaces, job, owner, replacedBy } = record;
+      // Other users decide about their own jobs, and a pending update stands for its predecessor.
+      const { uid, isAdmin } = records[0]!.owner;
+      if (owner.isAdmin !== isAdmin || (!isAdmin && owner.uid !== uid)) continue;
+      if (records.some(({ id }) => id === replacedBy)) continue;
+      const placeholders = await placeholdersOf(this.#paths, record);
+      const mount = job.mount?.trace && {
+        ...job.mount,
+        trace: { ...job.mount.trace, placeholders },
+      };
+      const id = await this.record({
+        inputs: record.inputs.map(({ path }) => path),
+        outputs: record.outputs.map(({ path, kind }) => (kind === undefined ? path : `${path}/`)),
+        job: { ...job, mount: mount ?? job.mount },
+        replaces,
+      });
+      await this.run(id);
+      renewed.push(id);
+    }
+    return renewed;
+  }
+
+  /** Waits for pending write-back of the outputs. */
+  async #untilPersisted(lineage: LineageId): Promise<void> {
+    const { outputs } = await this.get(lineage);
+    for (const { inode } of outputs) {
+      const status = await this.#paths.inodes.getStatus(inode).catch(ifMissing);
+      if (status?.persistence === "pending") await this.#paths.inodes.waitPersisted(inode);
+    }
+  }
+
+  /** Persists a file or tree, recomputing lost files first. Returns the number of files. */
+  async checkpoint(path: string): Promise<number> {
+    let files = 0;
+    // A directory output has no files to walk until its job has run.
+    await this.recover(path);
+    await pMap(
+      this.#paths.walk(path),
+      async ({ status }) => {
+        if (status.kind !== "file") return;
+        await this.#persist(status);
+        files++;
+      },
+      { concurrency },
+    );
+    return files;
+  }
+
+  async #persist({ inode, persistence }: FileStatus): Promise<void> {
+    if (persistence === "persisted") return;
+    await this.#recover(inode);
+    await this.#paths.execute({ kind: "persist", inode }, `Cannot persist inode ${inode}`);
+    await this.#paths.inodes.waitPersisted(inode);
+  }
+
+  /**
+   * Recomputes a lost file, or the lost files of a directory. Retries the caller's failed jobs.
+   * Returns the number of jobs run: 0 if nothing was lost.
+   */
+  async recover(path: string, signal?: AbortSignal): Promise<number> {
+    return this.#recover((await this.#paths.stat(path)).inode, signal);
+  }
+
+  async #recover(inode: InodeId, signal?: AbortSignal): Promise<number> {
+    const options = { deadlineMs: jobsTimeoutMs, idempotent: true, signal };
+    const request = { inode, verify: true };
+    return (await this.#paths.masters.call(masterApi.recover, request, options)).jobs;
+  }
+}
+
+/** Returns the `mount` setting that makes a job see its files under `point`, if given. */
+export function atMountPoint(point: string | undefined): Pick<Job, "mount"> {
+  return point === undefined ? {} : { mount: { point, directories: undefined } };
+}

@@ -1,0 +1,54 @@
+/** Prepares the paths that a user names as a job's outputs. */
+import { posix } from "node:path";
+import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
+import { occupiedOutputReason } from "../../rpc/protocol/lineage/job-outputs.ts";
+import type { PathPlace } from "../path-names.ts";
+import type { Paths } from "../paths.ts";
+
+/**
+ * Resolves an output's directory entry, and creates its missing parents.
+ * @throws WeirError `InvalidArgument` if they would be inside another job's output
+ */
+export async function placeOutput(paths: Paths, path: string): Promise<PathPlace> {
+  try {
+    return await paths.place(path);
+  } catch (error) {
+    if (!hasCode(error, "NotFound")) throw error;
+  }
+  const directory = posix.dirname(path);
+  const { parent, name } = await placeOutput(paths, directory);
+  if ((await paths.inodes.getStatus(parent)).lineageId !== undefined) {
+    const reason = "it is inside a directory that a job produces";
+    throw new WeirError("InvalidArgument", `Cannot create "${directory}": ${reason}`);
+  }
+  await paths.inodes
+    .mkdir(parent, name, { mode: 0o755, ...paths.owner })
+    .catch(undefinedOn("AlreadyExists"));
+  return paths.place(path);
+}
+
+/**
+ * Rethrows an error from recording a job. If an output directory was not empty, adds one of its
+ * entries, provided that the user may list it.
+ */
+export async function nameForeignFile(
+  paths: Paths,
+  outputs: readonly (PathPlace & { readonly path: string })[],
+  error: unknown,
+): Promise<never> {
+  if (!(error instanceof WeirError)) throw error;
+  const output = outputs.find(({ path }) => error.message.includes(occupiedOutputReason(path)));
+  if (output === undefined) throw error;
+  const example = await firstNameIn(paths, output).catch(() => undefined);
+  const reason = occupiedOutputReason(output.path, example);
+  throw new WeirError(
+    error.code,
+    error.message.replace(occupiedOutputReason(output.path), () => reason),
+  );
+}
+
+async function firstNameIn({ inodes }: Paths, { parent, name }: PathPlace) {
+  for await (const entry of inodes.list((await inodes.lookup(parent, name)).inode))
+    return entry.name;
+  return undefined;
+}

@@ -1,0 +1,224 @@
+/** Collects cluster status: each master's own state, and the leader's list of workers. */
+import { defaultCaller } from "../caller.ts";
+import { systemClock } from "../../lib/clock.ts";
+import type { Config } from "../../lib/config/config.ts";
+import { type ErrorCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { silentLogger } from "../../lib/logger.ts";
+import type { Infer } from "../../lib/codec/schema.ts";
+import { RpcClient } from "../../rpc/transport/client.ts";
+import type { Election } from "../../rpc/protocol/master/cluster.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MountInfo, WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import type { Method } from "../../rpc/transport/method.ts";
+import { type Credentials, loadCredentials } from "../../security/tls/credentials.ts";
+
+export interface MasterView {
+  readonly name: string;
+  readonly address: string;
+  /** The master's Raft role, or `unreachable` if the status request failed (see `error`). */
+  readonly role: "leader" | "follower" | "candidate" | "learner" | "unreachable";
+  readonly term: number | undefined;
+  readonly appliedIndex: number | undefined;
+  /** Hash of the metadata at log index `hashIndex`. Masters of the same version must agree. */
+  readonly stateHash: string | undefined;
+  readonly hashIndex: number | undefined;
+  readonly error: ErrorCode | undefined;
+  readonly commitIndex?: number | undefined;
+  readonly version?: string | undefined;
+}
+
+export interface ClusterView {
+  readonly clusterName: string;
+  readonly clusterId: string | undefined;
+  /** Name of the leader, if one responded. */
+  readonly leader: string | undefined;
+  readonly inodes: number | undefined;
+  readonly masters: readonly MasterView[];
+  /** The elections that the reachable masters have seen since they started, newest first. */
+  readonly elections: readonly Election[];
+  /** Empty while there is no leader. */
+  readonly workers: readonly WorkerInfo[];
+  /** Empty while there is no leader. */
+  readonly mounts: readonly MountInfo[];
+  /** Number of files that the leader knows to have too few replicas. */
+  readonly underReplicatedPaths: number | undefined;
+}
+
+/**
+ * Queries every master, then the leader, each within `deadlineMs`. Tolerates a down cluster.
+ * @throws WeirError `Unauthenticated` if the masters refuse the credential
+ */
+export async function viewCluster(config: Config, deadlineMs = 1000): Promise<ClusterView> {
+  const connection = connectMasters(config);
+  try {
+    return await viewThrough(connection, config, deadlineMs);
+  } finally {
+    connection.close();
+  }
+}
+
+/** A connection to the masters of a configuration; the caller closes it. */
+export function connectMasters(config: Config): MasterConnection {
+  return connectionTo(
+    loadCredentials(config, "admin"),
+    config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
+  );
+}
+
+function connectionTo(
+  credentials: Credentials | undefined,
+  masters: readonly { host: string; port: number }[],
+): MasterConnection {
+  return new MasterConnection({
+    masters,
+    credentials,
+    logger: silentLogger,
+    clock: systemClock,
+  }).as(defaultCaller(credentials));
+}
+
+/**
+ * Connects to the configured masters and to the leader, even if it is missing from the
+ * configuration. The caller closes the connection.
+ */
+export async function connectLeader(config: Config, deadlineMs = 1000): Promise<MasterConnection> {
+  const masters = config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort }));
+  const credentials = loadCredentials(config, "admin");
+  const responses = await Promise.all(
+    masters.map((master) => statusOf({ ...master, credentials }, deadlineMs)),
+  );
+  const known = new Set(masters.map(({ host, port }) => `${host}:${port}`));
+  const newest = responses
+    .filter((response) => response?.leaderAddress !== undefined)
+    .sort((a, b) => b!.term - a!.term)[0]?.leaderAddress;
+  if (newest !== undefined && !known.has(newest)) {
+    const colon = newest.lastIndexOf(":");
+    masters.push({ host: newest.slice(0, colon), port: Number(newest.slice(colon + 1)) });
+  }
+  return connectionTo(credentials, masters);
+}
+
+/** Returns one master's status, or undefined if it does not respond. */
+export async function statusOf(
+  address: { host: string; port: number; credentials: Credentials | undefined },
+  deadlineMs = 1000,
+): Promise<Infer<typeof masterApi.status.response> | undefined> {
+  const client = new RpcClient({ ...address, logger: silentLogger });
+  try {
+    return await client
+      .call(masterApi.status, { exact: false }, { deadlineMs })
+      .catch(() => undefined);
+  } finally {
+    client.close();
+  }
+}
+
+/**
+ * Asks each master for its status. With `followsMembership`, reports on the cluster's current
+ * members instead of the masters listed in the configuration.
+ */
+async function askMasters(
+  connection: MasterConnection,
+  config: Config,
+  deadlineMs: number,
+  followsMembership: boolean,
+) {
+  const ask = async (name: string, client: RpcClient) => {
+    const response = await client
+      .call(masterApi.status, { exact: false }, { deadlineMs })
+      .catch((thrown: unknown) => toWeirError(thrown, "Cannot query a master"));
+    return { name, client, response };
+  };
+  const configured = await Promise.all(
+    connection.each.map((client, index) => ask(config.masters[index]!.name, client)),
+  );
+  const [newest] = configured
+    .flatMap(({ response }) => (response instanceof Error ? [] : response))
+    .sort((a, b) => b.commitIndex - a.commitIndex);
+  if (!followsMembership || newest === undefined) return configured;
+  const members = newest.masters.map(async ({ name, address }) => {
+    // A master may be configured under another name or address than the one it advertises.
+    const known =
+      configured.find(({ client }) => client.address === address) ??
+      configured.find((each) => each.name === name && !(each.response instanceof Error));
+    if (known !== undefined) return [{ ...known, name }];
+    const client = connection.at(address);
+    return client === undefined ? [] : [await ask(name, client)];
+  });
+  return (await Promise.all(members)).flat().sort((a, b) => a.name.localeCompare(b.name));
+}
+
+/**
+ * Like `viewCluster`, but uses an existing connection. With `followsMembership`, it shows the
+ * cluster's current masters instead of the configured ones, which long-running processes need.
+ */
+export async function viewThrough(
+  connection: MasterConnection,
+  config: Config,
+  deadlineMs: number,
+  { followsMembership = false } = {},
+): Promise<ClusterView> {
+  const answers = await askMasters(connection, config, deadlineMs, followsMembership);
+  const responses = answers.map(({ response }) => response);
+  const masters = answers.map(({ name, client, response }): MasterView => {
+    const failed = response instanceof Error;
+    return {
+      name,
+      address: client.address,
+      role: failed ? "unreachable" : response.role,
+      term: failed ? undefined : response.term,
+      appliedIndex: failed ? undefined : response.appliedIndex,
+      stateHash: failed ? undefined : response.stateHash,
+      hashIndex: failed ? undefined : response.hashIndex,
+      error: failed ? response.code : undefined,
+      commitIndex: failed ? undefined : response.commitIndex,
+      version: failed ? undefined : response.version,
+    };
+  });
+  // If two masters claim to be the leader, the one with the higher term is current.
+  const leading = masters
+    .map((master, index) => ({ master, index }))
+    .filter(({ master }) => master.role === "leader")
+    .sort((a, b) => b.master.term! - a.master.term!)[0];
+  const answered = responses.find((response) => !(response instanceof Error));
+  if (answered === undefined) responses.forEach(throwIfAuthenticationFailed);
+  const asked = leading && answers[leading.index]!.client;
+  const ask = <Q, S>(method: Method<Q, S>, request: Q) =>
+    asked?.call(method, request, { deadlineMs }).catch(() => undefined);
+  const [workers, mounts, underReplicated] = await Promise.all([
+    ask(masterApi.workers, { consistency: "stale" }),
+    ask(masterApi.mounts, {}),
+    ask(masterApi.underReplicatedPaths, { limit: 0 }),
+  ]);
+  return {
+    clusterName: config.clusterName,
+    clusterId: answered instanceof Error ? undefined : answered?.clusterId,
+    leader: leading?.master.name,
+    inodes: answered instanceof Error ? undefined : answered?.inodes,
+    masters,
+    elections: firstSightings(
+      responses.flatMap((each) => (each instanceof Error ? [] : (each.elections ?? []))),
+    ),
+    workers: workers?.workers ?? [],
+    mounts: mounts?.mounts ?? [],
+    underReplicatedPaths: underReplicated?.count,
+  };
+}
+
+/**
+ * Throws if the response is an authentication error. Otherwise a rejected credential would be
+ * reported as a cluster outage.
+ */
+function throwIfAuthenticationFailed(response: unknown): void {
+  if (response instanceof WeirError && response.code === "Unauthenticated") throw response;
+}
+
+/**
+ * Merges the masters' election reports, keeping the earliest one for each term. It is the most
+ * accurate, since a master that was down learns of the election only after it restarts.
+ */
+function firstSightings(reports: Election[]): Election[] {
+  reports.sort((a, b) => b.term - a.term || a.atMs - b.atMs);
+  return reports.filter(({ term }, index) => term !== reports[index - 1]?.term);
+}

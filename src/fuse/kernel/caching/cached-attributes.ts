@@ -1,0 +1,94 @@
+/**
+ * Lets the kernel cache the attributes of files in leased directories, which saves four or more
+ * GETATTR requests for each file that a program reads.
+ *
+ * The cached copy can outlive the lease: this process may be paused before it replies, the machine
+ * may be suspended, or the file may be renamed out of the directory. Each open therefore checks the
+ * copy, so close-to-open consistency does not depend on the kernel's timeouts.
+ */
+import type { Clock } from "../../../lib/clock.ts";
+import { lru } from "../../../lib/collections/lru.ts";
+import { WeirError } from "../../../lib/errors.ts";
+import type { InodeId } from "../../../lib/ids.ts";
+import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
+import type { PosixOperations } from "../../operations.ts";
+import type { SavedState } from "../../saved-state.ts";
+
+/**
+ * Number of files to track. It is large enough that the kernel's cached attributes for a file
+ * expire before the file is evicted here.
+ */
+const maxFiles = 200_000;
+const setIdBits = 0o6000;
+/**
+ * The expiry time saved for a restart is padded by up to twice this, so it rarely needs updating.
+ */
+const expiryStepMs = 100;
+
+type Files = Pick<PosixOperations, "keepUnchanged" | "opened" | "isOwn">;
+
+export class CachedAttributes {
+  readonly #files: Files;
+  readonly #wantedMs: number;
+  /**
+   * For each file whose attributes the kernel may have cached, the file version that they describe.
+   */
+  readonly #versions = lru<InodeId, number>(maxFiles);
+  /**
+   * For each file, the threads whose open got ESTALE since the kernel last received its attributes.
+   */
+  readonly #refused = lru<InodeId, Set<number>>(maxFiles);
+  readonly #clock: Clock;
+  /**
+   * The wall-clock time by which all attributes in the kernel's cache expire. Saved for a restart.
+   */
+  readonly #savedExpiry: { readonly inherited: number | undefined; set(ms: number): void };
+  #expiryMs = 0;
+
+  constructor(files: Files, wantedMs: number, clock: Clock, state: SavedState) {
+    this.#files = files;
+    this.#wantedMs = wantedMs;
+    this.#clock = clock;
+    this.#savedExpiry = state.value<number>("attributesExpiry");
+  }
+
+  /**
+   * After a restart, waits until the attributes that the kernel cached from the previous process
+   * have expired. The leases that kept them valid ended with that process.
+   */
+  async untilInheritedExpire(): Promise<void> {
+    const leftMs = (this.#savedExpiry.inherited ?? 0) - this.#clock.wallMs();
+    const waitMs = Math.min(leftMs, this.#wantedMs + expiryStepMs);
+    if (waitMs > 0) await new Promise<void>((resolve) => this.#clock.after(waitMs, resolve));
+  }
+
+  /** Returns how long the kernel may cache these attributes, in milliseconds. */
+  grant(status: FileStatus): number {
+    // Never cache setuid or setgid files: a write clears those bits without the kernel noticing.
+    const isPlain = (status.mode & setIdBits) === 0;
+    const ms = isPlain ? this.#files.keepUnchanged(status, this.#wantedMs) : 0;
+    if (ms > 0) this.#versions.set(status.inode, status.version);
+    else this.#versions.delete(status.inode);
+    this.#refused.delete(status.inode);
+    const expiryMs = this.#clock.wallMs() + ms + expiryStepMs;
+    if (ms > 0 && expiryMs > this.#expiryMs) {
+      this.#expiryMs = expiryMs + expiryStepMs;
+      this.#savedExpiry.set(this.#expiryMs);
+    }
+    return ms;
+  }
+
+  /** @throws WeirError `Stale` if the kernel must look the file up again before it opens it */
+  check(inode: InodeId, handle: number, thread: number): void {
+    const cached = this.#versions.peek(inode);
+    if (cached === undefined) return;
+    const { version } = this.#files.opened(handle);
+    if (version <= cached || this.#files.isOwn(inode, cached, version)) return;
+    // Return ESTALE only once per thread, because the kernel retries an open only once. For a path
+    // in /proc/self/fd, that retry skips the lookup, so it would fail this check again.
+    const refused = this.#refused.get(inode) ?? new Set();
+    if (refused.delete(thread)) return;
+    this.#refused.set(inode, refused.add(thread));
+    throw new WeirError("Stale", `Cannot open inode ${inode}: its cached size may be outdated`);
+  }
+}

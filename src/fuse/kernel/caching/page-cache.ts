@@ -1,0 +1,159 @@
+/**
+ * Decides how each open uses the kernel's page cache. All handles of an inode share its pages, and
+ * different versions of a file must not mix there.
+ *
+ * Invariants
+ * 1. An inode's pages hold one version (`#cached`) plus this mount's writes. Opening a later
+ *    version from another client drops them, which gives close-to-open consistency.
+ * 2. An open uses direct I/O while another handle still reads a different version.
+ * 3. The sole, write-only handle of an empty file uses direct I/O to save a copy. So does any open
+ *    while such a handle exists.
+ * 4. Dropping pages can race with a write (read-order.ts), so two kinds of open skip it: an open of
+ *    a different version while another handle writes through the cache, and the first open of a
+ *    file that was written only with direct I/O.
+ */
+import { lru } from "../../../lib/collections/lru.ts";
+import type { InodeId } from "../../../lib/ids.ts";
+import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
+import { openFlag } from "../protocol/structures.ts";
+
+/** Maximum number of tracked files. Opening an untracked file drops its pages. */
+const maxFiles = 400_000;
+
+interface OpenFile {
+  readonly inode: InodeId;
+  /** Returns the version that the handle reads, or undefined if it is write-only. */
+  readonly version: () => number | undefined;
+  /**
+   * How the handle writes: through the page cache, directly because another handle reads a
+   * different version (`divergent`), or directly because an empty file is being filled (`filling`).
+   */
+  readonly writes: "cached" | "divergent" | "filling" | undefined;
+  /** The handle is filling an empty file with direct I/O, and nobody has opened the file since. */
+  isSoleWriter: boolean;
+}
+
+/** The access mode of a handle. */
+export interface Use {
+  /** Returns the version that the handle reads. Absent if it is write-only. */
+  readonly reads?: (() => number) | undefined;
+  readonly writes?: boolean;
+}
+
+export class PageCache {
+  readonly #cached = lru<InodeId, number>(maxFiles);
+  /**
+   * Files that were written with direct I/O only and so have no cached pages. Their next open skips
+   * cache invalidation, which could race with an append.
+   */
+  readonly #pageless = lru<InodeId, true>(maxFiles);
+  readonly #files = new Map<number, OpenFile>();
+  /** Inode → its handles. */
+  readonly #open = new Map<InodeId, Set<number>>();
+  readonly #isOwn: (inode: InodeId, from: number, to: number) => boolean;
+  /**
+   * Lets the sole writer of an empty file use direct I/O. Requires Linux 6.6: on older kernels,
+   * direct I/O prevents mmap and leaves stale pages.
+   */
+  allowsDirectWrites = false;
+
+  /** `isOwn` returns whether this mount wrote all versions in (from, to]. */
+  constructor(isOwn: (inode: InodeId, from: number, to: number) => boolean) {
+    this.#isOwn = isOwn;
+  }
+
+  /** Whether this mount has the file open. */
+  isOpen(inode: InodeId): boolean {
+    return this.#open.has(inode);
+  }
+
+  /** Returns whether the cached pages are valid for this version. */
+  has({ inode, version }: FileStatus): boolean {
+    const cached = this.#cached.get(inode);
+    return cached !== undefined && this.#isOwn(inode, cached, version);
+  }
+
+  /** Registers a handle and returns its FOPEN_… flags. */
+  open(handle: number, status: FileStatus, { reads, writes = false }: Use = {}): number {
+    const { inode, version, size } = status;
+    const others = [...(this.#open.get(inode) ?? [])].map((each) => this.#files.get(each)!);
+    const isPageless = this.#pageless.delete(inode);
+    const fillsEmptyFile = writes && reads === undefined && size === 0 && others.length === 0;
+    const isFilling =
+      (fillsEmptyFile && this.allowsDirectWrites) ||
+      others.some((each) => each.writes === "filling");
+    const isDivergent = others.some((each) => (each.version() ?? version) !== version);
+    const mode = isFilling ? "filling" : isDivergent ? "divergent" : "cached";
+    for (const each of others) each.isSoleWriter = false;
+    this.#enter(handle, {
+      inode,
+      version: () => reads?.(),
+      writes: writes ? mode : undefined,
+      isSoleWriter: isFilling && fillsEmptyFile,
+    });
+    if (isFilling) {
+      this.forget(inode);
+      return openFlag.directIo;
+    }
+    // Without `keepCache`, the kernel drops the file's cached pages even on a direct I/O open. That
+    // keeps sendfile(2), which always uses the page cache, from reading stale data. But keep the
+    // pages if another handle writes through the cache, since a drop can race with a write
+    // (read-order.ts).
+    const isWritten = others.some((each) => each.writes === "cached");
+    if (isDivergent) return openFlag.directIo | (isWritten ? openFlag.keepCache : 0);
+    const keepsPages = isPageless || this.has(status);
+    this.#cached.set(inode, version);
+    return keepsPages ? openFlag.keepCache : 0;
+  }
+
+  /** Registers a handle that was opened before this process took over the mount. */
+  restore(handle: number, inode: InodeId, use: Use & { readonly isDirect: boolean }): void {
+    const mode = use.isDirect ? "filling" : "cached";
+    const writes = use.writes === true ? mode : undefined;
+    this.#enter(handle, { inode, version: () => use.reads?.(), writes, isSoleWriter: false });
+  }
+
+  /**
+   * Records that the file's open handles now read this version. Calls `drop` to invalidate the
+   * kernel's cached pages if they hold different content.
+   */
+  async renew(status: FileStatus, drop: () => Promise<void>): Promise<void> {
+    const { inode, version } = status;
+    if (!this.has(status)) {
+      // Mark the pages as invalid first, so that an open that arrives during the drop does not keep
+      // them.
+      this.#cached.delete(inode);
+      await drop();
+    }
+    this.#cached.set(inode, version);
+  }
+
+  /** Marks the pages as invalid, for example after a failed write. The next open drops them. */
+  forget(inode: InodeId): void {
+    this.#cached.delete(inode);
+  }
+
+  /**
+   * Unregisters a handle. Returns true if its writes bypassed the page cache and other handles are
+   * still open, since their memory mappings may now be stale.
+   */
+  close(handle: number): boolean {
+    const file = this.#files.get(handle);
+    if (file === undefined) return false;
+    this.#files.delete(handle);
+    const open = this.#open.get(file.inode)!;
+    open.delete(handle);
+    if (open.size === 0) this.#open.delete(file.inode);
+    const wroteDirectly = file.writes === "filling" || file.writes === "divergent";
+    if (wroteDirectly) this.forget(file.inode);
+    if (file.isSoleWriter) this.#pageless.set(file.inode, true);
+    return wroteDirectly && open.size > 0;
+  }
+
+  #enter(handle: number, file: OpenFile): void {
+    this.#files.set(handle, file);
+    const open = this.#open.get(file.inode);
+    if (open === undefined) this.#open.set(file.inode, new Set([handle]));
+    else open.add(handle);
+  }
+}

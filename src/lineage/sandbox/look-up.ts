@@ -1,0 +1,69 @@
+/**
+ * Resolves a host path that a job controls, without lending it the worker's privileges. Each name
+ * is opened relative to its open parent, so replacing a directory with a link gains nothing.
+ */
+import { execFile } from "node:child_process";
+import { constants, type Stats } from "node:fs";
+import { type FileHandle, open, readlink } from "node:fs/promises";
+import { join } from "node:path";
+import { promisify } from "node:util";
+import { asUser, isInView, type JobView, systemPath } from "./confinement.ts";
+import { pathBelow } from "./mount-tree.ts";
+import type { JobUser } from "../runner.ts";
+
+/** Linux's O_PATH, which opens any kind of file without side effects, and O_NOFOLLOW. */
+const openFlags = 0o10000000 | constants.O_NOFOLLOW;
+/** Limits the names in a path and in the targets of its links, which may form a loop. */
+const maxNames = 256;
+
+export interface FoundFile {
+  readonly realPath: string;
+  readonly stats: Stats;
+}
+
+/**
+ * Follows an absolute path and its symbolic links. Returns undefined alike if the file is missing,
+ * if the path leaves `view`, or if `user` may not search one of its directories.
+ */
+export async function lookUp(
+  path: string,
+  user: JobUser,
+  view: JobView,
+): Promise<FoundFile | undefined> {
+  const roots = [...view.paths, ...(view.environments ?? [])];
+  const names = namesOf(path);
+  let realPath = "/";
+  let file = await open("/", openFlags);
+  try {
+    for (let count = 0; names.length > 0; count++) {
+      const name = names.shift()!;
+      const next = name === "/" ? name : join(realPath, name);
+      const leadsToView = roots.some((root) => pathBelow(next, root) !== undefined);
+      if (count === maxNames || !(leadsToView || isInView(next, view))) return undefined;
+      if (isInView(realPath, view)) await requireSearchable(file, user);
+      const entry = name === "/" ? name : `${pathOf(file)}/${name}`;
+      const target = await readlink(entry).catch(() => undefined);
+      if (target === undefined) {
+        const parent = file;
+        [file, realPath] = [await open(entry, openFlags), next];
+        await parent.close();
+      } else names.unshift(...(target.startsWith("/") ? ["/"] : []), ...namesOf(target));
+    }
+    return { realPath, stats: await file.stat() };
+  } catch {
+    return undefined;
+  } finally {
+    await file.close();
+  }
+}
+
+const namesOf = (path: string) => path.split("/").filter((name) => name !== "");
+const pathOf = ({ fd }: FileHandle) => `/proc/self/fd/${fd}`;
+
+async function requireSearchable(directory: FileHandle, user: JobUser): Promise<void> {
+  const { mode, uid } = await directory.stat();
+  if (uid === user.uid || (mode & 0o011) === 0o011) return;
+  // Ask the kernel, because an ACL may grant the access.
+  const [program, ...args] = asUser(["test", "-x", "."], user);
+  await promisify(execFile)(program, args, { cwd: pathOf(directory), env: { PATH: systemPath } });
+}

@@ -1,0 +1,72 @@
+/** RPC handlers through which a worker fetches a running job's inputs and reports its outputs. */
+import { WeirError } from "../../../lib/errors.ts";
+import type { LineageId, WriteId } from "../../../lib/ids.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import { masterApi } from "../../../rpc/protocol/master-api.ts";
+import { layoutPageExtents } from "../../../rpc/protocol/namespace.ts";
+import { unwrap } from "../../../rpc/protocol/command-result.ts";
+import type { RpcServer } from "../../../rpc/transport/server.ts";
+import { shownPath } from "../../lineage/attempt-verdict.ts";
+import type { Lineage } from "../../state/core/model.ts";
+import { lineageOf } from "../../state/core/queries.ts";
+import { inputPageCount, inputPageOf } from "../../state/lineage/inputs.ts";
+import { inodesToStore } from "../../state/lineage/outputs.ts";
+import type { MasterParts } from "../context.ts";
+
+/** Refusals that do not count against the job. Any other would recur on every attempt. */
+const transientCodes: readonly string[] = ["Stale", "Busy", "Unavailable"];
+
+export function serveJobFiles(server: RpcServer, parts: MasterParts): void {
+  const { metastore, proposer } = parts;
+
+  const running = ({ lineage, epoch }: { lineage: LineageId; epoch: WriteId }): Lineage => {
+    const record = lineageOf(metastore, lineage);
+    if (record?.running?.epoch === epoch) return record;
+    throw new WeirError("Stale", `Cannot continue attempt ${epoch}: it is no longer running`);
+  };
+
+  const propose = async (
+    command: CommandOf<"stageOutputs" | "fillOutputs">,
+    signal: AbortSignal,
+  ): Promise<void> => {
+    const result = (await proposer.propose([command], signal))[0]!;
+    if (result.ok) return;
+    // The worker repeats a call that fails with `Busy`.
+    const code = result.code === "LeaseConflict" ? "Busy" : result.code;
+    const refusal = { ...result, code: transientCodes.includes(code) ? code : "JobFailed" };
+    unwrap(refusal, "Cannot store the job's outputs");
+  };
+
+  server.handle(masterApi.jobInputs, async ({ page, ...attempt }, { signal }) => {
+    const { recovery } = await parts.leader(signal);
+    const record = running(attempt);
+    const recorded = inputPageOf(metastore, record, page);
+    const maxExtents = Math.ceil(layoutPageExtents / recorded.length);
+    const files = recorded.map(async (file) => {
+      const { input, path } = file;
+      if (file.isDirectory === true) return { input, path, layout: undefined };
+      const layout = await recovery.inputLayout(record, file, maxExtents);
+      if (layout !== undefined) return { input, path, layout };
+      const reason = "it was changed or lost after the job had started";
+      throw new WeirError("Stale", `Cannot read the input ${shownPath(file.path)}: ${reason}`);
+    });
+    return { files: await Promise.all(files), last: page + 1 >= inputPageCount(record) };
+  });
+
+  server.handle(masterApi.beginOutputs, async ({ differs, ...page }, { signal }) => {
+    await parts.leader(signal);
+    if (differs || !running(page).committed) {
+      await propose({ kind: "stageOutputs", ...page }, signal);
+    }
+    const range = { ...page, count: page.entries.length };
+    return { inodes: inodesToStore(metastore, page.lineage, running(page), range) };
+  });
+
+  server.handle(masterApi.finishOutputs, async ({ durationMs, ...page }, { signal }) => {
+    const { checkpoints } = await parts.leader(signal);
+    const replicas = checkpoints.writeReplicasFor(page.lineage, durationMs);
+    const wanted = replicas > 1 ? replicas : undefined;
+    await propose({ kind: "fillOutputs", ...page, wanted }, signal);
+    return {};
+  });
+}

@@ -1,0 +1,540 @@
+/**
+ * Recomputes lost files by rerunning recorded jobs on workers. Lives for one leader term; attempts,
+ * failures and assignments are in the replicated state. A "run" covers all attempts of one job.
+ *
+ * Invariants
+ * 1. Each lineage has at most one run at a time, however many readers request it.
+ * 2. A job starts only when all its inputs are available. If a parent fails, its children never
+ *    start and their waiters are notified immediately.
+ * 3. Concurrent readers join existing runs, so missing data is searched for only once.
+ * 4. Waiters see only permanent errors. Losing workers or replicas does not end a wait. When the
+ *    leader term ends, waiters are redirected to the next leader.
+ */
+import { backoffMs } from "../../../lib/backoff.ts";
+import { sleepOn } from "../../../lib/clock.ts";
+import { hasCode, toWeirError, undefinedOn, WeirError } from "../../../lib/errors.ts";
+import type { InodeId, LineageId, WorkerId, WriteId } from "../../../lib/ids.ts";
+import type { PlanStep } from "../../../lineage/planning/plan.ts";
+import { type CommandResult, unwrap } from "../../../rpc/protocol/command-result.ts";
+import type { Command } from "../../../rpc/protocol/commands.ts";
+import type { FileLayout } from "../../../rpc/protocol/namespace.ts";
+import type { StateEvent } from "../../state/core/context.ts";
+import type { Lineage } from "../../state/core/model.ts";
+import { inodeOf, lineageOf } from "../../state/core/queries.ts";
+import type { InputFile } from "../../../rpc/protocol/lineage/inputs.ts";
+import { hasTreeInputs } from "../../state/lineage/inputs.ts";
+import { outputFilesOf } from "../../state/lineage/outputs.ts";
+import { TimeSlice } from "../../runtime/time-slice.ts";
+import { AttemptInputs } from "../attempt-inputs.ts";
+import type { Upstream } from "../inputs/expander.ts";
+import {
+  addWithParents,
+  type JobRun,
+  markRead,
+  persistentErrorOf,
+  progressOf,
+  type RunResult,
+  transientCodes,
+} from "../job-runs.ts";
+import { failureOf, shownOutputs } from "../attempt-verdict.ts";
+import { type AttemptEnd, JobAttempts, type JobAttemptsOptions } from "../job-attempts.ts";
+import {
+  type JobHost,
+  type JobNeeds,
+  JobScheduler,
+  type JobSlot,
+  type JobSlotRequest,
+} from "../job-scheduler.ts";
+import { repeatWhileLeading } from "../../runtime/leader-loop.ts";
+import type { LeaderTerm } from "../../runtime/leadership.ts";
+import { lineagesPage } from "../../reads/listings.ts";
+import { RecoveryHistory } from "./history.ts";
+import { RecoverySurvey, type RecoverySurveyOptions } from "./survey.ts";
+import { abortable } from "../../runtime/signals.ts";
+import { maySee, type Viewer, withRedactedError } from "../visibility.ts";
+
+export interface RecoveryOptions
+  extends Omit<RecoverySurveyOptions, "rest">,
+    Omit<JobAttemptsOptions, "propose" | "pause"> {
+  /** Resolves with one result per command once applied. Rejects with `NotLeader` or `Busy`. */
+  propose(commands: Command[]): Promise<readonly CommandResult[]>;
+  /** Returns the workers that currently accept jobs. */
+  hosts(): readonly JobHost[];
+  /** Returns whether a worker that meets a job's requirements is live or may come back soon. */
+  expectsWorkerFor(needs: JobNeeds): boolean;
+  /** Returns the first `max` extents of a file's layout. The worker fetches the rest. */
+  layoutOf(inode: InodeId, max: number): Promise<FileLayout>;
+  /** Records the files that a job's directory and glob inputs select, before its first run. */
+  expandInputs(lineage: LineageId, upstream: Upstream): Promise<void>;
+  /**
+   * Delays a job's first run until recomputing its inputs, should they be lost, would take no
+   * longer than the configured limit on recovery time.
+   */
+  untilMayRun(lineage: LineageId): Promise<void>;
+  /**
+   * Returns whether full cache tiers may soon have space because job outputs are being persisted.
+   */
+  readonly mayGetSpace: () => boolean;
+  readonly leaderTerm: Pick<LeaderTerm, "signal">;
+}
+
+interface ReaderWait {
+  readonly attemptTimeoutMs: number;
+  readonly signal: AbortSignal;
+  readonly viewer: Viewer;
+}
+
+/**
+ * Give up on a job after this many attempts were interrupted through no fault of the job. If a
+ * caller is still waiting for its outputs, it is then planned and started again.
+ */
+const maxBlameless = 10;
+const firstPauseMs = 200;
+const longestPauseMs = 5000;
+/** A new leader scans all job records for running jobs. It pauses this long after each page. */
+const pagePauseMs = 20;
+const pageLimit = 500;
+const surveySliceMs = 10;
+
+export class RecoveryService {
+  readonly history: RecoveryHistory;
+  readonly #options: RecoveryOptions;
+  readonly survey: RecoverySurvey;
+  readonly #attemptInputs: AttemptInputs;
+  readonly #attempts: JobAttempts;
+  readonly #scheduler: JobScheduler;
+  readonly #runs = new Map<LineageId, JobRun>();
+  /** For each file, the number of running or queued jobs that have it as an input. */
+  readonly #inputs = new Map<InodeId, number>();
+  /** For each job, the number of such jobs that have its outputs in their input manifests. */
+  readonly #producers = new Map<LineageId, number>();
+  /** Settles when the most recently started planning pass finishes. */
+  #surveyed: Promise<unknown> = Promise.resolve();
+
+  constructor(options: RecoveryOptions) {
+    this.#options = options;
+    this.history = new RecoveryHistory(options);
+    const time = new TimeSlice(options.clock, surveySliceMs);
+    const rest = () => time.rest(options.leaderTerm.signal);
+    this.survey = new RecoverySurvey({ ...options, rest });
+    this.#attemptInputs = new AttemptInputs({ ...options, survey: this.survey });
+    this.#scheduler = new JobScheduler(options);
+    this.#attempts = new JobAttempts({
+      ...options,
+      propose: (command) => this.#propose(command),
+      pause: (delayMs) => this.#pause(delayMs),
+    });
+  }
+
+  /** Handles the events of an applied log entry. */
+  applied(events: readonly StateEvent[]): void {
+    for (const event of events) {
+      if (event.kind === "lineageChanged") this.#attempts.changed(event.lineage);
+    }
+  }
+
+  /** Returns whether the job is running or queued. */
+  isActive(lineage: LineageId): boolean {
+    return this.#runs.has(lineage);
+  }
+
+  /** Returns whether a running or queued job may read the file. */
+  isInput(inode: InodeId): boolean {
+    if (this.#inputs.has(inode)) return true;
+    const file = this.#producers.size === 0 ? undefined : inodeOf(this.#options.reader, inode);
+    return file?.readers !== undefined && this.#producers.has(file.lineageId!);
+  }
+
+  /**
+   * Recomputes a file if any of it is missing. Returns the number of jobs that ran.
+   * @throws WeirError `Lost` if the file cannot be rebuilt; `JobFailed` with the exit code and
+   *   stderr tail; `Unavailable` if no worker accepts jobs; a worker error such as `NoSpace`;
+   *   `NotLeader`; `DeadlineExceeded` or `Cancelled` if the signal aborts (the jobs continue)
+   */
+  recover(inode: InodeId, signal: AbortSignal): Promise<{ jobs: number }> {
+    return this.#restore([inode], signal, { isRead: false });
+  }
+
+  /**
+   * Like `recover`, at a user's request: also retries the failed jobs that `viewer` may see. A file
+   * that no job can recompute is reported after the others have been recovered.
+   */
+  async recoverAll(
+    inodes: readonly InodeId[],
+    signal: AbortSignal,
+    viewer: Viewer,
+  ): Promise<{ jobs: number }> {
+    const plain = inodes.filter((inode) => this.survey.producerOf(inode) === undefined);
+    const derived = inodes.filter((inode) => !plain.includes(inode));
+    const result = await this.#restore(derived, signal, { isRead: false, viewer });
+    await this.survey.plan(plain);
+    return result;
+  }
+
+  /**
+   * Like `recover`, but for a reader, and keeps waiting through worker problems. Returns undefined
+   * once the file is readable, or a progress message after `attemptTimeoutMs`. Messages and errors
+   * reveal only the jobs that `viewer` may see.
+   * @throws WeirError as `recover`, except for worker errors
+   */
+  untilReadable(inode: InodeId, wait: ReaderWait): Promise<string | undefined> {
+    return withRedactedError(this.#options.reader, wait.viewer, inode, async (isVisible) => {
+      if (await this.#restoreInTime(inode, wait)) return undefined;
+      if (!this.#scheduler.hasHost) return "no live worker takes jobs";
+      return isVisible() ? this.#progressOf(inode) : "its jobs have yet to finish";
+    });
+  }
+
+  async #restoreInTime(inode: InodeId, { attemptTimeoutMs, signal }: ReaderWait): Promise<boolean> {
+    const attemptTimeout = new AbortController();
+    const cancel = this.#options.clock.after(attemptTimeoutMs, () => {
+      attemptTimeout.abort(
+        new WeirError("DeadlineExceeded", "Recovery is still running; retry the read"),
+      );
+    });
+    try {
+      const waiting = AbortSignal.any([signal, attemptTimeout.signal]);
+      const restore = () => this.#restore([inode], waiting, { isRead: true });
+      // A rerun fails if one output differs, but it restores the others, which may be enough.
+      if ((await restore().catch(undefinedOn("JobFailed"))) === undefined) await restore();
+      return true;
+    } catch (error) {
+      if (error !== attemptTimeout.signal.reason) throw error;
+      return false;
+    } finally {
+      cancel();
+    }
+  }
+
+  /**
+   * Computes a recorded job's missing outputs, after any missing inputs. Retries a job that failed.
+   * @throws WeirError as `recover`; `NotFound` if the job or all of its outputs were deleted
+   */
+  async run(
+    id: LineageId,
+    signal: AbortSignal,
+    viewer: Viewer = "admin",
+  ): Promise<{ jobs: number }> {
+    const { reader } = this.#options;
+    const record = this.#lineage(id);
+    if (record.isSuperseded === true) {
+      throw new WeirError("NotFound", `Cannot run lineage ${id}: a newer version has replaced it`);
+    }
+    const hasFailed = record.state === "failed" && maySee(viewer, record);
+    if (hasFailed) await this.#propose({ kind: "resetLineage", lineage: id });
+    const { outputs, committed } = this.#lineage(id);
+    const remaining = outputs
+      .map((output) => output.inode)
+      .filter((inode) => {
+        const file = inodeOf(reader, inode);
+        return file?.lineageId === id && file.nlink > 0;
+      });
+    if (remaining.length === 0) {
+      // All outputs were deleted, so there is nothing to compute now. Clearing the failed state is
+      // still useful: the job can run again if another job needs those outputs.
+      if (hasFailed) return { jobs: 0 };
+      throw new WeirError(
+        "NotFound",
+        `Cannot run lineage ${id}: its outputs were deleted or overwritten`,
+      );
+    }
+    const targets = committed ? await this.#missingOutputs(id, outputs) : remaining;
+    return this.#restore(targets, signal, { isRead: false, viewer });
+  }
+
+  /**
+   * Publishes the outputs of rerun `epoch`, which differed from the recorded ones.
+   * @throws WeirError `Stale` if the job no longer keeps them; `Lost`; `AlreadyExists` if that would
+   *   remove a file that the job did not produce
+   */
+  async accept(lineage: LineageId, epoch: WriteId): Promise<void> {
+    const operation = `Cannot accept the new result of lineage ${lineage}`;
+    const outputs = this.#lineage(lineage).diverged?.outputs.map(({ output }) => output) ?? [];
+    // Some parts of the published outputs may have survived, so do not trade them for lost ones.
+    if ((await this.#missingOutputs(lineage, outputs)).length > 0) {
+      const hint = "Hint: compute it again with weir lineage recover";
+      throw new WeirError("Lost", `${operation}: it has been lost too. ${hint}`);
+    }
+    unwrap(await this.#attempts.publish({ kind: "acceptOutputs", lineage, epoch }), operation);
+  }
+
+  #missingOutputs(id: LineageId, outputs: Lineage["outputs"]): Promise<InodeId[]> {
+    const files = outputFilesOf(this.#options.reader, outputs);
+    return this.survey.missingAmong(this.survey.remainingOutputs(id, files));
+  }
+
+  /** Returns the layout of a job's input file, or undefined if its recorded version is gone. */
+  inputLayout(record: Lineage, input: InputFile, max: number): Promise<FileLayout | undefined> {
+    return this.#attemptInputs.layoutOf(record, input, max);
+  }
+
+  /** Resumes all jobs that previous leaders left running. Resolves once each is tracked again. */
+  takeOver(): Promise<void> {
+    let after: LineageId | undefined;
+    let isDone = false;
+    return repeatWhileLeading(this.#options, {
+      operation: "Cannot scan for running jobs",
+      pauseMs: pagePauseMs,
+      beginsAtOnce: true,
+      isDone: () => isDone,
+      step: async () => {
+        const page = { after, limit: pageLimit };
+        const { lineages, more } = await lineagesPage(this.#options.reader, page);
+        const running = lineages.filter(({ state }) => state === "running");
+        this.#startRuns(running.map(({ id }) => ({ lineage: id, after: [] })));
+        after = lineages.at(-1)?.id;
+        isDone = !more;
+      },
+    });
+  }
+
+  async #restore(
+    inodes: readonly InodeId[],
+    signal: AbortSignal,
+    { isRead, viewer = "nobody" }: { readonly isRead: boolean; readonly viewer?: Viewer },
+  ): Promise<{ jobs: number }> {
+    if (inodes.length === 0) return { jobs: 0 };
+    const { reader } = this.#options;
+    // A job's first run replaces the placeholders of its directory outputs with other inodes.
+    const files = new Set(inodes.filter((inode) => inodeOf(reader, inode)?.kind !== "directory"));
+    const targets = () => inodes.filter((id) => files.has(id) || inodeOf(reader, id) !== undefined);
+    const file = this.survey.shownFile(inodes[0]!);
+    const operation = `Stopped waiting for the recovery of ${file}`;
+    const waiting = AbortSignal.any([this.#options.leaderTerm.signal, signal]);
+    const seenRuns = new Set<JobRun>();
+    let wasDone = false;
+    for (let pauseMs = firstPauseMs; ; ) {
+      const runs = await abortable(this.#runsFor(targets, viewer), waiting, operation);
+      if (runs === undefined) {
+        return { jobs: [...seenRuns].filter(({ result }) => result === "done").length };
+      }
+      if (isRead) for (const run of runs) markRead(run);
+      else addWithParents(seenRuns, runs);
+      const ended = Promise.all(runs.map((run) => run.ended));
+      const results = await abortable(ended, waiting, operation);
+      if (!isRead && results.includes("noWorker")) {
+        throw new WeirError("Unavailable", `Cannot rebuild ${file}: no live worker takes jobs`);
+      }
+      const interruption = isRead ? undefined : persistentErrorOf(seenRuns);
+      if (interruption !== undefined) {
+        const { code, message } = interruption;
+        throw new WeirError(code, `Cannot rebuild ${file}: ${message}`, { cause: interruption });
+      }
+      const isDone = results.every((result) => result === "done");
+      // After a success, recheck the files at once. Otherwise back off, and also after two
+      // successes in a row, which mean that the outputs were lost again right after being rebuilt.
+      if (!isDone || wasDone) {
+        await abortable(this.#pause(pauseMs), waiting, operation);
+        pauseMs = backoffMs(1, pauseMs, longestPauseMs);
+      }
+      wasDone = isDone;
+    }
+  }
+
+  /**
+   * Starts the jobs that rebuild these files, reusing any that are already running. Returns
+   * undefined if no data is missing. Failed jobs are retried if `viewer` may see them.
+   */
+  #runsFor(
+    targets: () => readonly InodeId[],
+    viewer: Viewer,
+  ): Promise<readonly JobRun[] | undefined> {
+    // Plan for one caller at a time, so that the next caller sees the jobs started here and waits
+    // for them.
+    const runs = this.#surveyed.then(async () => {
+      const found = await this.survey.plan(targets(), (lineage) => this.#runs.has(lineage));
+      if (found.isWhole) return undefined;
+      for (const { lineage } of found.steps) {
+        const record = lineageOf(this.#options.reader, lineage);
+        if (record?.state !== "failed" || !maySee(viewer, record)) continue;
+        await this.#propose({ kind: "resetLineage", lineage });
+      }
+      const joined = found.joined.flatMap((lineage) => this.#runs.get(lineage) ?? []);
+      return [...joined, ...this.#startRuns(found.steps)];
+    });
+    this.#surveyed = runs.catch(() => undefined);
+    return runs;
+  }
+
+  /** Starts the job of each step in the plan, unless it is already active, and returns them all. */
+  #startRuns(steps: readonly PlanStep[]): JobRun[] {
+    return steps.map(({ lineage, after }) => {
+      const present = this.#runs.get(lineage);
+      if (present !== undefined) return present;
+      // Steps are in topological order, so the parents' runs already exist.
+      const parents = after.flatMap((parent) => this.#runs.get(parent) ?? []);
+      const record = lineageOf(this.#options.reader, lineage);
+      this.#countInputs(record, 1);
+      this.history.started(lineage);
+      const ended = this.#execute(lineage, parents, () => run)
+        .then((result) => (run.result = result))
+        .finally(() => {
+          this.#runs.delete(lineage);
+          this.#countInputs(record, -1);
+          const shortfall = run.result === undefined ? "failed" : "interrupted";
+          this.history.ended(lineage, run.result === "done" ? "done" : shortfall);
+        });
+      const start = { result: undefined, isRead: false, interruption: undefined };
+      const run: JobRun = { ended, parents, ...start };
+      // Waiters get the error from `ended`. Log it too, because there may be no waiter left.
+      ended.catch((thrown: unknown) => {
+        if (this.#options.leaderTerm.signal.aborted) return;
+        const { message } = toWeirError(thrown, `Cannot run lineage ${lineage}`);
+        this.#options.logger.warn({ lineage, reason: message }, "a lineage could not be run");
+      });
+      this.#runs.set(lineage, run);
+      return run;
+    });
+  }
+
+  #countInputs(record: Lineage | undefined, delta: 1 | -1): void {
+    for (const { inode } of record?.inputs ?? []) addCount(this.#inputs, inode, delta);
+    for (const id of record?.expansion?.producers ?? []) addCount(this.#producers, id, delta);
+  }
+
+  #progressOf(inode: InodeId): string {
+    const producer = inodeOf(this.#options.reader, inode)?.lineageId;
+    const run = producer === undefined ? undefined : this.#runs.get(producer);
+    return progressOf(run);
+  }
+
+  /**
+   * Runs a job with retries. `own` returns the job's `JobRun` record. Do not call it before the
+   * first await, because the caller has not created the record until then.
+   */
+  async #execute(id: LineageId, parents: readonly JobRun[], own: () => JobRun): Promise<RunResult> {
+    const parentResult = await this.#awaitParents(id, parents);
+    if (parentResult !== "done") return parentResult;
+    const { committed, state, owner } = this.#lineage(id);
+    if (!committed && state === "recorded") {
+      await this.#options.expandInputs(id, this.#upstreamFor(owner.isAdmin ? "admin" : owner));
+      await this.#options.untilMayRun(id);
+    }
+    let blameless = 0;
+    let persistentErrors = 0;
+    /** The worker of the previous attempt. */
+    let avoid: WorkerId | undefined;
+    for (let retries = 0; ; retries++) {
+      const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
+      const record = this.#lineage(id);
+      if (record.state === "failed") throw this.#failedBefore(id, record);
+      const slot =
+        record.running === undefined
+          ? await this.#slotFor(record, { avoid, isRead: () => own().isRead })
+          : this.#scheduler.occupy(record.running.worker);
+      if (typeof slot === "string") return slot;
+      const end = await this.#attempt(id, slot.worker).finally(() => slot.free());
+      if (end === "inputsGone") return end;
+      if (end === "committed") return "done";
+      if (end !== "failed") {
+        own().interruption = end;
+        const isSpaceComing = end.code === "NoSpace" && this.#options.mayGetSpace();
+        if (!transientCodes.includes(end.code) && !isSpaceComing) persistentErrors++;
+        // Do not stop for repeated errors while a reader is waiting, because the reader would just
+        // start a new run.
+        const shouldStop = persistentErrors >= this.#options.jobAttempts && !own().isRead;
+        if (++blameless >= maxBlameless || shouldStop) return "interrupted";
+      }
+      avoid = slot.worker;
+      const after = this.#lineage(id);
+      // Report a final failure without waiting for the backoff.
+      if (after.state === "failed") throw this.#failedBefore(id, after);
+      await this.#pause(pauseMs);
+    }
+  }
+
+  /** Computes the inputs of a new job. Errors reveal only the jobs that its owner may see. */
+  #upstreamFor(owner: Viewer): Upstream {
+    const {
+      reader,
+      leaderTerm: { signal },
+    } = this.#options;
+    const restore = async (inodes: Iterable<InodeId> | AsyncIterable<InodeId>) => {
+      const missing = await this.survey.missingAmong(inodes);
+      return withRedactedError(reader, owner, missing, () =>
+        this.#restore(missing, signal, { isRead: false }),
+      );
+    };
+    return {
+      restore,
+      run: (id) => restore(this.survey.remainingOutputs(id, this.#lineage(id).outputs)),
+    };
+  }
+
+  async #slotFor(
+    record: Lineage,
+    options: Pick<JobSlotRequest, "avoid" | "isRead">,
+  ): Promise<JobSlot | "inputsGone" | "noWorker"> {
+    // An invalidation has discarded the manifest. The next run builds a new one.
+    if (hasTreeInputs(record) && record.expansion?.isComplete !== true) return "inputsGone";
+    const holders = await this.#attemptInputs.holders(record);
+    if (holders === undefined) return "inputsGone";
+    const prefer = holders.filter((worker) => worker !== options.avoid);
+    const request = { ...options, prefer, job: record.job, needsIsolation: !record.owner.isAdmin };
+    return (await this.#scheduler.take(request)) ?? "noWorker";
+  }
+
+  /** Runs the job once on `worker`, or waits for the attempt that a previous leader started. */
+  async #attempt(id: LineageId, worker: WorkerId): Promise<AttemptEnd | "inputsGone"> {
+    const record = this.#lineage(id);
+    if (record.running !== undefined) {
+      return this.#attempts.resume(id, record, record.running);
+    }
+    // Look up the inputs again, because they may have moved while the job waited for a free worker.
+    const inputs = await this.#attemptInputs.declared(record);
+    if (inputs === undefined) return "inputsGone";
+    return this.#attempts.run(id, record, { worker, inputs });
+  }
+
+  /** Waits for the parent jobs. A parent's failure also fails this job. */
+  async #awaitParents(id: LineageId, parents: readonly JobRun[]): Promise<RunResult> {
+    try {
+      const results = await Promise.all(parents.map(({ ended }) => ended));
+      return results.find((result) => result !== "done") ?? "done";
+    } catch (thrown) {
+      const cause = toWeirError(thrown, "Cannot run a job");
+      if (cause.code === "NotLeader") throw cause;
+      throw new WeirError(
+        cause.code,
+        `Cannot rebuild ${shownOutputs(this.#lineage(id))}: an input could not be rebuilt: ${cause.message}`,
+        { cause },
+      );
+    }
+  }
+
+  #failedBefore(id: LineageId, record: Lineage): WeirError {
+    return new WeirError("JobFailed", failureOf(id, record));
+  }
+
+  #lineage(id: LineageId): Lineage {
+    const record = lineageOf(this.#options.reader, id);
+    if (record !== undefined) return record;
+    throw new WeirError("NotFound", `Cannot run lineage ${id}: there is no such lineage`);
+  }
+
+  /** Proposes a command, retrying with backoff while the leader is busy. */
+  async #propose(command: Command): Promise<CommandResult> {
+    for (let retries = 0; ; retries++) {
+      const pauseMs = backoffMs(retries, 50, longestPauseMs);
+      try {
+        return (await this.#options.propose([command]))[0]!;
+      } catch (thrown) {
+        if (!hasCode(thrown, "Busy")) throw thrown;
+      }
+      await this.#pause(pauseMs);
+    }
+  }
+
+  /** Sleeps. @throws WeirError `NotLeader` when the leader term ends */
+  async #pause(delayMs: number): Promise<void> {
+    const { signal } = this.#options.leaderTerm;
+    await sleepOn(this.#options.clock, delayMs, signal);
+    signal.throwIfAborted();
+  }
+}
+
+function addCount<Key>(counts: Map<Key, number>, key: Key, delta: number): void {
+  const count = (counts.get(key) ?? 0) + delta;
+  if (count === 0) counts.delete(key);
+  else counts.set(key, count);
+}

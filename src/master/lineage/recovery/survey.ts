@@ -1,0 +1,309 @@
+/**
+ * Plans the recovery of lost files. Walks the lineage graph upstream through missing files until it
+ * reaches available data or jobs that are already running.
+ */
+import { undefinedOn, WeirError } from "../../../lib/errors.ts";
+import type { InodeId, LineageId } from "../../../lib/ids.ts";
+import { buildGraph, type LineageNode } from "../../../lineage/planning/graph.ts";
+import { type Plan, planRecovery, type PlanStep } from "../../../lineage/planning/plan.ts";
+import type { InputFile } from "../../../rpc/protocol/lineage/inputs.ts";
+import { permission } from "../../../rpc/posix/access.ts";
+import {
+  type Caller,
+  type FileLayout,
+  type LineageInput,
+  layoutPageExtents,
+} from "../../../rpc/protocol/namespace.ts";
+import {
+  canBeRecomputed,
+  inodeOf,
+  isAsRecorded,
+  isProducedBy,
+  isUncomputed,
+  lineageOf,
+  may,
+  pathOf,
+} from "../../state/core/queries.ts";
+import { fileInputsOf, inputFilesOf } from "../../state/lineage/inputs.ts";
+import { TreeWalk } from "../../reads/tree-walk.ts";
+import type { Inode, Lineage } from "../../state/core/model.ts";
+import type { StateReader } from "../../metastore/types.ts";
+import { shownPath } from "../attempt-verdict.ts";
+
+const filesPerRest = 16;
+const walkPageSize = 500;
+
+export interface RecoverySurveyOptions {
+  readonly reader: StateReader;
+  /** Yields to the event loop if the survey has run for too long. */
+  readonly rest: () => Promise<void>;
+  /** Returns whether any part of the file is absent from all live workers and the UFS. */
+  readonly isMissing: (inode: InodeId, first?: FileLayout) => Promise<boolean>;
+  /**
+   * For an input that has changed since its job was recorded, returns the layout of the version
+   * that the job used, or undefined if that version is unavailable.
+   */
+  readonly formerLayoutOf: (
+    inode: InodeId,
+    input: { readonly version: number },
+    max: number,
+  ) => FileLayout | undefined;
+}
+
+/**
+ * Returns the maximum number of extents to send to a worker for each job input. The inputs share
+ * the limit `layoutPageExtents` equally.
+ */
+export function extentsPerInput({ inputs }: Pick<Lineage, "inputs">): number {
+  return Math.max(1, Math.floor(layoutPageExtents / inputs.length));
+}
+
+/** The recovery plan for a set of files. */
+export interface Survey {
+  /** True if no data is missing. */
+  readonly isWhole: boolean;
+  /** Jobs to run, in topological order. Their dependencies may include running jobs. */
+  readonly steps: readonly PlanStep[];
+  /** Already running jobs that produce the requested files. */
+  readonly joined: readonly LineageId[];
+}
+
+/** Waits until the known locations of a file's data are up to date. */
+type Confirm = (inode: InodeId) => Promise<void>;
+
+interface MissingInput extends LineageInput {
+  readonly reason?: string;
+}
+
+export class RecoverySurvey {
+  readonly #reader: StateReader;
+  readonly #options: RecoverySurveyOptions;
+  #examined = 0;
+
+  constructor(options: RecoverySurveyOptions) {
+    this.#reader = options.reader;
+    this.#options = options;
+  }
+
+  /**
+   * Plans the recovery of `requested`. The walk stops at lineages for which `isInFlight` is true.
+   * @throws WeirError `Lost`, with the reason
+   */
+  async plan(
+    requested: readonly InodeId[],
+    isInFlight: (lineage: LineageId) => boolean = () => false,
+  ): Promise<Survey> {
+    const { plan, reasons, awaited, nodes, names } = await this.#walk(requested, isInFlight);
+    if (!plan.ok) throw this.#cannotRebuild(plan, { reasons, names });
+    const producersOf = (inodes: readonly InodeId[]) =>
+      new Set(inodes.flatMap((inode) => awaited.get(inode) ?? []));
+    const steps = plan.steps.map(({ lineage, after }) => {
+      return { lineage, after: [...after, ...producersOf(nodes.get(lineage)!.inputs)] };
+    });
+    const joined = [...producersOf(requested)];
+    return { isWhole: steps.length === 0 && joined.length === 0, steps, joined };
+  }
+
+  /**
+   * Returns whether the file needs recomputing. `first` is the start of its layout (block
+   * locations), if the caller has already fetched it.
+   */
+  async isMissing(inode: InodeId, first?: FileLayout): Promise<boolean> {
+    await this.#pace();
+    const found = inodeOf(this.#reader, inode);
+    if (found === undefined || isUncomputed(this.#reader, found)) return true;
+    return (await this.#options.isMissing(inode, first).catch(undefinedOn("NotFound"))) ?? true;
+  }
+
+  /**
+   * Reduces many files to those that matter for a plan: one missing file per job, whose rerun also
+   * restores the others, and the first missing file that cannot be recomputed.
+   */
+  async missingAmong(
+    inodes: Iterable<InodeId> | AsyncIterable<InodeId>,
+    confirm?: Confirm,
+  ): Promise<InodeId[]> {
+    const byJob = new Map<LineageId | undefined, InodeId>();
+    for await (const inode of inodes) {
+      const job = this.producerOf(inode);
+      if (byJob.has(job)) await this.#pace();
+      else {
+        await confirm?.(inode);
+        if (await this.isMissing(inode)) byJob.set(job, inode);
+      }
+    }
+    return [...byJob.values()];
+  }
+
+  /** Returns the job that could supply the file's content, if there is one. */
+  producerOf(inode: InodeId): LineageId | undefined {
+    const file = inodeOf(this.#reader, inode);
+    if (file?.lineageId === undefined) return undefined;
+    const hasNotRun = lineageOf(this.#reader, file.lineageId)?.committed === false;
+    return hasNotRun || canBeRecomputed(this.#reader, file) ? file.lineageId : undefined;
+  }
+
+  /** Yields those of the outputs that have been neither deleted nor overwritten. */
+  async *remainingOutputs(id: LineageId, outputs: Iterable<{ readonly inode: InodeId }>) {
+    for (const { inode } of outputs) {
+      await this.#pace();
+      const file = inodeOf(this.#reader, inode);
+      if (file?.lineageId === id && file.nlink > 0) yield inode;
+    }
+  }
+
+  /** Returns the files to plan for: a file itself, or the missing readable files of a directory. */
+  async targetsOf(
+    inode: InodeId,
+    caller: Caller | undefined,
+    confirm?: Confirm,
+  ): Promise<InodeId[]> {
+    const root = inodeOf(this.#reader, inode);
+    if (root?.kind === "directory") return this.missingAmong(this.#treeOf(root, caller), confirm);
+    await confirm?.(inode);
+    return [inode];
+  }
+
+  async *#treeOf(root: Inode, caller: Caller | undefined): AsyncGenerator<InodeId> {
+    const isHidden = (node: Inode) => {
+      const search = node.kind === "directory" ? permission.execute : 0;
+      return !may(this.#reader, caller, node, permission.read | search);
+    };
+    if (isHidden(root)) return;
+    yield root.id;
+    const walk = new TreeWalk(this.#reader, root.id, isHidden);
+    for (let page = await walk.next(walkPageSize); page; page = await walk.next(walkPageSize)) {
+      for (const { node } of page.found) yield node.id;
+    }
+  }
+
+  /**
+   * Returns the layout of the recorded version of a changed input. Planning and starting a job must
+   * agree on its availability, or the job would be planned again forever.
+   */
+  formerLayoutOf(record: Lineage, input: InputFile): FileLayout | undefined {
+    return this.#options.formerLayoutOf(input.inode, input, extentsPerInput(record));
+  }
+
+  #pace(): Promise<void> | undefined {
+    return ++this.#examined % filesPerRest === 0 ? this.#options.rest() : undefined;
+  }
+
+  /** Returns the file's quoted path, or its inode number, for messages. */
+  shownFile(inode: InodeId): string {
+    const path = pathOf(this.#reader, inode);
+    return path === undefined ? `file ${inode}` : shownPath(path);
+  }
+
+  /**
+   * Walks the lineage graph upstream. Returns the recovery plan, the reason for each unrecoverable
+   * file, and the running jobs that are already producing missing files.
+   */
+  async #walk(
+    requested: readonly InodeId[],
+    isInFlight: (lineage: LineageId) => boolean,
+  ): Promise<{
+    plan: Plan;
+    reasons: ReadonlyMap<InodeId, string>;
+    awaited: ReadonlyMap<InodeId, LineageId>;
+    nodes: ReadonlyMap<LineageId, LineageNode>;
+    names: ReadonlyMap<InodeId, string>;
+  }> {
+    const reader = this.#reader;
+    const missing = new Set<InodeId>();
+    const reasons = new Map<InodeId, string>();
+    const awaited = new Map<InodeId, LineageId>();
+    const nodes = new Map<LineageId, LineageNode & { outputs: InodeId[] }>();
+    const names = new Map<InodeId, string>();
+    const open = new Set<InodeId>();
+    const placeholders = new Set(
+      requested.filter((id) => inodeOf(reader, id)?.kind === "directory"),
+    );
+    for (const inode of requested) if (await this.isMissing(inode)) open.add(inode);
+    for (const inode of open) {
+      const file = inodeOf(reader, inode);
+      const id = file?.lineageId;
+      const record = id === undefined ? undefined : lineageOf(reader, id);
+      // A directory was missing only as a placeholder, and its job may have finished meanwhile.
+      if (placeholders.has(inode) && record?.committed !== false) continue;
+      missing.add(inode);
+      if (id === undefined || record === undefined) {
+        reasons.set(inode, this.#lossReason(inode));
+      } else if (!isProducedBy(record, file!)) {
+        reasons.set(inode, "its job now has another result. Hint: run weir lineage repro");
+      } else if (isInFlight(id)) {
+        missing.delete(inode);
+        awaited.set(inode, id);
+      } else if (record.committed && record.job.deterministic === false) {
+        reasons.set(
+          inode,
+          "its job is not deterministic; remove the file and record the job again",
+        );
+      } else if (nodes.has(id)) {
+        nodes.get(id)!.outputs.push(inode);
+      } else {
+        const inputs = await this.#missingInputs(id, record);
+        nodes.set(id, { id, inputs: inputs.map((input) => input.inode), outputs: [inode] });
+        for (const input of inputs) {
+          // The job's owner may not be allowed to see where a file has been moved since.
+          names.set(input.inode, shownPath(input.path));
+          if (input.kind !== undefined) placeholders.add(input.inode);
+          if (input.reason === undefined) open.add(input.inode);
+          else {
+            missing.add(input.inode);
+            reasons.set(input.inode, input.reason);
+          }
+        }
+      }
+    }
+    const plan = planRecovery(buildGraph(nodes.values()), requested, (inode) => missing.has(inode));
+    return { plan, reasons, awaited, nodes, names };
+  }
+
+  /** Like `missingAmong`, for a job's inputs. `reason` is set for an input that has changed. */
+  async #missingInputs(id: LineageId, record: Lineage): Promise<MissingInput[]> {
+    // A job that is already running has its inputs, so they need not be recovered.
+    if (record.running !== undefined) return [];
+    const reader = this.#reader;
+    const byJob = new Map<LineageId | undefined, MissingInput>();
+    // Before the first successful run, directories and globs are expanded again for every run.
+    for (const input of record.committed ? inputFilesOf(reader, record) : fileInputsOf(record)) {
+      const found = inodeOf(reader, input.inode);
+      const job = this.producerOf(input.inode);
+      if (found !== undefined && !isAsRecorded(found, input)) {
+        if (this.formerLayoutOf(record, input) !== undefined) continue;
+        const reason = `it is at version ${found.version}, but the job was recorded with version ${input.version}`;
+        return [{ ...input, reason }];
+      }
+      if (byJob.has(job)) await this.#pace();
+      else if (await this.isMissing(input.inode)) byJob.set(job, input);
+    }
+    for (const input of record.committed ? [] : record.inputs) {
+      const job = input.kind === undefined ? undefined : this.producerOf(input.inode);
+      if (job === undefined || job >= id || pathOf(reader, input.inode) === undefined) continue;
+      if (lineageOf(reader, job)?.committed === false) byJob.set(job, input);
+    }
+    return [...byJob.values()];
+  }
+
+  #lossReason(inode: InodeId): string {
+    const file = inodeOf(this.#reader, inode);
+    return file === undefined || file.isHollow === true
+      ? "it was deleted"
+      : "every worker that held it is lost, it is not in the UFS, and no recorded job produces it";
+  }
+
+  #cannotRebuild(
+    plan: Extract<Plan, { ok: false }>,
+    { reasons, names }: Record<"reasons" | "names", ReadonlyMap<InodeId, string>>,
+  ): WeirError {
+    const requested = this.shownFile(plan.chain[0]!);
+    if (plan.reason === "cycle") {
+      return new WeirError("Lost", `Cannot rebuild ${requested}: the file depends on itself`);
+    }
+    const reason = reasons.get(plan.inode) ?? "it cannot be recomputed";
+    const needed = names.get(plan.inode) ?? this.shownFile(plan.inode);
+    const through = plan.chain.length === 1 ? "" : `its job needs ${needed}, and `;
+    return new WeirError("Lost", `Cannot rebuild ${requested}: ${through}${reason}`);
+  }
+}

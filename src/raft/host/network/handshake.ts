@@ -1,0 +1,220 @@
+/**
+ * The handshake between masters. It checks the format version, cluster, name and node id, and
+ * rejects a mismatch with a reason before any other traffic.
+ *
+ * Invariants
+ * 1. A node of the same cluster is accepted even if the local member list omits it. That list may
+ *    be stale and the caller may be the leader (Ongaro's Raft dissertation, section 4.1).
+ * 2. The caller sends the log index at which it last knew itself to be a member (`knownAt`). It
+ *    counts as removed only if a later committed member list omits it. Node ids are never reused,
+ *    so removal is final.
+ */
+import {
+  boolean,
+  decode,
+  type Infer,
+  list,
+  optional,
+  struct,
+  text,
+  union,
+  unsigned,
+  word,
+} from "../../../lib/codec/schema.ts";
+import type { MemberAddress } from "../../membership/member-change.ts";
+import type { NodeId } from "../../types.ts";
+import { formatVersion } from "../../../lib/codec/format-version.ts";
+
+/**
+ * How far a master is in joining its cluster: it has no data yet (`empty`), has written the member
+ * list to its journal (`forming`), or takes part in Raft (`member`).
+ */
+export type Stage = "empty" | "forming" | "member";
+
+/** A node's identity, from its configuration file and journal. */
+export interface Identity {
+  readonly name: string;
+  readonly clusterName: string;
+  readonly stage: Stage;
+  /** This field and the next two are undefined while `stage` is "empty". */
+  readonly nodeId: NodeId | undefined;
+  readonly clusterId: string | undefined;
+  readonly members: readonly Binding[] | undefined;
+}
+
+/** Associates a master's name with its node id. */
+export interface Binding {
+  readonly name: string;
+  readonly nodeId: NodeId;
+}
+
+/** The membership information used to accept or reject a caller. */
+export interface Roster {
+  /** Returns the node id bound to a name. */
+  boundTo(name: string): NodeId | undefined;
+  /**
+   * Returns whether a node has been removed from the cluster. `knownAt` is the last log index at
+   * which the node knew itself to be a member. Only a later member list can show a removal, because
+   * an earlier one may date from before the node was added.
+   */
+  wasRemoved(nodeId: NodeId, knownAt: number | undefined): boolean;
+  /** Index of the latest committed configuration that includes this node, if any. */
+  readonly knownAt: number | undefined;
+}
+
+/** The first frame, sent by the connecting node. */
+export const hello = struct({
+  /** The caller's `formatVersion`. It stays the first field in every version. */
+  version: unsigned(),
+  /**
+   * Why the caller is connecting. With `address`, it only wants to learn which node is listening.
+   */
+  purpose: word("messages", "snapshot", "bootstrap", "admission", "address"),
+  clusterName: text,
+  clusterId: optional(text),
+  nodeId: optional(text),
+  name: text,
+  /** The name of the master that the caller expects to reach. */
+  to: text,
+  /**
+   * Log index of the latest committed configuration that includes the caller, as far as it knows.
+   * The responder uses it to detect that the caller has since been removed.
+   */
+  knownAt: optional(unsigned()),
+  /** The caller's address according to its own configuration file. */
+  place: optional(struct({ host: text, raftPort: unsigned(), rpcPort: unsigned() })),
+});
+export type Hello = Infer<typeof hello>;
+
+/** The response to `hello`. */
+export const helloReply = union({
+  accepted: {
+    stage: word("empty", "forming", "member"),
+    clusterId: optional(text),
+    nodeId: optional(text),
+    /** The node id that the responder associates with the caller's name. */
+    boundTo: optional(text),
+  },
+  /**
+   * The connection is rejected. `permanent` means that retrying is useless until an operator
+   * intervenes. `removed` means that the caller is no longer a member.
+   */
+  refused: {
+    reason: text,
+    permanent: boolean,
+    removed: optional(boolean),
+    /** The responder's node id, if it has one. */
+    nodeId: optional(text),
+  },
+});
+export type HelloReply = Infer<typeof helloReply>;
+export type Refused = Extract<HelloReply, { kind: "refused" }>;
+export type Accepted = Extract<HelloReply, { kind: "accepted" }>;
+
+/** The cluster id and member list, sent when a cluster is first formed or a master is added. */
+export const bootstrap = struct({
+  clusterId: text,
+  members: list(struct({ name: text, nodeId: text })),
+  /** The leader's last log index. Set only when adding a master to an existing cluster. */
+  lastIndex: optional(unsigned()),
+});
+export type Bootstrap = Infer<typeof bootstrap>;
+
+/**
+ * The response of a master that is being added: its node id, and whether it was a member before.
+ */
+export const admitted = struct({ nodeId: text, wasMember: optional(boolean) });
+
+/** Builds this node's `hello`. */
+export function helloOf(
+  self: Identity,
+  purpose: Hello["purpose"],
+  to: string,
+  { knownAt, place }: { knownAt: number | undefined; place?: MemberAddress | undefined },
+): Hello {
+  const { clusterName, clusterId, nodeId, name } = self;
+  const version = formatVersion;
+  return { version, purpose, clusterName, clusterId, nodeId, name, to, knownAt, place };
+}
+
+const helloVersion = struct({ version: unsigned() });
+
+/**
+ * Refuses a `hello` of another format version. Decodes only the version, as the rest may differ.
+ */
+export function versionRefusal(encoded: Uint8Array): Refused | undefined {
+  const { version } = decode(helloVersion, encoded, "hello");
+  if (version === formatVersion) return undefined;
+  const reason = `it has format version ${version}, expected ${formatVersion}: run the same build of Weir on all masters`;
+  return { kind: "refused", reason, permanent: true, removed: undefined, nodeId: undefined };
+}
+
+/** Accepts or rejects a `hello`, given this node's identity and the known members. */
+export function answerHello(
+  self: Identity,
+  knowledge: { names: readonly string[]; roster: Roster },
+  caller: Hello,
+): HelloReply {
+  const { names, roster } = knowledge;
+  const refuse = (reason: string, permanent = true, removed = false): HelloReply => ({
+    kind: "refused",
+    reason,
+    permanent,
+    removed: removed || undefined,
+    nodeId: self.nodeId,
+  });
+  if (caller.clusterName !== self.clusterName) {
+    return refuse(`it belongs to cluster "${caller.clusterName}", expected "${self.clusterName}"`);
+  }
+  if (caller.to !== self.name) {
+    // Let the caller retry. The master that it wants may have moved to an address that the caller
+    // has yet to learn.
+    return refuse(`it expected "${caller.to}", but reached "${self.name}"`, false);
+  }
+  if (
+    caller.nodeId !== undefined &&
+    caller.nodeId === self.nodeId &&
+    caller.purpose !== "address"
+  ) {
+    return refuse(`its data directory is a copy from "${self.name}"; each master needs its own`);
+  }
+  if (
+    caller.clusterId !== undefined &&
+    self.clusterId !== undefined &&
+    caller.clusterId !== self.clusterId
+  ) {
+    return refuse(
+      `its data belongs to cluster ${caller.clusterId}, expected ${self.clusterId}; ` +
+        "to join this cluster, remove its data directory and add it as a new member",
+    );
+  }
+  const accept = (): HelloReply => {
+    const { stage, clusterId, nodeId } = self;
+    const boundTo = roster.boundTo(caller.name);
+    return { kind: "accepted", stage, clusterId, nodeId, boundTo };
+  };
+  switch (caller.purpose) {
+    case "address":
+      return accept();
+    case "admission":
+      return caller.clusterId === undefined ? refuse("it sent no cluster id") : accept();
+    case "bootstrap":
+      if (caller.name === self.name) return refuse(`"${self.name}" is the name of another master`);
+      // Let an unlisted caller retry. It may be a master that will be added once bootstrap has
+      // finished.
+      if (self.stage !== "member" && !names.includes(caller.name)) {
+        return refuse(`"${caller.name}" is not listed in the configuration`, false);
+      }
+      return accept();
+    case "messages":
+    case "snapshot":
+      if (self.stage !== "member") return refuse("the cluster is not formed yet", false);
+      if (caller.clusterId === undefined || caller.nodeId === undefined) {
+        return refuse("it has not joined a cluster: it sent no cluster id or no node id");
+      }
+      if (roster.wasRemoved(caller.nodeId, caller.knownAt)) {
+        return refuse(`node ${caller.nodeId} was removed from the cluster`, true, true);
+      }
+      return accept();
+  }
+}

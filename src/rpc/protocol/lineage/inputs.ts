@@ -1,0 +1,51 @@
+/** Wire types and limits for the files that a job's directory and glob inputs select. */
+import {
+  appended,
+  boolean,
+  type Infer,
+  list,
+  name,
+  struct,
+  unsigned,
+  word,
+} from "../../../lib/codec/schema.ts";
+import { inodeId, lineageId } from "../ids.ts";
+
+/** Maximum number of files that the directory and glob inputs of one job may select. */
+export const maxInputFiles = 100_000;
+/** Maximum number of files in one page of an input manifest. */
+export const inputPageFiles = 200;
+
+/** A file or an empty directory that a job reads. */
+export const inputFile = struct({
+  /** The index of the declared input that selects the file. */
+  input: unsigned(),
+  /** The absolute path at which the job sees the file. */
+  path: name,
+  inode: inodeId,
+  version: unsigned(),
+  /** Set for an empty directory. Only its path matters, so its inode is not retained. */
+  isDirectory: appended(boolean),
+});
+export type InputFile = Infer<typeof inputFile>;
+
+/** The differences between the files that a job read and those that its inputs select now. */
+export const inputChanges = struct({
+  /** The first differences. `input` is the declared path or glob. */
+  changes: list(struct({ input: name, path: name, change: word("added", "removed", "modified") })),
+  /** The number of all differences. */
+  count: unsigned(),
+  /** The visible jobs that produce the current inputs, including jobs that have not run yet. */
+  producers: list(lineageId),
+});
+export type InputChanges = Infer<typeof inputChanges>;
+
+/**
+ * Splits an absolute glob into a literal directory and a pattern for the paths below it. Without
+ * wildcards, the pattern is the last component.
+ */
+export function splitGlob(glob: string): { readonly base: string; readonly pattern: string } {
+  const names = glob.split("/").filter((each) => each !== "");
+  const first = names.findIndex((each) => /[*?[\\]/.test(each));
+  return { base: `/${names.slice(0, first).join("/")}`, pattern: names.slice(first).join("/") };
+}

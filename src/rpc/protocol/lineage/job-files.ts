@@ -1,0 +1,67 @@
+/**
+ * The RPC methods through which a worker exchanges the files of a running job attempt with the
+ * leader. A job may have too many files for one message, so they travel in pages. Every call is
+ * idempotent and may be repeated at a new leader. All fail with `Stale` once the attempt has ended.
+ */
+import {
+  boolean,
+  type Infer,
+  list,
+  name,
+  optional,
+  struct,
+  unsigned,
+  word,
+} from "../../../lib/codec/schema.ts";
+import { method } from "../../transport/method.ts";
+import { inodeId, lineageId, writeId } from "../ids.ts";
+import { attemptOutput } from "../leader-commands.ts";
+import { fileLayout } from "../namespace.ts";
+
+const attempt = { lineage: lineageId, epoch: writeId };
+
+/** A file or directory that a job has created. */
+const outputEntry = struct({
+  /** Relative to the declared output. Empty if that output is this file. */
+  path: name,
+  kind: word("file", "directory"),
+});
+export type OutputEntry = Infer<typeof outputEntry>;
+
+const outputPage = {
+  /** The index of the declared output. */
+  output: unsigned(),
+  /** This is a rerun, and the output as a whole differs from the recorded one. */
+  differs: boolean,
+  /** The index of the first entry among all entries of the output, which are sorted by path. */
+  from: unsigned(),
+  entries: list(outputEntry),
+};
+export type OutputPage = Infer<ReturnType<typeof struct<typeof outputPage>>>;
+
+/** An absolute path that the input with index `input` selects. An empty directory has no layout. */
+const inputLayout = struct({ input: unsigned(), path: name, layout: optional(fileLayout) });
+export type InputLayout = Infer<typeof inputLayout>;
+
+export type StoredFile = Infer<typeof attemptOutput>;
+
+export const jobFileMethods = {
+  /** Lists the recorded files of the directory and glob inputs. Pages count from 1. */
+  jobInputs: method(
+    "jobInputs",
+    struct({ ...attempt, page: unsigned() }),
+    struct({ files: list(inputLayout), last: boolean }),
+  ),
+  /** Returns the inode under which to store each entry, or nothing if it need not be stored. */
+  beginOutputs: method(
+    "beginOutputs",
+    struct({ ...attempt, ...outputPage }),
+    struct({ inodes: list(optional(inodeId)) }),
+  ),
+  /** Reports that the worker now holds these files. `durationMs` is the job's run time. */
+  finishOutputs: method(
+    "finishOutputs",
+    struct({ ...attempt, files: list(attemptOutput), durationMs: unsigned() }),
+    struct({}),
+  ),
+};

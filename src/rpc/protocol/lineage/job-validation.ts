@@ -1,0 +1,74 @@
+/** Validates a job before it is recorded. Pure, because the state machine also calls it. */
+import { quoted } from "../../../lib/truncate-text.ts";
+import { validateCode } from "./job-code.ts";
+import type { Job } from "../namespace.ts";
+
+/** PATH of jobs that do not set their own. */
+export const defaultJobPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/** Linux's PATH_MAX. A job could not open a longer path. */
+export const maxJobPathBytes = 4096;
+
+const maxLabels = 64;
+const maxAttempts = 100;
+/**
+ * The smallest CPU and memory limits that a job may request. Smaller values cannot be enforced by
+ * the kernel, or would keep the job from starting.
+ */
+const minCpuMillis = 10;
+const minMemoryBytes = 1024 * 1024;
+
+/** Returns the reason why a job is invalid, or undefined if it is valid. */
+export function validateJob({
+  argv,
+  shell,
+  directory,
+  mount,
+  code,
+  labels,
+  attempts,
+  cpuMillis = minCpuMillis,
+  memoryBytes = minMemoryBytes,
+}: Job): string | undefined {
+  // Shell commands may not contain the `{in}` and `{out}` placeholders. The lookbehind exempts
+  // `${in}`, which is an ordinary shell variable.
+  const placeholder = shell === true ? /(?<!\$)\{(in|out)(?::(\d+))?\}/.exec(argv[0] ?? "") : null;
+  if (placeholder !== null) {
+    const [found, side = "in", place = "0"] = placeholder;
+    return `the shell command contains "${found}", expected "$WEIR_${side.toUpperCase()}_${place}" in double quotes`;
+  }
+  if (directory !== undefined && !isBelow(directory)) {
+    return `the directory of the job is "${directory}", expected a relative path without "..", such as "build/parts"`;
+  }
+  if (mount?.point.startsWith("/") === false) {
+    return `the mount point of the job is "${mount.point}", expected an absolute path`;
+  }
+  if (attempts !== undefined && (attempts < 1 || attempts > maxAttempts)) {
+    return `the job allows ${attempts} attempts, expected 1 to ${maxAttempts}`;
+  }
+  if (cpuMillis < minCpuMillis)
+    return `the job's CPU limit is ${cpuMillis} millicores, expected 10 or more`;
+  if (memoryBytes < minMemoryBytes) {
+    return `the job's memory limit is ${memoryBytes} bytes, expected 1 MiB or more`;
+  }
+  const codeError = code && validateCode(code);
+  if (codeError !== undefined) return codeError;
+  const keys = Object.keys(labels ?? {});
+  if (keys.length > maxLabels)
+    return `the job has ${keys.length} labels, expected at most ${maxLabels}`;
+  return keys.includes("") ? "a label of the job has no name" : undefined;
+}
+
+/**
+ * Returns why the paths of inputs or outputs are invalid, or undefined if they are valid.
+ * Masters resolve each path without yielding, and repeat a directory's path for each of its files.
+ */
+export function validateJobPaths(paths: readonly string[]): string | undefined {
+  const long = paths.find((path) => path.length >= maxJobPathBytes);
+  return long && `${quoted(long)} has ${long.length} bytes, expected fewer than ${maxJobPathBytes}`;
+}
+
+/** Whether a path is relative and cannot escape its base directory. */
+function isBelow(path: string): boolean {
+  return !path.includes("\0") && path.split("/").every((name) => name !== "" && name !== "..");
+}

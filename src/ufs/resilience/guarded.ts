@@ -1,0 +1,604 @@
+/**
+ * Wraps a UFS with timeouts, a circuit breaker and a concurrency limit. Opens it on first use.
+ *
+ * Invariants
+ * 1. Every call terminates. Short calls have a timeout, and reads and writes have one per chunk.
+ *    Deletes and renames may take hours, so they run as long as the UFS responds to probes.
+ * 2. While the UFS is unhealthy, it receives only probes, one at a time.
+ * 3. The number of reads and lookups in flight is bounded. Cancelled calls that still hang count
+ *    too, because on a local UFS each of them blocks a thread.
+ */
+import type { Clock } from "../../lib/clock.ts";
+import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { cancellation } from "../errors.ts";
+import { cannot, cannotRename } from "../paths.ts";
+import { CircuitBreaker } from "./circuit-breaker.ts";
+import type {
+  Conditional,
+  CreateOptions,
+  NewFile,
+  FileDeleteResult,
+  FileToRemove,
+  OperationControl,
+  LinkOptions,
+  ListOptions,
+  Move,
+  PortableProperties,
+  ReadOptions,
+  Removal,
+  UfsAttributes,
+  UfsPage,
+  UfsStat,
+  UnderFileSystem,
+  WriteOptions,
+} from "../types.ts";
+
+export interface GuardLimits {
+  /** Timeout for a short call, such as a stat, a mkdir or one page of a listing. */
+  readonly callMs: number;
+  /** Timeout for each chunk of a read or write. */
+  readonly stepMs: number;
+  /** Interval between health probes during a rename or delete. */
+  readonly watchMs: number;
+  /** Maximum number of concurrent reads and lookups. */
+  readonly inFlight: number;
+}
+
+export const defaultLimits: Omit<GuardLimits, "inFlight"> = {
+  callMs: 10_000,
+  stepMs: 30_000,
+  watchMs: 30_000,
+};
+
+/** A call that is cancelled after waiting this long counts as a UFS failure. */
+const slowCancelMs = 5000;
+
+type Change<T> = (ufs: UnderFileSystem, signal: AbortSignal) => Promise<T>;
+
+export class GuardedUfs implements UnderFileSystem {
+  readonly uri: string;
+  readonly readOnly: boolean;
+  readonly health: CircuitBreaker;
+  readonly #open: () => Promise<UnderFileSystem>;
+  readonly #clock: Clock;
+  readonly #limits: GuardLimits;
+  readonly #onWritten: ((bytes: number) => void) | undefined;
+  #ufs: Promise<UnderFileSystem> | undefined;
+  #inFlight = 0;
+  /** Number of unfinished calls. */
+  #calls = 0;
+  #isRetired = false;
+  readonly #waiting: (() => void)[] = [];
+
+  constructor(options: {
+    uri: string;
+    readOnly: boolean;
+    open: () => Promise<UnderFileSystem>;
+    clock: Clock;
+    limits: GuardLimits;
+    /** Called for each chunk that a write passes to the UFS. */
+    onWritten?: (bytes: number) => void;
+  }) {
+    this.uri = options.uri;
+    this.readOnly = options.readOnly;
+    this.#open = options.open;
+    this.#clock = options.clock;
+    this.#limits = options.limits;
+    this.#onWritten = options.onWritten;
+    this.health = new CircuitBreaker(options.clock, () => this.#probe());
+  }
+
+  list(path: string, options: ListOptions): Promise<UfsPage> {
+    return this.#lookup(cannot(this, "list", path), options.signal, (ufs, signal, onProgress) =>
+      ufs.list(path, { ...options, signal, onProgress }),
+    );
+  }
+
+  stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined> {
+    return this.#lookup(cannot(this, "stat", path), undefined, (ufs) => ufs.stat(path, listedAs));
+  }
+
+  propertiesOf(path: string): Promise<PortableProperties | undefined> {
+    return this.#lookup(cannot(this, "stat", path), undefined, async (ufs) =>
+      ufs.propertiesOf?.(path),
+    );
+  }
+
+  previousFingerprints(path: string, fingerprint: string): Promise<readonly string[]> {
+    return this.#lookup(
+      cannot(this, "stat", path),
+      undefined,
+      async (ufs) => (await ufs.previousFingerprints?.(path, fingerprint)) ?? [],
+    );
+  }
+
+  async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
+    const operation = cannot(this, "read", path);
+    if (options.buffered === true) {
+      yield* await this.#readBuffered(operation, path, options);
+      return;
+    }
+    const controller = new AbortController();
+    const signal = joined(options.signal, controller.signal);
+    let source: AsyncIterator<Uint8Array> | undefined;
+    let hangs = true;
+    this.#calls++;
+    try {
+      for (;;) {
+        const next = await this.#withSlot(operation, options.signal, () =>
+          this.#step(operation, this.#limits.stepMs, options.signal, async () => {
+            source ??= (await this.#opened())
+              .read(path, { ...options, signal })
+              [Symbol.asyncIterator]();
+            return source.next();
+          }),
+        );
+        if (next.done === true) break;
+        hangs = false;
+        yield next.value;
+        hangs = true;
+      }
+      hangs = false;
+    } finally {
+      controller.abort(new WeirError("Cancelled", `${operation}: the reader was closed`));
+      const closing = source?.return?.()?.catch(() => undefined);
+      // Do not wait for the close if a read may still be hanging, because the close would hang too.
+      if (!hangs) await closing;
+      this.#ended();
+    }
+  }
+
+  #readBuffered(operation: string, path: string, options: ReadOptions): Promise<Uint8Array[]> {
+    return this.#withSlot(operation, options.signal, () =>
+      this.#step(operation, this.#limits.stepMs, options.signal, async (signal) => {
+        const ufs = await this.#opened();
+        const chunks: Uint8Array[] = [];
+        for await (const chunk of ufs.read(path, { ...options, signal })) chunks.push(chunk);
+        return chunks;
+      }),
+    );
+  }
+
+  async write(
+    path: string,
+    source: AsyncIterable<Uint8Array>,
+    options: WriteOptions,
+  ): Promise<string> {
+    const operation = cannot(this, "write", path);
+    this.health.refuseIfUnhealthy(operation);
+    const controller = new AbortController();
+    const signal = joined(options.signal, controller.signal);
+    const watch = new WriteTimeout(this.#clock, this.#limits.stepMs, () => {
+      controller.abort(this.#timeoutError(operation, this.#limits.stepMs));
+    });
+    // Abort if the UFS becomes unhealthy, to release the shared upload memory for other mounts.
+    const unsubscribe = this.health.onUnhealthy((error) => controller.abort(error));
+    this.#calls++;
+    try {
+      const ufs = await raced(this.#opened(), controller.signal);
+      const aside = <T>(waiting: Promise<T>) => watch.aside(waiting);
+      const chunks = watch.over(source, this.#onWritten);
+      const written = ufs.write(path, chunks, { ...options, signal, aside });
+      reportIfStillRunning(options, written, controller.signal);
+      // If the caller cancels, still wait for the write, so that it can clean up before we reject.
+      const fingerprint = await raced(written, controller.signal);
+      this.health.recordResponse();
+      return fingerprint;
+    } catch (thrown) {
+      const error = toWeirError(thrown, operation);
+      if (!watch.sourceFailed && options.signal?.aborted !== true) this.health.recordFailure(error);
+      throw error;
+    } finally {
+      watch.end();
+      unsubscribe();
+      this.#ended();
+    }
+  }
+
+  async createFiles(
+    files: readonly NewFile[],
+    options: CreateOptions,
+  ): Promise<(string | undefined)[]> {
+    const operation = cannot(this, "write the batch starting with", files[0]?.path ?? "");
+    const create = async (signal: AbortSignal, onProgress: () => void) => {
+      const change = (await this.#opened()).createFiles?.(files, {
+        ...options,
+        signal,
+        onProgress,
+      });
+      if (change === undefined) return [];
+      reportIfStillRunning(options, change, signal);
+      return change;
+    };
+    const created = await this.#step(operation, this.#limits.stepMs, options.signal, create)
+      .promise;
+    for (const [i, { bytes }] of files.entries()) {
+      if (created[i] !== undefined) this.#onWritten?.(bytes.length);
+    }
+    return created;
+  }
+
+  forgetReplaced(path: string, fingerprint: string): Promise<void> {
+    return this.#change(cannot(this, "delete the previous version of", path), {}, (ufs) =>
+      ufs.forgetReplaced(path, fingerprint),
+    );
+  }
+
+  delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult> {
+    return this.#longChange(cannot(this, "delete", path), options, (ufs, signal) =>
+      ufs.delete(path, { ...options, signal }),
+    );
+  }
+
+  deleteFiles(
+    files: readonly FileToRemove[],
+    control: OperationControl,
+  ): Promise<readonly FileDeleteResult[]> {
+    const operation = cannot(this, "delete the batch starting with", files[0]?.path ?? "");
+    return this.#longChange(operation, control, (ufs, signal) =>
+      ufs.deleteFiles(files, { ...control, signal }),
+    );
+  }
+
+  rename(from: string, to: string, options: Move & OperationControl): Promise<{ aside: boolean }> {
+    const operation = cannotRename(this, from, to);
+    return this.#longChange(operation, options, (ufs, signal) =>
+      ufs.rename(from, to, { ...options, signal }),
+    );
+  }
+
+  mkdir(path: string, attributes?: UfsAttributes, control: OperationControl = {}): Promise<void> {
+    return this.#change(cannot(this, "make directory", path), control, (ufs, signal) =>
+      ufs.mkdir(path, attributes, { ...control, signal }),
+    );
+  }
+
+  symlink(path: string, target: string, control: LinkOptions = {}): Promise<void> {
+    return this.#change(cannot(this, "make symbolic link", path), control, (ufs, signal) =>
+      ufs.symlink(path, target, { ...control, signal }),
+    );
+  }
+
+  setAttributes(
+    path: string,
+    attributes: UfsAttributes,
+    control: Conditional = {},
+  ): Promise<string | undefined> {
+    const operation = cannot(this, "change attributes of", path);
+    const run = (ufs: UnderFileSystem, signal: AbortSignal) =>
+      ufs.setAttributes(path, attributes, { ...control, signal });
+    // S3 changes attributes by copying the whole object, which can outlast any fixed timeout.
+    return this.uri.startsWith("s3:")
+      ? this.#longChange(operation, control, run)
+      : this.#change(operation, control, run);
+  }
+
+  checkWritable(): Promise<void> {
+    return this.#lookup(`Cannot write to ${this.uri}`, undefined, async (ufs) => {
+      if (!ufs.readOnly) await ufs.checkWritable?.();
+    });
+  }
+
+  /** Closes the UFS once it is idle. Existing users may finish their calls and start new ones. */
+  retire(): void {
+    this.health.close();
+    this.#isRetired = true;
+    this.#closeIfUnused();
+  }
+
+  #ended(): void {
+    this.#calls--;
+    this.#closeIfUnused();
+  }
+
+  #closeIfUnused(): void {
+    if (!this.#isRetired || this.#calls > 0) return;
+    void this.close().catch(() => undefined);
+    this.#ufs = undefined;
+  }
+
+  /** Closes the UFS, without waiting if it is unhealthy. */
+  async close(): Promise<void> {
+    this.health.close();
+    const closed = this.#ufs?.then((ufs) => ufs.close());
+    closed?.catch(() => undefined);
+    if (this.health.unhealthy === undefined) await closed;
+  }
+
+  #timeoutError(operation: string, limitMs: number): WeirError {
+    const detail = `the UFS did not respond within ${limitMs / 1000} s`;
+    return new WeirError("DeadlineExceeded", `${operation}: ${detail}`, { outcome: "unknown" });
+  }
+
+  #opened(): Promise<UnderFileSystem> {
+    if (this.#ufs === undefined) {
+      const opening = this.#open();
+      this.#ufs = opening;
+      opening.catch(() => {
+        if (this.#ufs === opening) this.#ufs = undefined;
+      });
+    }
+    return this.#ufs;
+  }
+
+  #lookup<T>(
+    operation: string,
+    signal: AbortSignal | undefined,
+    run: (ufs: UnderFileSystem, signal: AbortSignal, onProgress: () => void) => Promise<T>,
+  ): Promise<T> {
+    return this.#withSlot(operation, signal, () =>
+      this.#step(operation, this.#limits.callMs, signal, async (own, onProgress) =>
+        run(await this.#opened(), own, onProgress),
+      ),
+    );
+  }
+
+  async #change<T>(operation: string, control: OperationControl, run: Change<T>): Promise<T> {
+    const changing = async (signal: AbortSignal) => {
+      const change = run(await this.#opened(), signal);
+      reportIfStillRunning(control, change, signal);
+      return change;
+    };
+    return this.#step(operation, this.#limits.callMs, control.signal, changing).promise;
+  }
+
+  /**
+   * Runs a UFS modification that may take arbitrarily long. Instead of applying a timeout, it
+   * probes the UFS periodically and aborts if a probe fails.
+   */
+  async #longChange<T>(operation: string, control: OperationControl, run: Change<T>): Promise<T> {
+    this.health.refuseIfUnhealthy(operation);
+    const controller = new AbortController();
+    const signal = joined(control.signal, controller.signal);
+    let cancelWatch: () => void = () => undefined;
+    const watch = () => {
+      // Schedule no further probe if the change finished during the last one.
+      if (controller.signal.aborted) return;
+      cancelWatch = this.#clock.after(this.#limits.watchMs, () => {
+        void this.#probe().then(watch, (thrown: unknown) => {
+          this.health.recordFailure(toWeirError(thrown, operation));
+          controller.abort(this.#timeoutError(operation, this.#limits.callMs));
+        });
+      });
+    };
+    watch();
+    this.#calls++;
+    try {
+      const ufs = await raced(this.#opened(), controller.signal);
+      const change = run(ufs, signal);
+      reportIfStillRunning(control, change, signal);
+      const done = await raced(change, signal);
+      this.health.recordResponse();
+      return done;
+    } catch (thrown) {
+      const error = toWeirError(thrown, operation);
+      if (control.signal?.aborted !== true) this.health.recordFailure(error);
+      throw error;
+    } finally {
+      controller.abort();
+      cancelWatch();
+      this.#ended();
+    }
+  }
+
+  /** Checks that the UFS responds, bypassing the circuit breaker. */
+  async #probe(): Promise<void> {
+    const controller = new AbortController();
+    const operation = cannot(this, "list", "");
+    const cancel = this.#clock.after(this.#limits.callMs, () => {
+      controller.abort(this.#timeoutError(operation, this.#limits.callMs));
+    });
+    try {
+      const { signal } = controller;
+      await raced(
+        this.#opened().then((ufs) => ufs.list("", { limit: 0, signal })),
+        signal,
+      );
+    } catch (thrown) {
+      throw toWeirError(thrown, operation);
+    } finally {
+      cancel();
+    }
+  }
+
+  /**
+   * Runs one UFS call with a timeout that restarts on each progress report. `settled` resolves when
+   * the underlying call ends, which may be never.
+   */
+  #step<T>(
+    operation: string,
+    limitMs: number,
+    signal: AbortSignal | undefined,
+    run: (signal: AbortSignal, onProgress: () => void) => Promise<T>,
+  ): { promise: Promise<T>; settled: Promise<unknown> } {
+    this.health.refuseIfUnhealthy(operation);
+    const startMs = this.#clock.monotonicMs();
+    const controller = new AbortController();
+    const both = joined(signal, controller.signal);
+    const late = () => controller.abort(this.#timeoutError(operation, limitMs));
+    let cancel = this.#clock.after(limitMs, late);
+    const onProgress = () => {
+      if (isOver) return;
+      cancel();
+      cancel = this.#clock.after(limitMs, late);
+    };
+    let isOver = false;
+    const unsubscribe = this.health.onUnhealthy((error) => controller.abort(error));
+    this.#calls++;
+    const running = run(both, onProgress);
+    const settled = running.catch(() => undefined).then(() => this.#ended());
+    const guard = async () => {
+      try {
+        const value = await raced(running, both);
+        this.health.recordResponse();
+        return value;
+      } catch (thrown) {
+        if (signal?.aborted !== true) {
+          const error = toWeirError(thrown, operation);
+          this.health.recordFailure(error);
+          throw error;
+        }
+        if (this.#clock.monotonicMs() - startMs >= slowCancelMs) {
+          this.health.recordFailure(this.#timeoutError(operation, slowCancelMs));
+        }
+        throw cancellation(signal, operation);
+      } finally {
+        isOver = true;
+        cancel();
+        unsubscribe();
+      }
+    };
+    return { promise: guard(), settled };
+  }
+
+  /** Runs one UFS call once the concurrency limit allows it. */
+  async #withSlot<T>(
+    operation: string,
+    signal: AbortSignal | undefined,
+    step: () => { promise: Promise<T>; settled: Promise<unknown> },
+  ): Promise<T> {
+    this.health.refuseIfUnhealthy(operation);
+    if (this.#inFlight >= this.#limits.inFlight) await this.#waitForSlot(operation, signal);
+    else this.#inFlight++;
+    let running: ReturnType<typeof step>;
+    try {
+      running = step();
+    } catch (thrown) {
+      this.#releaseSlot();
+      throw thrown;
+    }
+    void running.settled.then(() => this.#releaseSlot());
+    return running.promise;
+  }
+
+  #releaseSlot(): void {
+    const next = this.#waiting.shift();
+    if (next === undefined) this.#inFlight--;
+    else next();
+  }
+
+  /** Waits until a running call ends, so that this one fits within the concurrency limit. */
+  #waitForSlot(operation: string, signal: AbortSignal | undefined): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const end = (settle: () => void) => {
+        cancel();
+        unsubscribe();
+        signal?.removeEventListener("abort", onAbort);
+        const place = this.#waiting.indexOf(enter);
+        if (place >= 0) this.#waiting.splice(place, 1);
+        settle();
+      };
+      const enter = () => end(resolve);
+      const onAbort = () => end(() => reject(cancellation(signal!, operation)));
+      const cancel = this.#clock.after(this.#limits.callMs, () => {
+        end(() => {
+          const detail = `${this.#limits.inFlight} other requests are waiting for the UFS`;
+          reject(new WeirError("Busy", `${operation}: ${detail}`));
+        });
+      });
+      const unsubscribe = this.health.onUnhealthy((error) => end(() => reject(error)));
+      signal?.addEventListener("abort", onAbort, { once: true });
+      this.#waiting.push(enter);
+    });
+  }
+}
+
+/**
+ * A timeout for a UFS write. It does not run while the write waits for input data or buffer memory.
+ */
+class WriteTimeout {
+  readonly #clock: Clock;
+  readonly #limitMs: number;
+  readonly #onLate: () => void;
+  #cancel: () => void = () => undefined;
+  #ended = false;
+  sourceFailed = false;
+
+  constructor(clock: Clock, limitMs: number, onLate: () => void) {
+    this.#clock = clock;
+    this.#limitMs = limitMs;
+    this.#onLate = onLate;
+    this.#start();
+  }
+
+  /**
+   * Wraps the stream of data to write, so that the timeout runs only while the UFS processes a
+   * chunk.
+   */
+  async *over(
+    source: AsyncIterable<Uint8Array>,
+    onChunk?: (bytes: number) => void,
+  ): AsyncIterable<Uint8Array> {
+    this.#cancel();
+    const chunks = source[Symbol.asyncIterator]();
+    try {
+      for (;;) {
+        const next = await chunks.next().catch((thrown: unknown) => {
+          this.sourceFailed = true;
+          throw thrown;
+        });
+        if (next.done === true) return;
+        this.#start();
+        onChunk?.(next.value.length);
+        yield next.value;
+        this.#cancel();
+      }
+    } finally {
+      this.#start();
+      await chunks.return?.();
+    }
+  }
+
+  async aside<T>(waiting: Promise<T>): Promise<T> {
+    this.#cancel();
+    try {
+      return await waiting;
+    } finally {
+      this.#start();
+    }
+  }
+
+  end(): void {
+    this.#cancel();
+    this.#ended = true;
+  }
+
+  #start(): void {
+    this.#cancel();
+    if (!this.#ended) this.#cancel = this.#clock.after(this.#limitMs, this.#onLate);
+  }
+}
+
+function joined(signal: AbortSignal | undefined, own: AbortSignal): AbortSignal {
+  return signal === undefined ? own : AbortSignal.any([signal, own]);
+}
+
+/** Notifies the caller if a change is still running in the UFS when the signal aborts. */
+function reportIfStillRunning(
+  { onStillRunning }: OperationControl,
+  change: Promise<unknown>,
+  signal: AbortSignal,
+): void {
+  if (onStillRunning === undefined) return;
+  const report = () => onStillRunning(change);
+  if (signal.aborted) report();
+  else {
+    signal.addEventListener("abort", report, { once: true });
+    const forget = () => signal.removeEventListener("abort", report);
+    change.then(forget, forget);
+  }
+}
+
+/** Returns the promise's result, or rejects with the signal's reason if it aborts first. */
+function raced<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
+  promise.catch(() => undefined);
+  return new Promise((resolve, reject) => {
+    const onAbort = () => reject(signal.reason as Error);
+    if (signal.aborted) onAbort();
+    signal.addEventListener("abort", onAbort, { once: true });
+    promise
+      .then(resolve, reject)
+      .finally(() => signal.removeEventListener("abort", onAbort))
+      .catch(() => undefined);
+  });
+}

@@ -1,0 +1,94 @@
+/**
+ * Retry strategy for throttled and failed requests: exponential backoff with jitter.
+ *
+ * Invariant: retries end with the server's error before the timeout in guarded.ts expires, so that
+ * a throttling UFS is not mistaken for an unreachable one.
+ */
+
+import { backoffMs } from "../../lib/backoff.ts";
+
+/** p-map options that limit the concurrent UFS requests of one listing, rename or batch. */
+export const requestConcurrency = { concurrency: 16 } as const;
+
+interface Kind {
+  /** Upper bound of the first delay. The bound doubles with each retry. */
+  readonly firstPauseMs: number;
+  readonly longestPauseMs: number;
+  /** Limit on the sum of all delays. */
+  readonly totalPauseMs: number;
+}
+
+const throttling: Kind = { firstPauseMs: 500, longestPauseMs: 4000, totalPauseMs: 7000 };
+const kinds: Readonly<Record<string, Kind>> = {
+  /** HTTP 500, 502, 503 and 504, dropped connections, and clock skew. */
+  TRANSIENT: { firstPauseMs: 100, longestPauseMs: 800, totalPauseMs: 2000 },
+  /** S3 SlowDown and HTTP 429. */
+  THROTTLING: throttling,
+};
+const maxAttempts = 8;
+/** Maximum attempts for a request that times out. It is low because each such attempt is slow. */
+const maxTimeoutAttempts = 2;
+
+/** The retry state of one call, as the AWS SDK expects it. */
+interface Token {
+  getRetryCount(): number;
+  getRetryDelay(): number;
+  readonly spentMs: number;
+}
+
+export class Retries {
+  readonly #random: () => number;
+
+  /** @param random Returns a random number in [0, 1), used for jitter. */
+  constructor(random: () => number = Math.random) {
+    this.#random = random;
+  }
+
+  acquireInitialRetryToken(): Promise<Token> {
+    return Promise.resolve(tokenOf(0, 0, 0));
+  }
+
+  /** Returns the token for the next attempt, or rejects if the call must not be retried. */
+  refreshRetryTokenForRetry(
+    token: { getRetryCount(): number },
+    error: {
+      readonly errorType: string;
+      readonly retryAfterHint?: Date;
+      readonly error?: { readonly name?: string };
+    },
+  ): Promise<Token> {
+    const kind = kinds[error.errorType];
+    const count = token.getRetryCount() + 1;
+    const spentMs = (token as Token).spentMs;
+    const attempts = error.error?.name === "TimeoutError" ? maxTimeoutAttempts : maxAttempts;
+    if (kind === undefined || count >= attempts)
+      return Promise.reject(new Error("No retries left"));
+    const longest = backoffMs(count - 1, kind.firstPauseMs, kind.longestPauseMs);
+    const drawnMs = drawn(longest, this.#random());
+    const requestedAtMs = (error.retryAfterHint?.getTime() ?? 0) - Date.now();
+    const pauseMs = Math.max(drawnMs, requestedAtMs);
+    if (spentMs + pauseMs > kind.totalPauseMs) return Promise.reject(new Error("No retries left"));
+    return Promise.resolve(tokenOf(count, pauseMs, spentMs + pauseMs));
+  }
+
+  recordSuccess(): void {
+    // Calls share no retry budget, so there is nothing to record.
+  }
+}
+
+/**
+ * Returns how long to wait after S3 throttles a direct GET (s3/quick-get.ts), before the request is
+ * retried through the SDK.
+ */
+export function throttledPauseMs(): number {
+  return drawn(throttling.firstPauseMs, Math.random());
+}
+
+/** Returns a delay between half of `longestMs` and all of it. `random` is in [0, 1). */
+function drawn(longestMs: number, random: number): number {
+  return Math.ceil(longestMs * (0.5 + random / 2));
+}
+
+function tokenOf(count: number, delayMs: number, spentMs: number): Token {
+  return { getRetryCount: () => count, getRetryDelay: () => delayMs, spentMs };
+}

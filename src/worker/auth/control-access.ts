@@ -1,0 +1,85 @@
+/** Decides which clients may call each method of the worker's control port. */
+import { WeirError } from "../../lib/errors.ts";
+import { workerApi } from "../../rpc/protocol/worker-api.ts";
+import type { CallContext, CallOutcome } from "../../rpc/transport/server.ts";
+import type { AuditLog } from "../../security/audit-log.ts";
+import { hasRole, type Principal } from "../../security/principal.ts";
+
+/**
+ * Returns whether a client may see the tier directories and attempt short-circuit I/O. The client
+ * must still prove local access by reading a random value from a file in a tier, which only the
+ * worker's uid and root can do.
+ */
+export function maySeeTiers(principal: Principal): boolean {
+  if (principal.kind === "token" && principal.uid === process.geteuid?.()) return true;
+  return hasRole(principal, "mount", "gateway", "admin");
+}
+
+function isClient(principal: Principal): boolean {
+  return hasRole(principal, "mount", "gateway", "admin", "user", "read-only");
+}
+
+function isAdmin(principal: Principal): boolean {
+  return hasRole(principal, "admin");
+}
+
+const rules: Record<keyof typeof workerApi, (principal: Principal) => boolean> = {
+  // The handlers of these three methods restrict ordinary users further.
+  tiers: isClient,
+  status: isClient,
+  syncBlockFiles: isClient,
+  proveLocal: maySeeTiers,
+  leaseBlockFile: maySeeTiers,
+  leaseBlock: maySeeTiers,
+  releaseBlockFiles: maySeeTiers,
+  locateBlockFiles: maySeeTiers,
+  touchBlockFiles: maySeeTiers,
+  renewLeases: maySeeTiers,
+  beginBlockFile: maySeeTiers,
+  growBlockFile: maySeeTiers,
+  flushBlockFile: maySeeTiers,
+  writeBlockFile: maySeeTiers,
+  endBlockFile: maySeeTiers,
+  processInfo: isAdmin,
+  processConfig: isAdmin,
+  processLogs: isAdmin,
+  processMetrics: isAdmin,
+  setLogLevel: isAdmin,
+  auditTail: isAdmin,
+};
+
+/** The methods of short-circuit reads. They do nothing for a client that has not read a nonce. */
+const readMethods = new Set<string>([
+  "proveLocal",
+  "leaseBlockFile",
+  "leaseBlock",
+  "releaseBlockFiles",
+  "locateBlockFiles",
+  "touchBlockFiles",
+  "renewLeases",
+] satisfies (keyof typeof workerApi)[]);
+
+/** Like `authorizeControl`, but lets any user attempt short-circuit reads. */
+export function authorizeContainerReads<Q>(method: string, request: Q, context: CallContext): Q {
+  if (readMethods.has(method) && isClient(context.principal)) return request;
+  return authorizeControl(method, request, context);
+}
+
+/** Returns the request if the client may call the method. @throws WeirError `NotPermitted` */
+export function authorizeControl<Q>(method: string, request: Q, { principal }: CallContext): Q {
+  if (Object.hasOwn(rules, method) && rules[method as keyof typeof rules](principal))
+    return request;
+  throw new WeirError(
+    "NotPermitted",
+    `Cannot call "${method}" on a worker: the role "${principal.role}" does not allow it`,
+  );
+}
+
+/** Writes denied calls and log level changes to the audit log. */
+export function auditControl(audit: AuditLog, call: CallOutcome): void {
+  const { principal, peer, method: operation, request, result } = call;
+  audit.recordIfDenied({ principal, peer, operation }, result);
+  if (operation !== workerApi.setLogLevel.name || result instanceof WeirError) return;
+  const details = () => ({ target: { level: (request as { level: string }).level } });
+  audit.record("admin", { principal, peer, operation, result: "ok", details });
+}

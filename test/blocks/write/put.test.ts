@@ -1,0 +1,48 @@
+import assert from "node:assert/strict";
+import { maxPutFiles, PutServer } from "../../../src/blocks/write/put.ts";
+import type { BlockPut } from "../../../src/blocks/types.ts";
+import { crc32 } from "../../../src/lib/codec/crc32.ts";
+import type { InodeId, WriteId } from "../../../src/lib/ids.ts";
+
+const blockFile = { inode: 5 as InodeId, writeId: 7 as WriteId };
+const payload = Buffer.from("abcde");
+
+function setUp() {
+  const stored: string[] = [];
+  const server = new PutServer({
+    read: () => assert.fail("not read"),
+    openBlockFile: () => assert.fail("not opened"),
+    putWhole: async ({ files }: BlockPut) => {
+      stored.push(...files.map(({ bytes }) => Buffer.from(bytes).toString()));
+    },
+  });
+  const put = async (lengths: number[], { crc = crc32(payload), user = "a" } = {}) => {
+    const parts = lengths.map((length) => ({ blockFile, length }));
+    const response = await server.serve(
+      { kind: "put", parts, crc, token: undefined },
+      payload,
+      user,
+    );
+    return response.kind === "error" ? response.code : response.kind;
+  };
+  return { stored, put };
+}
+
+describe("A put message", () => {
+  it("is stored only if it is well-formed and intact", async () => {
+    const { stored, put } = setUp();
+    assert.equal(await put([5], { crc: 1 }), "Corrupt");
+    for (const lengths of [[], [4], [6], [0, 5]]) assert.equal(await put(lengths), "ProtocolError");
+    assert.equal(await put(new Array<number>(maxPutFiles + 1).fill(1)), "InvalidArgument");
+    assert.equal(await put([2, 3]), "stored");
+    assert.deepEqual(stored, ["ab", "cde"]);
+  });
+
+  it("is refused while its user has too many in progress", async () => {
+    const { put } = setUp();
+    const flood = Array.from({ length: 1000 }, () => put([5]));
+    assert.equal(await put([5], { user: "b" }), "stored");
+    assert.equal((await Promise.all(flood)).at(-1), "Busy");
+    assert.equal(await put([5]), "stored");
+  });
+});

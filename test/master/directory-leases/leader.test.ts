@@ -1,0 +1,122 @@
+import assert from "node:assert/strict";
+import { setImmediate as turn } from "node:timers/promises";
+import { rootInodeId } from "../../../src/lib/ids.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import {
+  RecallTimers,
+  unresponsiveAfterMs,
+} from "../../../src/master/directory-leases/recall-timers.ts";
+import { LeaseRecalls } from "../../../src/master/directory-leases/recalls.ts";
+import {
+  leaseSummaryOf,
+  leasesOn,
+  openRecalls,
+} from "../../../src/master/state/directory-leases/table.ts";
+import { revokeAfterMs } from "../../../src/rpc/protocol/directory-leases.ts";
+import { createCommand, entryOf, Machine, pageOf, requestOf } from "../state/machine-fixture.ts";
+import { ProposerFixture } from "../support/proposer-fixture.ts";
+
+describe("a leader with recalled directory leases", () => {
+  let machine: Machine;
+  let stage: ProposerFixture;
+  let timers: RecallTimers;
+
+  beforeEach(() => {
+    machine = Machine.make();
+    stage = new ProposerFixture();
+    timers = new RecallTimers(machine.state, stage.clock);
+    machine.mkdir("/c");
+    const inodes = [rootInodeId, machine.mkdir("/a").inode, machine.mkdir("/b").inode];
+    machine.done({ kind: "acquireDirectories", inodes, mode: "shared" }, machine.openSession());
+  });
+
+  function startService() {
+    const recalls: LeaseRecalls = new LeaseRecalls(
+      {
+        reader: machine.state,
+        clock: stage.clock,
+        logger: silentLogger,
+        leaderTerm: stage.leadership.leaderTerm!,
+        propose: async (commands) => {
+          const { results, changes } = machine.apply(requestOf(commands));
+          recalls.applied(changes.leaseRecalls);
+          return [...results[0]!];
+        },
+      },
+      timers,
+    );
+  }
+
+  async function leasesAfter(ms: number) {
+    for (let left = ms; left > 0; left -= 100) {
+      stage.clock.advance(100);
+      await turn();
+    }
+    return leaseSummaryOf(machine.state).count;
+  }
+
+  it("counts the time since it saw a recall as a follower, across terms", async () => {
+    stage.become("follower", 3);
+    machine.refused("Busy", createCommand(rootInodeId, "f"));
+    timers.seen(openRecalls(leasesOn(machine.state, rootInodeId)));
+    await leasesAfter(1000);
+    stage.lead(4);
+    startService();
+    await leasesAfter(1000);
+    stage.become("follower", 5);
+    stage.lead(6);
+    startService();
+    assert.equal(await leasesAfter(revokeAfterMs - 2100), 3);
+    assert.equal(await leasesAfter(400), 2);
+  });
+
+  it("forgets answered recalls while it is a follower", () => {
+    const session = machine.openSession();
+    for (let i = 0; i < 20; i++) {
+      const { inode } = machine.mkdir(`/c/${i}`);
+      machine.done({ kind: "acquireDirectories", inodes: [inode], mode: "shared" }, session);
+      machine.refused("Busy", createCommand(inode, "f"));
+      const recalls = openRecalls(leasesOn(machine.state, inode));
+      timers.seen(recalls);
+      assert.ok(timers.size === 1 || timers.size === 2);
+      machine.apply(requestOf([{ kind: "revokeDirectories", recalls }]));
+    }
+  });
+
+  it("waits in full for a recall from a snapshot, and once for a dead holder's other leases", async () => {
+    machine.refused("Busy", createCommand(rootInodeId, "f"));
+    startService();
+    assert.equal(await leasesAfter(revokeAfterMs - 100), 3);
+    assert.equal(await leasesAfter(400), 2);
+    assert.equal(await leasesAfter(unresponsiveAfterMs - 400), 2);
+    assert.equal(await leasesAfter(400), 0);
+  });
+
+  async function blockListing() {
+    const page = pageOf(rootInodeId, [entryOf("f")], { omitsChanged: true });
+    const outcome = stage.proposer.enqueue(requestOf([page]), { aborted: false });
+    await turn();
+    const entry = stage.log[0]!;
+    stage.proposer.applied({ ...entry, applied: machine.applyEntry(entry.payload) });
+    return { outcome };
+  }
+
+  it("repeats a blocked UFS listing with the full check for staleness", async () => {
+    await blockListing();
+    await turn();
+    assert.equal(stage.log.length, 1);
+    stage.blocked[0]!();
+    await turn();
+    await turn();
+    const [command] = stage.log[1]!.payload.requests[0]!.commands;
+    assert.ok(command?.kind === "loadPage" && command.omitsChanged === undefined);
+  });
+
+  it("does not carry a blocked request into a later term", async () => {
+    const { outcome } = await blockListing();
+    stage.become("follower", 3);
+    stage.lead(4);
+    stage.blocked[0]!();
+    await assert.rejects(outcome, { code: "NotLeader" });
+  });
+});

@@ -1,0 +1,173 @@
+/**
+ * Tests advisory file locks. test/master/state/invariants.ts checks for conflicts after each entry.
+ */
+import assert from "node:assert/strict";
+import type { InodeId, Position, SessionId } from "../../../../src/lib/ids.ts";
+import { lockKey, sessionKey } from "../../../../src/master/state/core/keys.ts";
+import { locksOf, maxHeld } from "../../../../src/master/state/locks/locks.ts";
+import { session } from "../../../../src/master/state/core/model.ts";
+import type { Command } from "../../../../src/rpc/protocol/commands.ts";
+import { endless } from "../../../../src/rpc/posix/locks.ts";
+import { leader, Machine } from "../machine-fixture.ts";
+
+type Lock = Extract<Command, { kind: "lock" }>;
+
+describe("Locks on files", () => {
+  let machine: Machine;
+  let ann: SessionId;
+  let bob: SessionId;
+  let file: InodeId;
+  let other: InodeId;
+
+  beforeEach(() => {
+    machine = Machine.make();
+    ann = machine.openSession();
+    bob = machine.openSession();
+    file = machine.create("/file").inode;
+    other = machine.create("/other").inode;
+  });
+
+  const lock = (overrides: Partial<Lock> = {}): Lock => ({
+    ...{ kind: "lock", inode: file, family: "fcntl", owner: "p", from: 0, to: endless },
+    ...{ isExclusive: true, process: 1, waits: false },
+    ...overrides,
+  });
+  const unlock = ({ inode, family, owner, from, to }: Lock): Command => {
+    return { kind: "unlock", inode, family, owner, from, to };
+  };
+  /** Requests a lock and returns the wait if the request blocks. */
+  const wait = (session: SessionId, overrides: Partial<Lock> = {}) =>
+    machine.done(lock({ ...overrides, waits: true }), session).id as Position | undefined;
+  /** Returns the waits that a command ends. */
+  const endedBy = (command: Command, session: SessionId = leader) => {
+    const sequence = 1000 + machine.index;
+    const request = { session, sequence, acknowledgedBelow: 0, atomic: false, commands: [command] };
+    return machine.apply(request).changes.endedWaits;
+  };
+  const holders = () => locksOf(machine.state, file).held.map((each) => each.session);
+
+  it("are granted to waiters in arrival order", () => {
+    machine.done(lock(), ann);
+    machine.refused("Locked", lock(), bob);
+    const first = wait(bob, { owner: "first", from: 5, to: 10 });
+    const second = wait(bob, { owner: "second", from: 0, to: 7 });
+    const third = wait(ann, { owner: "third", from: 7, to: 20, isExclusive: false });
+    assert.deepEqual(endedBy(unlock(lock({ to: 5 })), ann), []);
+    assert.deepEqual(endedBy(unlock(lock()), ann), [first]);
+    assert.deepEqual(endedBy(unlock(lock({ owner: "first" })), bob), [second, third]);
+  });
+
+  it("are released with their session, as are its waits", () => {
+    machine.done(lock(), ann);
+    machine.done(lock({ inode: other }), bob);
+    const waits = [wait(bob), wait(ann, { owner: "q" })];
+    assert.deepEqual(endedBy({ kind: "closeSession", session: ann }), [waits[0]]);
+    assert.deepEqual(holders(), [bob]);
+    endedBy({ kind: "closeSession", session: bob });
+    assert.equal(machine.state.entries("lock").length, 0);
+  });
+
+  it("are rejected on deadlock across files and sessions", () => {
+    const third = machine.create("/third").inode;
+    machine.done(lock({ owner: "a" }), ann);
+    machine.done(lock({ owner: "b", inode: other }), bob);
+    machine.done(lock({ owner: "c", inode: third }), bob);
+    wait(ann, { owner: "a", inode: other });
+    wait(bob, { owner: "b", inode: third });
+    machine.refused("Deadlock", lock({ owner: "c", waits: true }), bob);
+    // A different owner can wait for the first lock without a deadlock.
+    assert.ok(wait(bob, { owner: "d" }));
+  });
+
+  it("are checked for deadlock with one read per file and session", () => {
+    machine.isChecked = false;
+    for (let i = 0; i < 60; i++) machine.done(lock({ owner: `o${i}`, from: i, to: i + 1 }), ann);
+    for (let i = 1; i < 60; i++) wait(ann, { owner: `o${i}`, from: 0, to: i });
+    const { state } = machine;
+    const read = state.read.bind(state);
+    let reads = 0;
+    state.read = (schema, key) => {
+      if (key === lockKey(file) || key === sessionKey(ann)) reads++;
+      return read(schema, key);
+    };
+    assert.ok(wait(bob, { owner: "late" }));
+    assert.ok(reads < 10, `${reads} reads`);
+  });
+
+  it("that split a range wait until the lock limit allows it [slow]", () => {
+    machine.isChecked = false;
+    for (let i = 0; i < 1022; i++) machine.done(lock({ owner: `o${i}`, from: i, to: i + 1 }), ann);
+    const shared = { isExclusive: false } as const;
+    machine.done(lock({ ...shared, owner: "own", from: 5000, to: 6000 }), ann);
+    machine.done(lock({ ...shared, owner: "other", from: 5100, to: 5101 }), bob);
+    const inside = wait(ann, { owner: "own", from: 5100, to: 5101 });
+    assert.deepEqual(endedBy(unlock(lock({ owner: "other", from: 5100, to: 5101 })), bob), []);
+    assert.deepEqual(endedBy(unlock(lock({ owner: "o7", from: 7, to: 8 })), ann), [inside]);
+  });
+
+  it("from flock(2) are released before conversion", () => {
+    const shared = { family: "flock", isExclusive: false } as const;
+    const exclusive = { family: "flock", isExclusive: true } as const;
+    machine.done(lock({ ...shared, owner: "x" }), ann);
+    machine.done(lock({ ...shared, owner: "y" }), bob);
+    const first = wait(ann, { ...exclusive, owner: "x" });
+    assert.deepEqual(holders(), [bob]);
+    machine.done(lock({ ...exclusive, owner: "y" }), bob);
+    assert.deepEqual(endedBy(unlock(lock({ ...exclusive, owner: "y" })), bob), [first]);
+    assert.deepEqual(holders(), [ann]);
+    machine.done(lock({ ...shared, owner: "x" }), ann);
+    machine.done(lock({ ...shared, owner: "y" }), bob);
+    machine.refused("Locked", lock({ ...exclusive, owner: "x" }), ann);
+    assert.deepEqual(holders(), [bob], "who wanted more has lost what he had");
+    // fcntl(2) locks are independent of flock(2) locks.
+    machine.done(lock({ owner: "p" }), bob);
+  });
+
+  it("are not granted after a cancelled wait, but stay if already granted", () => {
+    machine.done(lock(), ann);
+    const late = wait(bob, { owner: "late" })!;
+    const gone = wait(bob, { owner: "gone" })!;
+    const endWait = (of: Position) => ({ kind: "endLockWait", inode: file, wait: of }) as const;
+    assert.equal(machine.done(endWait(gone), ann).id, 1, "it is another's");
+    assert.equal(machine.done(endWait(gone), bob).id, 0);
+    assert.deepEqual(endedBy(unlock(lock()), ann), [late]);
+    assert.equal(machine.done(endWait(late), bob).id, 1);
+    assert.deepEqual(holders(), [bob]);
+  });
+
+  it("are granted when a later waiter downgrades", () => {
+    machine.done(lock({ owner: "a", from: 0, to: 10 }), ann);
+    machine.done(lock({ owner: "b", from: 10, to: 20 }), ann);
+    machine.done(lock({ owner: "c", from: 20, to: 30 }), bob);
+    const shared = { isExclusive: false } as const;
+    const first = wait(ann, { ...shared, owner: "a", from: 0, to: 20 });
+    const second = wait(ann, { ...shared, owner: "b", from: 10, to: 30 });
+    assert.deepEqual(endedBy(unlock(lock({ owner: "c" })), bob), [second, first]);
+    assert.equal(machine.state.read(session, sessionKey(ann))?.waits, undefined);
+  });
+
+  it("are limited per file, including waits and splits [slow]", () => {
+    machine.isChecked = false;
+    const all = Array.from({ length: maxHeld - 1 }, (_, i) => {
+      return lock({ owner: "p", from: 2 * i, to: 2 * i + 1 });
+    });
+    machine.allDone(all, ann);
+    const end = { from: 10_000, to: 10_010 };
+    machine.done(lock({ owner: "q", ...end }), bob);
+    machine.refused("TooManyLocks", lock({ owner: "r", from: 9000, to: 9001 }), bob);
+    machine.refused("TooManyLocks", unlock(lock({ owner: "q", from: 10_003, to: 10_005 })), bob);
+    const shared = { ...end, isExclusive: false } as const;
+    const waits = [wait(ann, { ...shared, owner: "s" }), wait(ann, { ...shared, owner: "t" })];
+    assert.deepEqual(endedBy(unlock(lock({ owner: "q" })), bob), [waits[0]]);
+    assert.equal(holders().length, maxHeld);
+    assert.deepEqual(endedBy(unlock(all[0]!), ann), [waits[1]]);
+  });
+
+  it("require read or write permission", () => {
+    const private_ = machine.create("/private", { mode: 0o600 }).inode;
+    const stranger = { uid: 7, gid: 7, groups: [] };
+    const refused = machine.runAs(stranger, lock({ inode: private_ }), ann);
+    assert.ok(!refused.ok && refused.code === "PermissionDenied");
+    assert.ok(machine.runAs(stranger, lock(), ann).ok);
+  });
+});

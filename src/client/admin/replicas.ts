@@ -4,12 +4,13 @@ import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type {
-  CacheState,
-  FileStatus,
-  Segment,
-  UfsObject,
-  WorkerInfo,
+import {
+  type CacheState,
+  type FileStatus,
+  isPersistable,
+  type Segment,
+  type UfsObject,
+  type WorkerInfo,
 } from "../../rpc/protocol/namespace.ts";
 import { inPages } from "../read/layouts.ts";
 import type { Paths } from "../paths.ts";
@@ -49,9 +50,8 @@ export class Replicas {
     let files = 0;
     const busy = new Map<InodeId, () => Promise<unknown>>();
     for await (const { path: each, status } of this.#paths.walk(path, { namesOnly: true })) {
-      if (status.kind !== "file") continue;
-      files++;
-      if (status.persistence === "persisted") continue;
+      if (status.kind === "file") files++;
+      if (!needsWriteback(status)) continue;
       const operation = `Cannot persist "${each}"`;
       const request = () =>
         this.#paths.execute({ kind: "persist", inode: status.inode }, operation);
@@ -62,7 +62,7 @@ export class Replicas {
     }
     if (options.wait === true) {
       for await (const { status } of this.#paths.walk(path, { namesOnly: true })) {
-        if (status.kind !== "file" || status.attributesPending === true) continue;
+        if (!needsWriteback(status) || status.attributesPending === true) continue;
         if (busy.has(status.inode)) continue;
         await this.#paths.inodes.waitPersisted(status.inode);
       }
@@ -140,4 +140,8 @@ export class Replicas {
     const operation = `Cannot forget worker ${worker}`;
     await this.#paths.execute({ kind: "forgetWorker", worker }, operation);
   }
+}
+
+function needsWriteback(status: FileStatus): boolean {
+  return isPersistable(status) && status.persistence !== "persisted" && !status.mountPoint;
 }

@@ -43,7 +43,8 @@ export async function untilPersisted(
     if (now === undefined || now.status.nlink === 0) return;
     const { status, storedVersion, error, quietMs } = now;
     target ??= status.version;
-    if (status.persistence === "persisted" || storedVersion >= target) return;
+    if (status.persistence === "persisted") return;
+    if (status.kind === "file" && storedVersion >= target) return;
     const operation = `Cannot persist inode ${inode}`;
     const detail = error === undefined ? "" : `: ${error}`;
     if (status.draft === "new" && status.size === 0) return;

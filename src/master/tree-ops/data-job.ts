@@ -60,6 +60,8 @@ type FileOutcome =
 interface ScannedEntry {
   readonly name: string;
   readonly inode: InodeId;
+  /** Only regular files count towards the job's progress. */
+  readonly isFile: boolean;
   /** Bytes of the file that are already processed. */
   settledBytes: number;
   end: FileOutcome | undefined;
@@ -121,6 +123,7 @@ class Run {
   readonly #id: TreeOpId;
   readonly #root: InodeId;
   readonly #selection: Selection;
+  readonly #persists: boolean;
   readonly #actions: FileActions;
   readonly #signal: AbortSignal;
   readonly #options: DataJobOptions;
@@ -145,6 +148,7 @@ class Run {
     this.#id = params.id;
     this.#root = params.root;
     this.#selection = selectionOf(params.job.pattern);
+    this.#persists = params.job.what === "persist";
     this.#actions = new FileActions(
       options,
       { ...params, onSlotFreed: () => this.#work() },
@@ -233,6 +237,9 @@ class Run {
         open.isWhole = page.length < namesPerPage;
         this.#enqueue(open, page, (name) => matches(`${above}${name}`));
       }
+      if (this.#persists && open.isWhole && directory === this.#root && matches("")) {
+        open.error ??= await this.#persistRoot();
+      }
     } catch {
       // A transient error, such as a failed proposal. Restart from the committed position.
       await sleep(failurePauseMs, this.#signal).catch(() => undefined);
@@ -241,6 +248,16 @@ class Run {
       open.isReading = false;
       this.#notifyProgress();
     }
+  }
+
+  /** Persists the job's root, which no listing includes. Returns the error message on failure. */
+  async #persistRoot(): Promise<string | undefined> {
+    return this.#actions
+      .settle(this.#root, () => undefined)
+      .then(
+        () => undefined,
+        (thrown: unknown) => toWeirError(thrown, "Cannot persist a directory").message,
+      );
   }
 
   /** Loads attributes from the UFS. Errors are ignored, since each file reports its own later. */
@@ -290,9 +307,10 @@ class Run {
     matches: (name: string) => boolean,
   ): void {
     for (const { name, child: inode, kind } of page) {
-      const entry: ScannedEntry = { name, inode, settledBytes: 0, end: undefined };
+      const isFile = kind === "file";
+      const entry: ScannedEntry = { name, inode, isFile, settledBytes: 0, end: undefined };
       open.entries.push(entry);
-      if (kind !== "file" || !matches(name)) entry.end = { kind: "skipped" };
+      if (!(isFile || this.#persists) || !matches(name)) entry.end = { kind: "skipped" };
       else this.#waiting.push({ open, entry });
     }
     this.#work();
@@ -304,16 +322,16 @@ class Run {
       if (next === undefined) return;
       this.#inFlight++;
       const { open, entry } = next;
-      const { inode } = entry;
+      const { inode, isFile } = entry;
+      const sizeNow = () => (isFile ? (inodeOf(this.#options.reader, inode)?.size ?? 0) : 0);
       void this.#actions
         .settle(inode, ({ bytes, leftBytes }) => {
           open.movedBytes = saturatingAdd(open.movedBytes, bytes);
-          const { size = 0 } = inodeOf(this.#options.reader, inode) ?? {};
-          entry.settledBytes = Math.max(0, size - leftBytes);
+          entry.settledBytes = Math.max(0, sizeNow() - leftBytes);
           if (leftBytes > 0) this.#notifyProgress();
         })
         .then(
-          (): FileOutcome => ({ kind: "done" }),
+          (): FileOutcome => ({ kind: isFile ? "done" : "skipped" }),
           (thrown: unknown): FileOutcome => {
             const { code, message: detail } = toWeirError(thrown, "Cannot process the file");
             return { kind: "failed", code, detail };
@@ -322,7 +340,7 @@ class Run {
         .then((end) => {
           this.#inFlight--;
           entry.end = end;
-          entry.settledBytes = inodeOf(this.#options.reader, inode)?.size ?? 0;
+          entry.settledBytes = sizeNow();
           this.#notifyProgress();
         });
     }

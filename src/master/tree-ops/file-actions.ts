@@ -8,6 +8,7 @@ import type { Caller, DataJob } from "../../rpc/protocol/namespace.ts";
 import type { Inode } from "../state/core/model.ts";
 import { isUnfinished } from "../state/writeback/superseded.ts";
 import { inodeOf, may } from "../state/core/queries.ts";
+import { isUnpersisted } from "../state/quotas/usage.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { BulkLoader } from "../replication/bulk-loader.ts";
 import type { CachedReplica } from "../replication/cached-replicas.ts";
@@ -96,14 +97,19 @@ export class FileActions {
    */
   async settle(inode: InodeId, onProgress: CopyProgressCallback): Promise<void> {
     const node = inodeOf(this.#options.reader, inode);
-    // Skip deleted and empty files.
-    if (node === undefined || node.nlink === 0 || node.size === 0) return;
+    if (node === undefined || node.nlink === 0 || !this.#appliesTo(node)) return;
     const end = this.#begin(this.#shareOf(node));
     try {
       await this.#settle(node, onProgress);
     } finally {
       end();
     }
+  }
+
+  /** Empty files, directories and symbolic links have no data to cache, but can be persisted. */
+  #appliesTo(node: Inode): boolean {
+    if (node.kind === "file" && node.size > 0) return true;
+    return this.#job.what === "persist" && isUnpersisted(node);
   }
 
   #begin(share: number): () => void {
@@ -187,7 +193,8 @@ export class FileActions {
 
   async #persist({ id, version, size, ...file }: Inode): Promise<number> {
     const { reader, propose } = this.#options;
-    if (file.persistedVersion === version) return 0;
+    const isFile = file.kind === "file";
+    if (isFile && file.persistedVersion === version) return 0;
     await this.#rateLimited(size);
     const operation = `Cannot persist inode ${id}`;
     const [queued] = await propose([{ kind: "persist", inode: id }], this.#signal);
@@ -195,7 +202,8 @@ export class FileActions {
     for (;;) {
       const now = inodeOf(reader, id);
       if (now === undefined || now.nlink === 0) return 0;
-      if (now.persistedVersion >= version) return size;
+      if (isFile && now.persistedVersion >= version) return size;
+      if (now.persistence === "persisted") return 0;
       if (now.persistence === "none") {
         // The file was overwritten meanwhile, so the version that the job was persisting no longer
         // exists. This is not an error.

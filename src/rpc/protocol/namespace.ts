@@ -297,6 +297,8 @@ export const usage = struct({
   directories: unsigned(),
   /** Directories not yet loaded from the UFS. The totals omit their contents. */
   unloadedDirectories: unsigned(),
+  /** Files, directories and symbolic links that are not persisted or are open for writing. */
+  unpersistedInodes: unsigned(),
   /**
    * Totals can exceed 2^53, so they are split: total = `bytesAbove` × 2^52 + `bytes`. The same
    * applies to `unpersistedBytes`.
@@ -317,7 +319,13 @@ export function wholeUsage(totals: Usage): Usage {
     files,
     directories,
     unloadedDirectories,
+    unpersistedInodes: totals.unpersistedInodes,
   };
+}
+
+/** Returns whether write-back handles this kind of inode. It skips FIFOs, sockets and devices. */
+export function isPersistable({ kind }: Pick<FileStatus, "kind">): boolean {
+  return kind === "file" || kind === "directory" || kind === "symlink";
 }
 
 /** The usage of a directory's subtree, or of a single file. */

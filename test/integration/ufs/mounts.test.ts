@@ -205,6 +205,27 @@ describe("A cluster with several UFS mounts [needs: s3]", function () {
     await client.mounts.remove("/u");
   });
 
+  for (const [way, persist] of Object.entries({
+    cli: (path: string) => weir(cluster.configPath, "fs", "persist", "--wait", path),
+    sdk: (path: string) => client.replicas.persist(path, { wait: true }),
+  })) {
+    it(`keeps a mount until its empty files, directories and links are persisted (${way})`, async () => {
+      const ufs = join(directory, way);
+      await mkdir(ufs);
+      await client.mounts.add("/e", `file://${ufs}`);
+      await client.policies.set("/e", { writeType: "MUST_CACHE" });
+      await client.writeFile("/e/file", []);
+      await client.symlink("file", "/e/link");
+      for (const name of ["first", "second"]) await client.mkdir(`/e/${name}`);
+      await assert.rejects(client.mounts.remove("/e"), { code: "Busy" });
+      await persist("/e/first");
+      assert.deepEqual(await readdir(ufs), ["first"]);
+      await persist("/e");
+      assert.deepEqual((await readdir(ufs)).sort(), ["file", "first", "link", "second"]);
+      await client.mounts.remove("/e");
+    });
+  }
+
   it("requires force to unmount unpersisted data, also from the command line", async () => {
     await mkdir(join(directory, "three"));
     await client.mounts.add("/three", `file://${join(directory, "three")}`);

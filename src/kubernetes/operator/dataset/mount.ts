@@ -110,7 +110,7 @@ export async function removeMount(client: WeirClient, dataset: Dataset): Promise
   for (const { id } of await runningJobs(client, path, "load")) await client.treeOps.cancel(id);
   const { usage } = await client.policies.usage(path);
   const isIdle = pendingOps === 0 && (await runningJobs(client, path, "persist")).length === 0;
-  if (isIdle && usage.unpersistedBytes > 0) {
+  if (isIdle && usage.unpersistedInodes > 0) {
     const job = { what: "persist", pattern: undefined, bytesPerSecond: undefined } as const;
     await client.treeOps.startDataJob(path, job);
   }

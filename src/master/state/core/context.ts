@@ -263,13 +263,7 @@ export function patchKnown(context: Context, current: Inode, patch: Partial<Inod
   context.state.write(inode, inodeKey(changed.id), changed);
   context.notes.changes.inode(changed.id);
   if (current.part !== undefined) trackPart(context, current, changed);
-  if (
-    changed.size !== current.size ||
-    changed.persistence !== current.persistence ||
-    changed.loaded !== current.loaded
-  ) {
-    context.usage.changed(current, changed);
-  }
+  context.usage.changed(current, changed);
   return changed;
 }
 
@@ -311,6 +305,7 @@ export function patchInternal(
   const changed = inode.with(current, patch);
   context.state.write(inode, inodeKey(id), changed);
   if (current.part !== undefined) trackPart(context, current, changed);
+  context.usage.changed(current, changed);
 }
 
 /** Updates the cluster-wide count of each kind of path policy after an inode's policy changed. */

@@ -304,10 +304,7 @@ export function unmount(context: Context, command: CommandOf<"unmount">): Comman
   return { ok: true };
 }
 
-/**
- * Fails if the mount has unpersisted data. Writes that clients have not committed yet are not
- * detected here; their commit fails after the unmount.
- */
+/** Fails if the mount has unpersisted changes, or a file on which a client has a write lease. */
 function requireAllPersisted(context: Context, { pendingOps }: Mount, root: Inode): void {
   const orForce = "or discard them (unmount --force)";
   if (pendingOps > 0) {
@@ -316,15 +313,16 @@ function requireAllPersisted(context: Context, { pendingOps }: Mount, root: Inod
       `${pendingOps} changes are not in the UFS yet; wait for them (writeback ls), ${orForce}`,
     );
   }
-  const total = context.usage.totalOf(root);
-  if (total.unpersistedBytes > 0) {
-    const path = pathOf(context.state, root.id) ?? "/";
-    const hint = `persist them (fs persist ${path}), ${orForce}`;
-    refuse(
-      "Busy",
-      `${total.unpersistedBytes} bytes of files below "${path}" are not persisted; ${hint}`,
-    );
-  }
+  const { unpersistedBytes, unpersistedInodes } = context.usage.totalOf(root);
+  if (unpersistedInodes === 0) return;
+  const path = pathOf(context.state, root.id) ?? "/";
+  const hint = `persist them (fs persist ${path}), ${orForce}`;
+  refuse(
+    "Busy",
+    unpersistedBytes > 0
+      ? `${unpersistedBytes} bytes of files below "${path}" are not persisted; ${hint}`
+      : `${unpersistedInodes} entries below "${path}" are not persisted or are open for writing; close and ${hint}`,
+  );
 }
 
 /** Discards the given write-back operations of a mount. */

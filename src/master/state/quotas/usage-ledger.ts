@@ -23,6 +23,7 @@ import { primaryLinkOf, inodeOf } from "../core/queries.ts";
 import {
   accumulate,
   changedUsage,
+  isUnpersisted,
   isZeroUsage,
   noUsage,
   type Sum,
@@ -147,6 +148,12 @@ export class UsageLedger {
 
   /** Updates the parent directory's usage after an inode changed in place, for example in size. */
   changed(before: Inode, after: Inode): void {
+    const isSame =
+      after.size === before.size &&
+      after.persistence === before.persistence &&
+      after.loaded === before.loaded &&
+      isUnpersisted(after) === isUnpersisted(before);
+    if (isSame) return;
     const directory = primaryLinkOf(this.#state, after.id)?.parent;
     if (directory === undefined) return;
     this.#charge(directory, weightOf(before), -1);

@@ -5,7 +5,7 @@
  * part (the `…Above` field). This keeps totals exact beyond 2^53, with one encoding per value.
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import { type Usage, usageCarryBytes } from "../../../rpc/protocol/namespace.ts";
+import { isPersistable, type Usage, usageCarryBytes } from "../../../rpc/protocol/namespace.ts";
 import type { Inode } from "../core/model.ts";
 
 export const noUsage: Readonly<Sum> = {
@@ -14,24 +14,34 @@ export const noUsage: Readonly<Sum> = {
   files: 0,
   directories: 0,
   unloadedDirectories: 0,
+  unpersistedInodes: 0,
   bytesAbove: 0,
   unpersistedBytesAbove: 0,
 };
-/** The usage of an empty file. Most inodes start as one, so sharing it saves an allocation. */
-const emptyFile: Usage = { ...noUsage, files: 1 };
-const loadedDirectory: Usage = { ...noUsage, directories: 1 };
-const unloadedDirectory: Usage = { ...noUsage, directories: 1, unloadedDirectories: 1 };
+/** The usage of a new, empty file. Most inodes start as one, so sharing it saves an allocation. */
+const newFile: Usage = { ...noUsage, files: 1, unpersistedInodes: 1 };
+
+/** Returns whether the UFS lacks the inode's current state, or a writer may have changed it. */
+export function isUnpersisted(inode: Inode): boolean {
+  if (inode.mountPoint || !isPersistable(inode)) return false;
+  return inode.persistence !== "persisted" || inode.lease !== undefined;
+}
 
 /** Returns an inode's own usage, excluding its descendants. */
 export function weightOf(inode: Inode): Usage {
-  if (inode.kind === "directory") return inode.loaded ? loadedDirectory : unloadedDirectory;
-  if (inode.size === 0) return emptyFile;
+  const unpersistedInodes = isUnpersisted(inode) ? 1 : 0;
+  if (inode.kind === "directory") {
+    const unloadedDirectories = inode.loaded ? 0 : 1;
+    return { ...noUsage, directories: 1, unloadedDirectories, unpersistedInodes };
+  }
+  if (inode.size === 0 && unpersistedInodes === 1) return newFile;
   return {
     bytes: inode.size,
     unpersistedBytes: inode.persistence === "persisted" ? 0 : inode.size,
     files: 1,
     directories: 0,
     unloadedDirectories: 0,
+    unpersistedInodes,
   };
 }
 
@@ -47,7 +57,8 @@ export function sumOf(sums: Map<InodeId, Sum>, directory: InodeId): Sum {
 
 /** Adds `usage` to `sum`, or subtracts it if `sign` is -1. */
 export function accumulate(sum: Sum, usage: Usage, sign: 1 | -1): void {
-  if (usage === emptyFile) {
+  sum.unpersistedInodes += sign * usage.unpersistedInodes;
+  if (usage === newFile) {
     sum.files += sign;
     return;
   }
@@ -80,6 +91,7 @@ export function isZeroUsage(sum: Usage): boolean {
     (sum.bytesAbove ?? 0) === 0 &&
     sum.unpersistedBytes === 0 &&
     (sum.unpersistedBytesAbove ?? 0) === 0 &&
+    sum.unpersistedInodes === 0 &&
     sum.files === 0 &&
     sum.directories === 0 &&
     sum.unloadedDirectories === 0

@@ -399,8 +399,25 @@ describe("the mount table", () => {
         /7 bytes of files below "\/m" are not persisted; persist them \(fs persist \/m\), .*--force/,
       );
       machine.done({ kind: "unlink", parent: machine.at("/m/d").id, name: "f", held: false });
+      assert.match(machine.refused("Busy", away), /not persisted or are open for writing/);
+      machine.done({ kind: "persist", inode: machine.at("/m/d").id });
+      machine.settle();
       machine.done(away);
       assert.ok(!machine.exists("/m"));
+    });
+
+    it("rejects an empty unpersisted file, and a persisted file that is open for writing", () => {
+      mount("m", "file:///a");
+      machine.done(pageOf(machine.at("/m").id, []));
+      const { inode } = machine.create("/m/_SUCCESS", { writeType: "MUST_CACHE" });
+      machine.refused("Busy", away);
+      machine.done({ kind: "persist", inode });
+      machine.settle();
+      const session = machine.openSession();
+      machine.done({ kind: "lease", inode }, session);
+      machine.refused("Busy", away);
+      machine.done({ kind: "closeSession", session });
+      machine.done(away);
     });
 
     it("sees data written by the same entry", () => {
@@ -441,13 +458,13 @@ describe("the mount table", () => {
       assert(queued(other).length > 0);
     });
 
-    it("fails the next commit of an open writer", () => {
+    it("fails the next commit of an open writer if forced", () => {
       mount("m", "file:///a");
       machine.done(pageOf(machine.at("/m").id, [entryOf("x")]));
       const session = machine.openSession();
       const inode = machine.at("/m/x").id;
       const { writeId } = machine.done({ kind: "lease", inode }, session);
-      machine.done(away);
+      machine.done({ ...away, force: [] });
       const holders = [machine.worker("w")];
       const late = commitCommand({ inode, writeId: writeId!, size: 3, holders });
       assert.match(machine.refused("NotFound", late, session), /its mount is gone/);

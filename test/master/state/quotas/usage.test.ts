@@ -66,9 +66,19 @@ describe("the usage of directories", () => {
     machine.write("/a/b/x", 250, { holders, session });
     machine.write("/a/y", 30, { holders, session });
     const both = { files: 2, directories: 1, unloadedDirectories: 0 };
-    assert.deepEqual(usageOf(machine, "/a"), { bytes: 280, unpersistedBytes: 280, ...both });
+    assert.deepEqual(usageOf(machine, "/a"), {
+      bytes: 280,
+      unpersistedBytes: 280,
+      unpersistedInodes: 3,
+      ...both,
+    });
     machine.settle();
-    assert.deepEqual(usageOf(machine, "/a"), { bytes: 280, unpersistedBytes: 0, ...both });
+    assert.deepEqual(usageOf(machine, "/a"), {
+      bytes: 280,
+      unpersistedBytes: 0,
+      unpersistedInodes: 0,
+      ...both,
+    });
     machine.done({ kind: "truncate", inode: machine.at("/a/y").id, size: 5 });
     assert.equal(usageOf(machine, "/").bytes, 255);
     assert.equal(usageOf(machine, "/a/b").bytes, 250);

@@ -10,11 +10,7 @@
 
 x-weir: &weir
   image: ${WEIR_IMAGE:-weir}
-  build:
-    context: .
-    network: host
-    args:
-      BASE: ${WEIR_BASE:-node:26-bookworm-slim}
+  pull_policy: never
   init: true
   restart: unless-stopped
   stop_grace_period: 10s
@@ -30,6 +26,12 @@ services:
   # Creates the CA and the cluster secret once, issues all certificates, and exits.
   certs:
     <<: *weir
+    # Only this service builds the image, because concurrent builds of one tag can collide.
+    build:
+      context: .
+      network: host
+      args:
+        BASE: ${WEIR_BASE:-node:26-bookworm-slim}
     restart: "no"
     user: root
     network_mode: none

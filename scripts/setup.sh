@@ -141,7 +141,6 @@ missing_packages() {
   fi
   if [ "$want_docker" = yes ]; then
     { command -v dockerd || docker info; } >/dev/null 2>&1 || echo docker.io
-    { command -v docker-compose || docker compose version; } >/dev/null 2>&1 || echo docker-compose
     command -v debootstrap >/dev/null 2>&1 || echo debootstrap
   fi
   if [ "$want_container_node" = yes ]; then
@@ -171,7 +170,7 @@ purpose_of() {
     iproute2 | nftables | e2fsprogs) echo "simulates hosts, disks and partitions in fault tests" ;;
     munge | slurmctld | slurmd | python3-distributed) echo "runs jobs in the Slurm and Dask tests" ;;
     python3-torch | python3-pil) echo "used by the PyTorch example" ;;
-    docker.io | docker-compose | debootstrap) echo "builds and runs images in tests" ;;
+    docker.io | debootstrap) echo "builds and runs images in tests" ;;
     container* | runc | iptables | socat | procps | tini | busybox-static)
       echo "part of the Kubernetes test cluster" ;;
     *) echo "the S3 server of tests and of --s3" ;;

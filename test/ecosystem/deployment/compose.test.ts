@@ -5,6 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Agent, fetch } from "undici";
 import { freePorts } from "../../support/free-ports.ts";
+import { runScript } from "../guide-shell.ts";
 import { docker, example, image, run, shell, statusIn, until } from "./docker.ts";
 
 const project = "weir-compose-test";
@@ -82,17 +83,13 @@ describe("compose.yaml [needs: docker] [needs: fuse]", function () {
     ports = await freePorts(portVariables.length);
     const environment = {
       ...Object.fromEntries(portVariables.map((name, i) => [`WEIR_${name}`, String(ports[i])])),
-      ...{ WEIR_IMAGE: image, WEIR_SHARED_DIR: shared, COMPOSE_HTTP_TIMEOUT: "300" },
+      ...{ WEIR_IMAGE: image, WEIR_SHARED_DIR: shared },
     };
-    const program = await docker("compose", "version").then(
-      () => ["docker", "compose"],
-      () => ["docker-compose"],
-    );
+    const program = `${runScript("conda.sh", "compose", "docker-compose=5.5.1")}/bin/docker-compose`;
     compose = (...args) =>
-      run([...program, "-p", project, "--profile", "dask", ...args], environment);
+      run([program, "-p", project, "--profile", "dask", ...args], environment);
     await compose("down", "--volumes", "--timeout", "0");
-    await compose("build", "certs", "dask");
-    await compose("up", "-d");
+    await compose("up", "-d", "--build");
     await untilHealthy();
   });
 

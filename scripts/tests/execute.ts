@@ -61,11 +61,9 @@ export async function runMocha(options: {
   let last = "the first test";
   let ended = false;
   const read = readLines(child, (line) => {
-    const event = parseEvent(line);
-    if (event === undefined) {
-      print(`${line}\n`);
-      return;
-    }
+    const { output, event } = parseLine(line);
+    if (event === undefined || output !== "") print(`${output}\n`);
+    if (event === undefined) return;
     const [kind, detail] = event;
     if (kind === "pass") {
       tally.passed++;
@@ -116,16 +114,18 @@ export async function runCommand(options: {
 
 function countTests(args: readonly string[]): number {
   const { stdout } = spawnSync(process.execPath, args, { encoding: "utf8" });
-  return stdout.split("\n").filter((line) => parseEvent(line)?.[0] === "pass").length;
+  return stdout.split("\n").filter((line) => parseLine(line).event?.[0] === "pass").length;
 }
 
-function parseEvent(line: string): [string, TestEvent] | undefined {
-  if (!line.startsWith('["')) return undefined;
+/** Splits a line into the output of a test and the reporter's event, if one follows. */
+function parseLine(line: string): { output: string; event?: [string, TestEvent] } {
+  const at = line.lastIndexOf('\x1e["');
+  if (at < 0) return { output: line };
   try {
-    const event = JSON.parse(line) as [string, TestEvent];
-    return ["start", "pass", "fail", "end"].includes(event[0]) ? event : undefined;
+    const event = JSON.parse(line.slice(at + 1)) as [string, TestEvent];
+    return { output: line.slice(0, at), event };
   } catch {
-    return undefined;
+    return { output: line };
   }
 }
 

@@ -1,8 +1,9 @@
 // Prints one JSON line per event, for execute.ts. Mocha's own json-stream reporter does the same,
-// but cannot be combined with --parallel.
+// but cannot be combined with --parallel. Each event starts with a record separator (RFC 7464),
+// because a test's output may precede it on the same line.
 module.exports = class JsonLinesReporter {
   constructor(runner) {
-    const print = (kind, detail) => process.stdout.write(`${JSON.stringify([kind, detail])}\n`);
+    const print = (kind, detail) => process.stdout.write(`\x1e${JSON.stringify([kind, detail])}\n`);
     const describe = (test) => ({
       fullTitle: test.fullTitle(),
       file: test.file,

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { join } from "node:path";
+import { needs } from "../../scripts/tests/needs.ts";
 
 const root = join(import.meta.dirname, "../..");
 const programs = {
@@ -37,7 +38,7 @@ describe("development scripts", () => {
     assert.deepEqual([ended.status, ended.stdout], [64, ""]);
     assert.match(
       ended.stderr,
-      /^Cannot leave out "fuze" .*: expected one or more of root, fuse, programs, s3, netns, venv, maven, prometheus, browser, slurm, dask, torch\n/,
+      new RegExp(`^Cannot leave out "fuze" .*: expected one or more of ${needs.join(", ")}\n`),
     );
   }).timeout(60_000);
 });

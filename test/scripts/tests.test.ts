@@ -44,6 +44,21 @@ describe("the test runner", () => {
       assert.deepEqual(slow, { passed: 1, failed: 0, skipped: 0 });
     })).timeout(60_000);
 
+  it("counts a result that follows output without a final newline", () =>
+    withTempDir(async (directory) => {
+      const file = join(directory, "sample.test.cjs");
+      writeFileSync(
+        file,
+        `it("passes", () => { process.stdout.write("one"); });
+        it("fails", () => { process.stdout.write("two"); throw new Error("no"); });`,
+      );
+      let printed = "";
+      const print = (text: string) => void (printed += text);
+      const tally = await runMocha({ specs: [file], without: [], budgetMs: 60_000, print });
+      assert.deepEqual(tally, { passed: 1, failed: 1, skipped: 0 });
+      assert.match(printed, /^one\ntwo\n {2}✗ fails\n/);
+    })).timeout(60_000);
+
   it("keeps a suite's set-up for its tests, and reports a failed set-up or clean-up", () =>
     withTempDir(async (directory) => {
       const file = join(directory, "running");

@@ -25,7 +25,7 @@ def no_variables(weir_cluster, monkeypatch):
 @contextmanager
 def gateway(cluster, **variables):
     options = {"stdout": subprocess.PIPE, "env": {"PATH": os.environ["PATH"], **variables}}
-    with cluster.spawn("gateway", "--port=0", **options) as process:
+    with cluster.spawn("gateway", "--port=0", "--s3-port=0", **options) as process:
         try:
             ready = next(line for line in process.stdout if line.startswith("READY "))
             yield json.loads(ready.removeprefix("READY "))["url"]

@@ -14,10 +14,11 @@ await weir.close();
 `;
 
 describe("the npm package", () => {
-  it("has a working CLI and SDK when it is packed from unbuilt sources", () =>
+  it("has the chart, the units and a working CLI and SDK when it is packed from unbuilt sources", () =>
     withTempDir(async (directory) => {
       const project = join(directory, "project");
       install(pack(join(directory, "sources")), project);
+      run(root, "diff", "--recursive", "deploy", join(project, "node_modules/weir/deploy"));
       const cluster = await LocalCluster.start({ directory: project, masters: 1, workers: 1 });
       try {
         // Neither program is given the configuration: both must find ./weir.yaml.
@@ -34,7 +35,8 @@ describe("the npm package", () => {
 
 /** Packs a copy of the sources and returns the path of the archive. */
 function pack(sources: string): string {
-  for (const name of readdirSync(root).filter((each) => /^(src|scripts|.*\.json)$/.test(each))) {
+  const inputs = /^(src|dashboard|deploy|scripts|.*\.json)$/;
+  for (const name of readdirSync(root).filter((each) => inputs.test(each))) {
     cpSync(join(root, name), join(sources, name), { recursive: true });
   }
   symlinkSync(join(root, "node_modules"), join(sources, "node_modules"));

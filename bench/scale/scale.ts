@@ -141,6 +141,7 @@ function workerOf(cluster: MasterCluster, natsUrl: string): ControlledProcess {
     environment: {
       WEIR_NATS_URLS: JSON.stringify([natsUrl]),
       WEIR_WORKER_TIERS: JSON.stringify(tiers),
+      WEIR_WORKER_DATA_DIR: join(directory, "data"),
       WEIR_WORKER_SCRATCH_DIR: join(directory, "scratch"),
     },
   });

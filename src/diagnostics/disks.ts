@@ -37,7 +37,9 @@ function directoriesOf(kind: ProcessEntry["kind"], { master, worker, security }:
   const tiers = worker.tiers.flatMap(({ medium, directories }) =>
     directories.map((path) => ({ path, purpose: `${medium} tier` })),
   );
-  return [...tiers, { path: worker.scratchDir, purpose: "scratch" }, ...audit];
+  const hasDisk = worker.tiers.some(({ medium }) => medium !== "MEM");
+  const saved = hasDisk ? [] : [{ path: worker.dataDir, purpose: "saved memory tier" }];
+  return [...tiers, ...saved, { path: worker.scratchDir, purpose: "scratch" }, ...audit];
 }
 
 /** A directory that has not been created yet is measured at its nearest ancestor. */

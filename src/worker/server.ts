@@ -131,12 +131,6 @@ export async function startWorker(
     logger,
   });
   const uuid = await workerUuid(tiers, hostname());
-  await saveIdentity(tiers, stateDir).catch((err: unknown) => {
-    logger.warn(
-      { err },
-      "no disk tier, and worker.scratchDir is not writable: nothing survives a reboot",
-    );
-  });
   // Workers on one host may share `worker.scratchDir`, so each uses its own subdirectory. Delete
   // what interrupted jobs left there.
   const scratchDir = join(own.scratchDir, `worker-${uuid}`);
@@ -156,6 +150,7 @@ export async function startWorker(
   let ownRunner: OwnRunner | undefined;
   let connection: BlockConnection | undefined;
   try {
+    await saveIdentity(tiers, stateDir);
     ownRunner = await openRunner(own, { scratchDir, hidden: privatePathsOf(config), logger });
     const name = `weir-worker-${uuid.slice(0, 8)}`;
     const login = () => new NatsAccount(secret!, clusterName).workerLogin(name);

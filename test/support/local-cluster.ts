@@ -98,6 +98,7 @@ export class LocalCluster {
       ];
       return this.process(name, "worker", [], {
         WEIR_WORKER_TIERS: JSON.stringify(tiers),
+        WEIR_WORKER_DATA_DIR: join(options.directory, name, "data"),
         WEIR_WORKER_SCRATCH_DIR: join(options.directory, name, "scratch"),
         WEIR_WORKER_HOST: this.#hostOf(name).address,
       });

@@ -180,6 +180,17 @@ describe("worker", () => {
     assert.ok((await get(blockFileOf(5), 0, 99)).equals(bytes.subarray(0, 99)));
   });
 
+  it("refuses to start without a disk tier or a writable data directory", async () => {
+    const config = configOf("one");
+    const dataDir = join(root.path, "file");
+    await writeFile(dataDir, "");
+    const worker = { ...config.worker, tiers: config.worker.tiers.slice(0, 1), dataDir };
+    await assert.rejects(startWorker({ ...config, worker }, silentLogger), {
+      code: "ConfigInvalid",
+      message: /Hint: set worker.dataDir/,
+    });
+  });
+
   it("A8: also reports to followers, and resends a full report on request", async () => {
     const follower = await extraMaster();
     const third = await extraMaster();

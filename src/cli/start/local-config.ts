@@ -124,7 +124,7 @@ export function masterEnvironment(layout: Layout, name: string): Record<string, 
   return { WEIR_MASTER_DATA_DIR: join(layout.state, name) };
 }
 
-/** Returns the environment variables that give a worker its own tiers and scratch directory. */
+/** Returns the environment variables that give a worker its own directories. */
 export function workerEnvironment(
   layout: Layout,
   name: string,
@@ -132,12 +132,13 @@ export function workerEnvironment(
 ): Record<string, string> {
   return {
     WEIR_WORKER_TIERS: JSON.stringify(workerTiers(config, name)),
-    WEIR_WORKER_SCRATCH_DIR: scratchDirOf(layout, name),
+    WEIR_WORKER_DATA_DIR: workerDataDir(layout, name),
+    WEIR_WORKER_SCRATCH_DIR: join(layout.state, name, "jobs"),
   };
 }
 
-export function scratchDirOf(layout: Layout, name: string): string {
-  return join(layout.state, name, "jobs");
+export function workerDataDir(layout: Layout, name: string): string {
+  return join(layout.state, name, "data");
 }
 
 /** The tiers of one worker. The last component of each directory is the worker's name. */

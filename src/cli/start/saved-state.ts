@@ -6,7 +6,7 @@ import type { Config } from "../../lib/config/config.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { stateDirOf } from "../../lib/config/worker-state-dir.ts";
 import type { Layout } from "../../lib/config/local-layout.ts";
-import { localConfig, scratchDirOf, workerNames, workerTiers } from "./local-config.ts";
+import { localConfig, workerDataDir, workerNames, workerTiers } from "./local-config.ts";
 import { removeTree } from "./remove-tree.ts";
 import type { ShutdownReport } from "./shutdown.ts";
 
@@ -96,7 +96,7 @@ function storageOf(layout: Layout, config: Config, name: string) {
   const tiers = workerTiers(config, name);
   const directories = (isMemory: boolean) =>
     tiers.flatMap((tier) => ((tier.medium === "MEM") === isMemory ? tier.directories : []));
-  const stateDir = stateDirOf({ tiers, scratchDir: scratchDirOf(layout, name) }, hostname());
+  const stateDir = stateDirOf({ tiers, dataDir: workerDataDir(layout, name) }, hostname());
   return { memory: directories(true), disk: [...directories(false), stateDir] };
 }
 

@@ -184,6 +184,11 @@ export const configSchema = z
             { medium: "MEM", directories: ["/dev/shm/weir"], quotaBytes: 1024 ** 3 },
             { medium: "SSD", directories: ["/var/lib/weir/blocks"], quotaBytes: 10 * 1024 ** 3 },
           ]),
+        /**
+         * Directory in which a worker without a disk tier keeps its identity, its audit log and,
+         * while it is stopped, its unpersisted data. It must survive a reboot.
+         */
+        dataDir: z.string().startsWith("/").default("/var/lib/weir/worker"),
         /** Directories that `file://` mounts may use, in addition to `master.rootUri`. */
         localRoots: z.array(z.string().startsWith("/")).default([]),
         /**

@@ -4,16 +4,16 @@ import type { Config } from "./config.ts";
 
 /**
  * Returns the directory in which a worker saves memory-tier data that must survive a reboot. It is
- * in the first disk tier, where it does not count toward the quota, or else in `scratchDir`.
+ * in the first disk tier, where it does not count toward the quota, or else in `dataDir`.
  */
 export function stateDirOf(
-  { tiers, scratchDir }: Pick<Config["worker"], "tiers" | "scratchDir">,
+  { tiers, dataDir }: Pick<Config["worker"], "tiers" | "dataDir">,
   host: string,
 ): string {
   const disk = tiers.find(({ medium }) => medium !== "MEM");
   if (disk !== undefined) return join(disk.directories[0]!, "saved");
-  // Workers may share the scratch directory, even across machines, so derive a unique name from the
+  // Workers may share the data directory, even across machines, so derive a unique name from the
   // host and the tier's path.
   const hash = createHash("sha256").update(`${host}:${tiers[0]!.directories[0]!}`).digest("hex");
-  return join(scratchDir, `saved-${hash.slice(0, 16)}`);
+  return join(dataDir, `saved-${hash.slice(0, 16)}`);
 }

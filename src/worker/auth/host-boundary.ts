@@ -23,7 +23,7 @@ export function privatePathsOf({ master, worker, security }: Config): string[] {
   const { certsDir, caFile, certFile, keyFile, secretFile, tokenFile, audit } = security;
   return [
     ...["/proc", "/sys", "/etc/weir", certsDir, caFile, certFile, keyFile, secretFile, tokenFile],
-    ...[audit.directory, master.dataDir, worker.scratchDir, ...worker.hiddenPaths],
+    ...[audit.directory, master.dataDir, worker.dataDir, worker.scratchDir, ...worker.hiddenPaths],
     ...worker.tiers.flatMap((tier) => tier.directories),
   ].filter((path) => path !== undefined);
 }

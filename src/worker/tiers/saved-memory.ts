@@ -3,7 +3,7 @@
  * worker's id if it has no disk tier, and dirty block files that fit in no disk tier at shutdown.
  */
 import { existsSync } from "node:fs";
-import { copyFile, lstat, mkdir, readdir, rename, rm } from "node:fs/promises";
+import { copyFile, lstat, mkdir, readdir, readFile, rename, rm } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import type { BlockFile, Tier } from "../storage/block-file.ts";
@@ -15,12 +15,25 @@ import { syncPath } from "../../lib/os/file-io.ts";
 /**
  * Copies the worker's id file to `stateDir` if all its tiers are in memory, so that the id survives
  * a reboot.
+ * @throws WeirError `ConfigInvalid` if it cannot, because dirty data cannot be saved there either
  */
 export async function saveIdentity(tiers: readonly Tier[], stateDir: string): Promise<void> {
   if (tiers.some(({ medium }) => medium !== "MEM")) return;
-  await makePrivate(stateDir);
-  await copyWhole(join(tiers[0]!.directories[0]!.path, "uuid"), stateDir);
-  await syncPath(stateDir);
+  const [file, saved] = [join(tiers[0]!.directories[0]!.path, "uuid"), join(stateDir, "uuid")];
+  // A full disk must not prevent a restart, because the memory tier may hold dirty data.
+  if (existsSync(saved) && (await readFile(saved)).equals(await readFile(file))) return;
+  try {
+    await makePrivate(stateDir);
+    await copyWhole(file, stateDir);
+    await syncPath(stateDir);
+  } catch (cause) {
+    throw new WeirError(
+      "ConfigInvalid",
+      `Cannot save the worker's identity: ${(cause as Error).message}. ` +
+        "Hint: set worker.dataDir to a writable directory on a disk, or add a disk tier",
+      { cause },
+    );
+  }
 }
 
 /** Copies block files from memory to `stateDir`. They must have no writers. */

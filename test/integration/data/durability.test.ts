@@ -59,7 +59,7 @@ describe("dirty data", function () {
   const workerIds = () =>
     Promise.all(cluster.workers.map(async (each) => (await each.ready())["worker"]));
 
-  /** Ends all workers, clears their memory tiers and starts them again. Returns their logs. */
+  /** Ends all workers, clears memory and temporary files, and restarts them. Returns the logs. */
   async function reboot(how: "kill" | "stop"): Promise<string> {
     const ids = await workerIds();
     const statuses = await Promise.all(cluster.workers.map(async (each) => await each[how]()));
@@ -67,6 +67,7 @@ describe("dirty data", function () {
     if (how === "stop") assert.deepEqual(statuses, [0, 0], logs);
     for (const each of cluster.workers) {
       await rm(join(directory, each.name, "MEM"), { recursive: true });
+      await rm(join(directory, each.name, "scratch"), { recursive: true, force: true });
       each.start();
     }
     assert.deepEqual(await workerIds(), ids);

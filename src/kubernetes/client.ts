@@ -169,3 +169,12 @@ export function secretText({ data = {} }: V1Secret): Record<string, string> {
     Object.entries(data).map(([key, value]) => [key, Buffer.from(value, "base64").toString()]),
   );
 }
+
+/**
+ * Annotations for generated objects. Argo CD can track objects by their instance label, and would
+ * otherwise delete those that are not in Git.
+ */
+export const noPruning = {
+  "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+  "argocd.argoproj.io/compare-options": "IgnoreExtraneous",
+};

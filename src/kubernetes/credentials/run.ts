@@ -16,6 +16,7 @@ import {
   hasStatus,
   type Kubernetes,
   kubernetesError,
+  noPruning,
   secretText,
   undefinedIfNotFound,
 } from "../client.ts";
@@ -145,11 +146,6 @@ function emptySecret({ release }: ReleaseSettings, suffix: string): V1Secret {
     "app.kubernetes.io/instance": release,
     "app.kubernetes.io/component": "credentials",
   };
-  // Argo CD can track objects by the instance label, and would delete those that are not in Git.
-  const annotations = {
-    "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
-    "argocd.argoproj.io/compare-options": "IgnoreExtraneous",
-  };
-  const metadata = { name: `${release}-${suffix}`, labels, annotations };
+  const metadata = { name: `${release}-${suffix}`, labels, annotations: noPruning };
   return { apiVersion: "v1", kind: "Secret", metadata };
 }

@@ -86,8 +86,7 @@ describe("compose.yaml [needs: docker] [needs: fuse]", function () {
       ...{ WEIR_IMAGE: image, WEIR_SHARED_DIR: shared },
     };
     const program = `${runScript("conda.sh", "compose", "docker-compose=5.5.1")}/bin/docker-compose`;
-    compose = (...args) =>
-      run([program, "-p", project, "--profile", "dask", ...args], environment);
+    compose = (...args) => run([program, "-p", project, "--profile", "dask", ...args], environment);
     await compose("down", "--volumes", "--timeout", "0");
     await compose("up", "-d", "--build");
     await untilHealthy();

@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
+import { checkRootClaim } from "../../../src/kubernetes/operator/cluster/objects.ts";
 import {
+  checkMasterCount,
   type ClusterState,
   planRollout,
   planScaling,
@@ -20,7 +22,13 @@ interface Changes {
 
 /** Returns a healthy cluster whose pods are all outdated. */
 function cluster({ pods = {}, leader = "master-1", learner, lastWorker }: Changes): ClusterState {
-  const running = { isTerminating: false, hasStarted: true, isRunning: true, unreadyMs: undefined };
+  const running = {
+    isTerminating: false,
+    hasStarted: true,
+    hasRestarted: false,
+    isRunning: true,
+    unreadyMs: undefined,
+  };
   const sizes = Object.entries({ master: 3, worker: 2, nats: 1 });
   const workloads = sizes.map(([component, replicas]) => ({
     ...{ component, replicas, availableCount: replicas, isObserved: true },
@@ -95,6 +103,7 @@ describe("The operator's rollout", () => {
         lastWorker: { isLive: false, ...holding(1, soleReplicas) },
       });
     assert.equal(stepOf(state(crashed, 1)), "wait");
+    assert.equal(stepOf(state({ ...crashed, isRunning: true, hasRestarted: true }, 1)), "wait");
     assert.equal(stepOf({ ...state(crashed, 0), weir: undefined }), "wait");
     assert.equal(stepOf(state(crashed, 0)), "replace worker-1");
     assert.equal(stepOf(state(pending, 1)), "replace worker-1");
@@ -127,5 +136,26 @@ describe("The operator's scaling", () => {
     assert.equal(gone({}, 0).length, 0);
     assert.equal(gone({ "worker-1": "absent" }, 1).length, 0);
     assert.equal(gone({ "worker-1": "absent" }, 0).length, 1);
+  });
+});
+
+describe("A change of a WeirCluster", () => {
+  it("stops only masters that are no longer members", () => {
+    const state = cluster({});
+    checkMasterCount(state, 5);
+    assert.throws(() => checkMasterCount(state, 1), /weir cluster remove master-1/);
+    assert.throws(() => checkMasterCount({ ...state, weir: undefined }, 1), /reach a leader/);
+    const members = state.weir!.members.slice(0, 1);
+    checkMasterCount({ ...state, weir: { ...state.weir!, members } }, 1);
+  });
+
+  it("keeps the volume of the root UFS", () => {
+    const workers = (claimName: string) => {
+      const volumes = [{ name: "root", persistentVolumeClaim: { claimName } }];
+      const template = { spec: { containers: [], volumes } };
+      return { kind: "StatefulSet", metadata: { name: "weir-worker" }, spec: { template } };
+    };
+    checkRootClaim({ from: workers("a"), to: workers("a") });
+    assert.throws(() => checkRootClaim({ from: workers("a"), to: workers("b") }), /claim "a"/);
   });
 });

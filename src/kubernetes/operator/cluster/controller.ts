@@ -9,7 +9,7 @@ import { type Controller, pollMs } from "../controller.ts";
 import { admitMasters, asAdmin, drainWorkers, rollOut } from "./actions.ts";
 import { applyObjects } from "./objects.ts";
 import { observeWeir, observeWorkloads } from "./observe.ts";
-import { type ClusterState, planScaling, workloadOf } from "./plan.ts";
+import { checkMasterCount, type ClusterState, planScaling, workloadOf } from "./plan.ts";
 import { removeCluster } from "./removal.ts";
 import { type ClusterSpec, type Manifest, type RenderDefaults, renderCluster } from "./render.ts";
 import {
@@ -63,6 +63,7 @@ export class ClusterController implements Controller<ClusterSpec, ClusterStatus>
       : await renderCluster(cluster, spec, this.#defaults);
     const find = (kind: string, suffix: string) =>
       manifests.find((it) => it.kind === kind && it.metadata.name === `${cluster.name}-${suffix}`);
+    checkMasterCount(state, find("StatefulSet", "master")!.spec!.replicas!);
     const workers = find("StatefulSet", "worker")!;
     const scaling = planScaling(state, workers.spec!.replicas!);
     const { replicas } = scaling;

@@ -7,7 +7,7 @@
 import { parse } from "yaml";
 import type { Config } from "../../../lib/config/config.ts";
 import { WeirError } from "../../../lib/errors.ts";
-import { type Kubernetes, kubernetesError, undefinedIfNotFound } from "../../client.ts";
+import { type Kubernetes, kubernetesError, noPruning, undefinedIfNotFound } from "../../client.ts";
 import type { ClusterName } from "../admin.ts";
 import { type ClusterSpec, managedKinds, type Manifest } from "./render.ts";
 
@@ -18,8 +18,8 @@ const keyOf = ({ kind, metadata }: Manifest) => `${kind} "${metadata.name}"`;
 const isKept = (kind: string) => kind === "PersistentVolumeClaim";
 
 /**
- * Applies `manifests` and removes the cluster's other objects. Changes nothing if an existing
- * object cannot be updated.
+ * Applies `manifests` and removes the cluster's other objects. Changes nothing if the API server
+ * rejects an object in a dry run.
  * @throws WeirError `AlreadyExists` if an object has another owner; `ConfigInvalid`
  */
 export async function applyObjects(
@@ -31,7 +31,11 @@ export async function applyObjects(
   const { objects } = kubernetes;
   const apply = (manifest: Manifest, options: { dryRun: boolean }) => {
     const owned = { [ownerLabel]: cluster.name, "app.kubernetes.io/managed-by": fieldManager };
-    const metadata = { ...manifest.metadata, labels: { ...manifest.metadata.labels, ...owned } };
+    const metadata = {
+      ...manifest.metadata,
+      labels: { ...manifest.metadata.labels, ...owned },
+      annotations: { ...manifest.metadata.annotations, ...noPruning },
+    };
     return objects
       .apply({ ...manifest, metadata }, fieldManager, options)
       .catch((thrown: unknown) => {
@@ -44,7 +48,7 @@ export async function applyObjects(
     existing.delete(keyOf(manifest));
     if (old !== undefined || isKept(manifest.kind)) {
       checkConfigChange(spec, { from: old?.data?.["weir.yaml"], to: manifest.data?.["weir.yaml"] });
-      await apply(manifest, { dryRun: true });
+      checkRootClaim({ from: old, to: manifest });
     } else if (await objects.read(manifest).catch(undefinedIfNotFound)) {
       throw new WeirError(
         "AlreadyExists",
@@ -52,6 +56,9 @@ export async function applyObjects(
           "Hint: choose another name, or uninstall the Helm release of this name",
       );
     }
+    // The API server rejects a RoleBinding whose Role has not been created yet.
+    if (old !== undefined || manifest.kind !== "RoleBinding")
+      await apply(manifest, { dryRun: true });
   }
   for (const manifest of manifests) await apply(manifest, { dryRun: false });
   for (const surplus of existing.values()) await removeObject(kubernetes, surplus);
@@ -81,6 +88,18 @@ export function checkConfigChange(
     const reason = `the cluster has ${JSON.stringify(value)}; see docs/operations/operator.md`;
     throw new WeirError("ConfigInvalid", `Cannot change ${key}: ${reason}`);
   }
+}
+
+/** @throws WeirError `ConfigInvalid` if the workers would get another volume as their root UFS */
+export function checkRootClaim({ from, to }: Record<"from" | "to", Manifest | undefined>): void {
+  const [old, next] = [from, to].map(
+    (manifest) =>
+      manifest?.spec?.template?.spec?.volumes?.find(({ name }) => name === "root")
+        ?.persistentVolumeClaim?.claimName,
+  );
+  if (old === undefined || old === next) return;
+  const reason = `the cluster's files are in the claim "${old}"`;
+  throw new WeirError("ConfigInvalid", `Cannot change root.volume.existingClaim: ${reason}`);
 }
 
 /** Lists the objects that go away with the cluster. */

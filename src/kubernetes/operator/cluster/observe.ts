@@ -67,6 +67,7 @@ function podStateOf({ metadata = {}, status = {} }: V1Pod, revision?: string): P
   const condition = (type: string) => status.conditions?.find((each) => each.type === type);
   const containers = status.containerStatuses ?? [];
   const stopped = containers.find(({ state }) => state?.running === undefined);
+  const hasRestarted = containers.some((each) => each.restartCount > 0);
   const isTerminating = metadata.deletionTimestamp !== undefined;
   const ready = condition("Ready");
   const since = ready?.lastTransitionTime ?? metadata.creationTimestamp!;
@@ -76,7 +77,8 @@ function podStateOf({ metadata = {}, status = {} }: V1Pod, revision?: string): P
     uid: metadata.uid!,
     isCurrent: metadata.labels?.["controller-revision-hash"] === revision,
     isTerminating,
-    hasStarted: status.phase !== "Pending" || containers.some((each) => each.restartCount > 0),
+    hasStarted: status.phase !== "Pending" || hasRestarted,
+    hasRestarted,
     isRunning: containers.length > 0 && stopped === undefined,
     unreadyMs:
       ready?.status === "True" && !isTerminating ? undefined : Date.now() - since.getTime(),

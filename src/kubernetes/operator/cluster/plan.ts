@@ -6,6 +6,7 @@
  * 3. A worker keeps its pod until it is draining and its unpersisted data is on other workers.
  */
 import type { Unpersisted } from "../../../client/admin/replicas.ts";
+import { WeirError } from "../../../lib/errors.ts";
 import type { WorkerId } from "../../../lib/ids.ts";
 import type { ClusterMember } from "../../../rpc/protocol/master/cluster.ts";
 
@@ -17,6 +18,7 @@ export interface PodState {
   readonly isTerminating: boolean;
   /** Whether a container of the pod has ever run. */
   readonly hasStarted: boolean;
+  readonly hasRestarted: boolean;
   readonly isRunning: boolean;
   /** Time since the pod was last ready or was created. Undefined while it is ready. */
   readonly unreadyMs: number | undefined;
@@ -112,9 +114,12 @@ function stuckPods({ pods, replicas }: Workload): PodState[] {
   );
 }
 
-/** A memory tier outlives a crashed container but not its pod. Only a running worker can save it. */
+/**
+ * A memory tier outlives a crashed container but not its pod. A running worker saves the tier when
+ * it stops, but one in a crash loop may exit before it gets that far.
+ */
 function mayHaveDataInMemory(state: ClusterState, pod: PodState): boolean {
-  if (pod.isRunning || !pod.hasStarted) return false;
+  if ((pod.isRunning && !pod.hasRestarted) || !pod.hasStarted) return false;
   if (!workloadOf(state, "worker")?.pods.includes(pod)) return false;
   if (state.weir === undefined) return state.hasFormed;
   return state.weir.workers.some((worker) => worker.pod === pod.name && isNeeded(worker));
@@ -140,6 +145,20 @@ export function unhealthyReason(state: ClusterState): string | undefined {
     .flatMap((component) => workloadOf(state, component)?.pods ?? [])
     .find(({ name }) => !serving.has(name));
   return absent && `Pod ${absent.name} has not joined the cluster`;
+}
+
+/**
+ * Checks that shrinking to `wanted` masters stops no Raft member, which could lose the quorum.
+ * @throws WeirError `ConfigInvalid`
+ */
+export function checkMasterCount(state: ClusterState, wanted: number): void {
+  if (!state.hasFormed || wanted >= (workloadOf(state, "master")?.replicas ?? 0)) return;
+  const refused = (reason: string) =>
+    new WeirError("ConfigInvalid", `Cannot lower master.replicas: ${reason}`);
+  if (state.weir === undefined) throw refused("the operator cannot reach a leader");
+  const member = state.weir.members.find(({ name }) => Number(name.split("-").at(-1)) >= wanted);
+  if (member === undefined) return;
+  throw refused(`${member.name} is still a member. Hint: weir cluster remove ${member.name}`);
 }
 
 export interface Scaling {

@@ -2,7 +2,7 @@
 import { execFile } from "node:child_process";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { KubernetesObject, V1ObjectMeta } from "@kubernetes/client-node";
+import type { KubernetesObject, V1ObjectMeta, V1PodTemplateSpec } from "@kubernetes/client-node";
 import { parseAllDocuments } from "yaml";
 import { toWeirError, WeirError } from "../../../lib/errors.ts";
 import { packageRoot } from "../../../lib/package.ts";
@@ -18,8 +18,8 @@ export interface ClusterSpec {
 
 export interface Manifest extends KubernetesObject {
   readonly kind: string;
-  readonly metadata: Pick<V1ObjectMeta, "namespace" | "labels"> & { name: string };
-  readonly spec?: { readonly replicas?: number };
+  readonly metadata: Pick<V1ObjectMeta, "namespace" | "labels" | "annotations"> & { name: string };
+  readonly spec?: { readonly replicas?: number; readonly template?: V1PodTemplateSpec };
   readonly data?: Readonly<Record<string, string>>;
 }
 

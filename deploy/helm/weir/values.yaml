@@ -145,6 +145,11 @@ backup:
   resources:
     requests: { cpu: 10m, memory: 128Mi }
 
+datasets:
+  # The storage that new Datasets may mount, with everything below it. `s3://` allows all buckets.
+  # Anyone who can create a Dataset can use the workers' cloud identity for these URIs.
+  allowedUris: []
+
 # Lineage jobs; see docs/operations/jobs.md.
 jobs:
   # `local` runs a job in the worker's container, and `kubernetes` in a pod of its own. The other

@@ -21,6 +21,8 @@ export interface Admin {
   readonly config: Config;
   /** The cluster's trusted CAs, in PEM format. */
   readonly caCert: string;
+  /** The chart value `datasets.allowedUris`. */
+  readonly allowedUris: readonly string[];
 }
 
 /**
@@ -53,7 +55,8 @@ export async function withAdmin<T>(
     const config = adminConfig(text, certsDir);
     const client = await WeirClient.connect({ config, logger: silentLogger, name: "operator" });
     try {
-      return await use({ client, config, caCert });
+      const allowedUris = configMap?.data?.["dataset-uris"]?.split("\n").filter(Boolean) ?? [];
+      return await use({ client, config, caCert, allowedUris });
     } finally {
       await client.close();
     }

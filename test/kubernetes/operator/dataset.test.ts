@@ -2,11 +2,26 @@ import assert from "node:assert/strict";
 import type { V1Pod, V1PodSpec } from "@kubernetes/client-node";
 import { cacheSummary } from "../../../src/kubernetes/operator/dataset/cache.ts";
 import { affinityFor, levelsOf } from "../../../src/kubernetes/operator/dataset/locality.ts";
-import { hiddenOptions } from "../../../src/kubernetes/operator/dataset/mount.ts";
+import {
+  hiddenOptions,
+  requireAllowedUri,
+} from "../../../src/kubernetes/operator/dataset/mount.ts";
 import { withoutCredentials } from "../../../src/rpc/protocol/credentials.ts";
 import { knownOptions } from "../../../src/ufs/open.ts";
 
 describe("A Dataset", () => {
+  it("may mount only the storage that its cluster allows", () => {
+    const allowed = ["s3://photos", "file:///data/a/", "az://"];
+    for (const uri of ["s3://photos", "s3://photos/2026", "file:///data/a", "az://any/thing"]) {
+      requireAllowedUri(uri, allowed);
+      assert.throws(() => requireAllowedUri(uri, []), /datasets.allowedUris/);
+    }
+    const escapes = ["..", ".. ", "%2E./b", ".\t./b", "..%2fb", "..\\b"];
+    for (const uri of ["s3://photos-2", ...escapes.map((path) => `file:///data/a/${path}`)]) {
+      assert.throws(() => requireAllowedUri(uri, allowed), { code: "NotPermitted" }, uri);
+    }
+  });
+
   it("rates nodes relative to the best one", () => {
     const levels = levelsOf(new Map(Object.entries({ a: 100, b: 50, c: 49, d: 0 })));
     assert.deepEqual(Object.fromEntries(levels), { a: "high", b: "high", c: "low" });

@@ -59,7 +59,7 @@ async function reconcile(pass: DatasetPass, admin: Admin, settings: Settings): P
   const { client } = admin;
   await ensureToken(pass, admin);
   await reportWriteback(pass, client);
-  await ensureMount(pass, client);
+  await ensureMount(pass, admin);
   const isBound = await ensureClaim(pass, settings.driver);
   await ensurePin(pass, client);
   await ensurePreload(pass, client).catch(reportAs(pass, "Preloaded"));
@@ -106,7 +106,7 @@ async function release(pass: DatasetPass, admin: Admin, isUnused: boolean): Prom
   // Write-back may need new credentials to finish. But the Secret is often deleted together with
   // the Dataset, so a failure must not block the deletion.
   if ((await findMount(client, pass.resource)) !== undefined) {
-    await ensureMount(pass, client).then(
+    await ensureMount(pass, admin).then(
       () => pass.condition("MountUpdated", true, "Updated"),
       reportAs(pass, "MountUpdated"),
     );

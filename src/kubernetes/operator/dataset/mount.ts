@@ -4,6 +4,7 @@ import { WeirError } from "../../../lib/errors.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
 import { secretText, undefinedIfNotFound } from "../../client.ts";
+import type { Admin } from "../admin.ts";
 import { runningJobs } from "./preload.ts";
 import { type Dataset, type DatasetPass, datasetsDirectory, pathOf, warn } from "./resource.ts";
 
@@ -32,7 +33,8 @@ export async function findMount(
  * Creates or updates the mount. Masters test new options first, so bad ones change nothing.
  * @throws WeirError the error of the UFS; `NotFound` without the Secret
  */
-export async function ensureMount(pass: DatasetPass, client: WeirClient): Promise<void> {
+export async function ensureMount(pass: DatasetPass, admin: Admin): Promise<void> {
+  const { client, allowedUris } = admin;
   const { resource, status } = pass;
   const { uri, readOnly, shared, owner } = resource.spec;
   const path = pathOf(resource);
@@ -42,6 +44,7 @@ export async function ensureMount(pass: DatasetPass, client: WeirClient): Promis
   const options = { ...ids, ...resource.spec.options, ...credentials };
   let mount = await findMount(client, resource);
   if (mount === undefined) {
+    requireAllowedUri(uri, allowedUris);
     await client.mkdir(datasetsDirectory, { parents: true });
     // Only a private mount takes an owner. It keeps that owner when it is shared below.
     await client.mounts.add(path, uri, { readOnly, options, shared: false, owner });
@@ -65,6 +68,18 @@ export async function ensureMount(pass: DatasetPass, client: WeirClient): Promis
     const message = `Cannot reach ${uri} from worker ${trouble.worker}: ${trouble.reason}`;
     throw new WeirError("Unavailable", message);
   }
+}
+
+/** @throws WeirError `NotPermitted` unless `uri` is at or below one of the allowed URIs */
+export function requireAllowedUri(uri: string, allowed: readonly string[]): void {
+  const asDirectory = (text: string) => (text.endsWith("/") ? text : `${text}/`);
+  // URL parsers resolve `..`, also if it is percent-encoded or mixed with white space.
+  const mayEscape = /\/(\.|%2e){2}([/?# ]|$)|%2f|%5c|[\\\p{Cc}]/iu.test(uri);
+  if (!mayEscape && allowed.some((each) => asDirectory(uri).startsWith(asDirectory(each)))) return;
+  throw new WeirError(
+    "NotPermitted",
+    `Cannot mount ${uri}: the cluster does not allow it. Hint: add it to the cluster's datasets.allowedUris`,
+  );
 }
 
 async function readCredentials({ context, resource }: DatasetPass) {

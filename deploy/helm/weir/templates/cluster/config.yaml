@@ -4,6 +4,7 @@ kind: ConfigMap
 metadata:
   {{- include "weir.metadata" (list . "config") | nindent 2 }}
 data:
+  dataset-uris: {{ join "\n" .Values.datasets.allowedUris | quote }}
   weir.yaml: |
     {{- include "weir.config" . | nindent 4 }}
 {{- end }}

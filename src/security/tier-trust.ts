@@ -6,9 +6,14 @@
  * worker. The mount therefore uses a tier only if the tier's worker trusts every CA that the mount
  * has ever trusted, which means that all of the mount's servers were genuine.
  */
+import { temporaryPrefix } from "../lib/reserved-names.ts";
 import type { Credentials } from "./tls/credentials.ts";
 
-export const trustFileName = "trust";
+/**
+ * The name is reserved, so users cannot create it through Weir. Otherwise they could make a
+ * directory of a local UFS, which is in the worker's container too, look like a tier.
+ */
+export const trustFileName = `${temporaryPrefix}trust`;
 
 export type TrustHistory = Pick<Credentials, "clusterName" | "caHistory">;
 

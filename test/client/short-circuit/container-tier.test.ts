@@ -19,7 +19,7 @@ describe("ContainerTier", () => {
   beforeEach(async () => {
     home = await fs.mkdtemp(join(tmpdir(), "weir-container-tier-"));
     await fs.mkdir(at("block-files"), { recursive: true, mode: 0o700 });
-    await fs.writeFile(at("trust"), `prod\n${pem("old")}${pem("new")}`);
+    await fs.writeFile(at(".weir-tmp-trust"), `prod\n${pem("old")}${pem("new")}`);
     await fs.writeFile(at("nonce"), "random");
     await fs.writeFile(at("block-files/1.2"), "data");
     await fs.writeFile(join(home, "secret"), "secret");
@@ -27,6 +27,12 @@ describe("ContainerTier", () => {
     tier = new ContainerTier(at("."), { clusterName: "prod", caHistory });
   });
   afterEach(() => fs.rm(home, { recursive: true }));
+
+  it("ignores a trust file with a name that users can create in a local UFS", async () => {
+    await fs.rename(at(".weir-tmp-trust"), at("trust"));
+    const trust = { clusterName: "prod", caHistory: new Set([pem("new")]) };
+    await assert.rejects(new ContainerTier(at("."), trust).nonce(), { code: "ENOENT" });
+  });
 
   it("opens its own cluster's files, for reading only", async () => {
     assert.equal(await tier.nonce(), "random");
@@ -48,7 +54,7 @@ describe("ContainerTier", () => {
 
   it("refuses a directory that has become another cluster's", async () => {
     await tier.nonce();
-    await fs.writeFile(at("trust"), `prod-2\n${pem("old")}${pem("new")}`);
+    await fs.writeFile(at(".weir-tmp-trust"), `prod-2\n${pem("old")}${pem("new")}`);
     await assert.rejects(tier.openBlockFile("1.2"), denied);
   });
 

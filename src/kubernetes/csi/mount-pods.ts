@@ -23,8 +23,8 @@ export interface MountPodOptions {
 }
 
 /**
- * Returns the name of the mount pod for a volume. Pods share a mount if they get the same name, so
- * it covers the credentials. It covers the template too, so that new pods use an upgraded image.
+ * Returns a name that is unique to the volume and its credentials. It also depends on the pod
+ * template, so that new pods get a mount with the upgraded image.
  */
 export function mountName(volume: Volume, options: MountPodOptions): string {
   const hash = createHash("sha256").update(JSON.stringify([volume, options]));
@@ -96,6 +96,22 @@ export class MountPods {
       }
       await sleep(pollMs);
     }
+  }
+
+  /** Records a warning event, because the pod's own log is deleted with it. */
+  async reportFailedFlush(mount: MountState): Promise<void> {
+    const { core, namespace } = this.#kubernetes;
+    const { path, namespace: tenant } = mount.volume();
+    const body = {
+      metadata: { generateName: `${mount.name}-` },
+      involvedObject: { apiVersion: "v1", kind: "Pod", name: mount.name, namespace },
+      source: { component: this.#options.driverName, host: this.#options.nodeName },
+      type: "Warning",
+      reason: "FailedFlush",
+      message: `The mount of "${path}" for the namespace "${tenant}" did not stop cleanly. Writes that were not synced may be lost`,
+      lastTimestamp: new Date(),
+    };
+    await core.createNamespacedEvent({ namespace, body });
   }
 
   #read({ name }: MountState): Promise<V1Pod | undefined> {

@@ -3,6 +3,7 @@
  *
  *   config/       weir.yaml, token and ca.crt
  *   fuse/volume   the FUSE mount point
+ *   key           a hash of the pod template and of the volume without its credentials
  *   session/      lets a restarted mount release the locks and leases of a killed one
  *   targets/      a symbolic link to each directory at which a pod uses the mount
  *   volume.json   the volume without its credentials
@@ -23,6 +24,8 @@ import {
   unlinkSync,
 } from "node:fs";
 import { join } from "node:path";
+import type { Config } from "../../lib/config/config.ts";
+import { WeirError } from "../../lib/errors.ts";
 import { replaceFile } from "../../lib/os/private-files.ts";
 import { removeMountPoint } from "./binds.ts";
 import type { Volume } from "./volume.ts";
@@ -46,21 +49,60 @@ export class MountState {
     return readdirSync(root).map((name) => new MountState(root, name));
   }
 
-  create({ config, token, ca, ...description }: Volume): void {
+  create({ config, token, ca, ...description }: Volume, key: string): void {
     for (const name of sharedDirectories) {
       mkdirSync(join(this.directory, name), { recursive: true, mode: 0o700 });
     }
     this.#write("volume.json", JSON.stringify(description));
     this.#write("config/weir.yaml", config);
-    this.setCredentials({ token, ca });
+    this.#write("key", key);
+    this.#setCredentials({ token, ca });
   }
 
   volume(): Omit<Volume, "config" | "token" | "ca"> {
-    return JSON.parse(readFileSync(join(this.directory, "volume.json"), "utf8")) as Volume;
+    return JSON.parse(this.#read("volume.json")) as Volume;
+  }
+
+  /** Returns whether another pod may share this mount. It must have the current credentials. */
+  serves({ token, ca }: Volume, key: string): boolean {
+    if (!this.isUsed() || this.#read("key") !== key) return false;
+    return this.#read("config/token") === token && this.#read("config/ca.crt") === `${ca}\n`;
+  }
+
+  /**
+   * Takes new credentials, if they are for the same cluster and user. With any others, the mount
+   * would lose its session and the writes to its open files.
+   * @throws WeirError `AlreadyExists` for a change that a running mount cannot follow
+   */
+  renew(volume: Volume): void {
+    const { path, isReadOnly, user } = this.volume();
+    const [old, next] = [clusterOf(this.#read("config/weir.yaml")), clusterOf(volume.config)];
+    const hasSameAddresses = old.addresses === next.addresses;
+    const knownCas = this.#read("config/ca.crt");
+    const sharesCa = certificatesIn(volume.ca).some((each) => knownCas.includes(each));
+    const isSameCluster = old.name === next.name && (hasSameAddresses || sharesCa);
+    if (isSameCluster && volume.user === user) this.#setCredentials(volume);
+    const refused = (what: string) =>
+      new WeirError(
+        "AlreadyExists",
+        `Cannot change the ${what} of a volume in use: "${path}" stays mounted as "${user}". Hint: replace the pod`,
+      );
+    if (!isSameCluster || !hasSameAddresses) throw refused("cluster or server addresses");
+    if (volume.user !== user || volume.path !== path || volume.isReadOnly !== isReadOnly) {
+      throw refused("user, path or access mode");
+    }
+  }
+
+  /** A mount removes its session file only after it has committed all of its writes. */
+  hasSessionFile(): boolean {
+    const directory = join(this.directory, "session");
+    if (!existsSync(directory)) return false;
+    const entries = readdirSync(directory, { recursive: true, withFileTypes: true });
+    return entries.some((entry) => entry.isFile() && entry.name.endsWith(".session"));
   }
 
   /** Replaces the files, which the running mount reads again. */
-  setCredentials({ token, ca }: Pick<Volume, "token" | "ca">): void {
+  #setCredentials({ token, ca }: Pick<Volume, "token" | "ca">): void {
     this.#write("config/ca.crt", `${ca}\n`);
     this.#write("config/token", token);
   }
@@ -95,8 +137,21 @@ export class MountState {
     return join(this.directory, "targets", createHash("sha256").update(target).digest("hex"));
   }
 
+  #read(name: string): string {
+    return readFileSync(join(this.directory, name), "utf8");
+  }
+
   #write(name: string, text: string): void {
     const file = join(this.directory, name);
     if (!existsSync(file) || readFileSync(file, "utf8") !== text) replaceFile(file, text);
   }
+}
+
+function clusterOf(config: string): { name: string; addresses: string } {
+  const { clusterName, masters, nats } = JSON.parse(config) as Config;
+  return { name: clusterName, addresses: JSON.stringify([masters, nats.urls]) };
+}
+
+function certificatesIn(pem: string): string[] {
+  return pem.match(/-----BEGIN CERTIFICATE-----[^-]+/g) ?? [];
 }

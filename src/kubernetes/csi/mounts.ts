@@ -41,19 +41,20 @@ export class Mounts {
    * credentials. Calls for one target must not overlap.
    */
   async publish(volume: Volume, target: string): Promise<void> {
-    const { stateDir, pods, logger } = this.#options;
+    const { pods, logger } = this.#options;
     const current = this.#mountOf(target);
     if (current !== undefined && isWeirMount(mountAt(target))) {
-      renew(current, volume);
+      current.renew(volume);
       return;
     }
     if (current !== undefined) await this.unpublish(target);
-    const mount = new MountState(stateDir, pods.nameOf(volume));
+    const key = pods.nameOf({ ...volume, token: "", ca: "" });
+    const mount = this.#mountFor(volume, key);
     await this.#change(mount, async () => {
       if (!mount.isUsed()) {
         await this.#remove(mount);
         this.#checkLimit(volume);
-        mount.create(volume);
+        mount.create(volume, key);
       }
       mount.addTarget(target);
       try {
@@ -109,6 +110,19 @@ export class Mounts {
     }
   }
 
+  /** Returns the running mount that the volume may share, or else an unused record. */
+  #mountFor(volume: Volume, key: string): MountState {
+    const { stateDir, pods } = this.#options;
+    const running = MountState.list(stateDir).find((each) => each.serves(volume, key));
+    if (running !== undefined) return running;
+    // A mount that started with this token may have a newer one by now. The holder of the old
+    // token, which may be revoked, must not get that mount.
+    for (let attempt = 0; ; attempt++) {
+      const mount = new MountState(stateDir, `${pods.nameOf(volume)}-${attempt}`);
+      if (!mount.isUsed()) return mount;
+    }
+  }
+
   #mountOf(target: string): MountState | undefined {
     return MountState.list(this.#options.stateDir).find((each) => each.targets().includes(target));
   }
@@ -133,7 +147,14 @@ export class Mounts {
   }
 
   async #remove(mount: MountState): Promise<void> {
-    await this.#options.pods.stop(mount);
+    const { pods, logger } = this.#options;
+    await pods.stop(mount);
+    if (mount.hasSessionFile()) {
+      logger.error({ mount: mount.name }, "the mount did not stop cleanly; writes may be lost");
+      await pods
+        .reportFailedFlush(mount)
+        .catch((err: unknown) => logger.warn({ err }, "cannot record an event"));
+    }
     await mount.remove();
   }
 
@@ -156,15 +177,4 @@ export class Mounts {
     const { message } = kubernetesError(thrown, "Cannot update the mount");
     this.#options.logger.warn({ mount: name, error: message }, "a repair will be tried again");
   }
-}
-
-function renew(mount: MountState, volume: Volume): void {
-  const { path, isReadOnly, user } = mount.volume();
-  // The session and its open files belong to the user, so another user's token would lose writes.
-  if (volume.user === user) mount.setCredentials(volume);
-  if (volume.user === user && volume.path === path && volume.isReadOnly === isReadOnly) return;
-  throw new WeirError(
-    "AlreadyExists",
-    `Cannot change the user, path or access mode of a volume in use: "${path}" stays mounted as "${user}". Hint: replace the pod`,
-  );
 }

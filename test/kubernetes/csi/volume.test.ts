@@ -1,10 +1,12 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { mountName } from "../../../src/kubernetes/csi/mount-pods.ts";
+import { MountState } from "../../../src/kubernetes/csi/mount-state.ts";
 import type { PublishRequest } from "../../../src/kubernetes/csi/protocol.ts";
 import { parseVolume } from "../../../src/kubernetes/csi/volume.ts";
 import { loadConfig } from "../../../src/lib/config/config.ts";
 import { volumeSecretData } from "../../../src/lib/config/volume-secret.ts";
+import { withTempDir } from "../../support/temp-dir.ts";
 
 const cluster = loadConfig({
   flags: {
@@ -110,4 +112,46 @@ describe("a CSI volume", () => {
     ];
     assert.equal(new Set(names).size, names.length);
   });
+});
+
+describe("a running CSI mount", () => {
+  const pem = (name: string) => `-----BEGIN CERTIFICATE-----\n${name}\n-----END CERTIFICATE-----`;
+  const first = volumeOf({ secrets: { "ca.crt": pem("own") } });
+  const renewed = (secrets = {}) =>
+    volumeOf({ secrets: { "ca.crt": pem("own"), token: `${token}new`, ...secrets } });
+  const withMount = (use: (mount: MountState) => void) => () =>
+    withTempDir(async (directory) => {
+      const mount = new MountState(directory, "mount");
+      mount.create(first, "key");
+      mount.addTarget("/target");
+      use(mount);
+    });
+
+  it(
+    "is shared with pods that have its current token",
+    withMount((mount) => {
+      mount.renew(renewed());
+      assert.ok(mount.serves(renewed(), "key"));
+      assert.ok(!mount.serves(first, "key"));
+      assert.ok(!mount.serves(renewed(), "upgraded"));
+    }),
+  );
+
+  it(
+    "ignores the credentials of another cluster",
+    withMount((mount) => {
+      for (const secrets of [{ clusterName: "test" }, { masters: "b:1", "ca.crt": pem("other") }]) {
+        assert.throws(() => mount.renew(renewed(secrets)), /Cannot change the cluster/);
+        assert.ok(mount.serves(first, "key"));
+      }
+    }),
+  );
+
+  it(
+    "reports changed addresses, but still takes the new token",
+    withMount((mount) => {
+      assert.throws(() => mount.renew(renewed({ masters: "b:1" })), /server addresses/);
+      assert.ok(mount.serves(renewed(), "key"));
+    }),
+  );
 });

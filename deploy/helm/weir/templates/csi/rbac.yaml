@@ -20,6 +20,7 @@ metadata:
   {{- include "weir.metadata" $csi | nindent 2 }}
 rules:
   - { apiGroups: [""], resources: [pods], verbs: [get, list, create, delete] }
+  - { apiGroups: [""], resources: [events], verbs: [create] }
   {{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
   - apiGroups: [security.openshift.io]
     resources: [securitycontextconstraints]

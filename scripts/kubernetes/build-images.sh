@@ -12,8 +12,9 @@ build() { # NAME CONTEXT
 }
 
 build "$WEIR_TEST_IMAGE" .
+docker tag "$WEIR_TEST_IMAGE" "$WEIR_TEST_NEXT_IMAGE"
 sh scripts/setup.sh --no-fuse --venv
 spark=$(sh scripts/python.sh -r test/ecosystem/spark/requirements.txt find_spark_home.py)
 tar -c -C test/ecosystem/kubernetes/spark-image . -C "$(dirname "$spark")" pyspark |
   build "$WEIR_TEST_SPARK_IMAGE" -
-docker save --output "$archive" "$WEIR_TEST_IMAGE" "$WEIR_TEST_SPARK_IMAGE"
+docker save --output "$archive" "$WEIR_TEST_IMAGE" "$WEIR_TEST_NEXT_IMAGE" "$WEIR_TEST_SPARK_IMAGE"

@@ -9,6 +9,7 @@ scripts=$(cd "$(dirname "$0")/.." && pwd)
 
 if [ -n "${WEIR_TEST_KUBECONFIG:-}" ]; then
   : "${WEIR_TEST_IMAGE:?Set it to the REPOSITORY:TAG of a Weir image that the cluster can run}"
+  : "${WEIR_TEST_NEXT_IMAGE:?Set it to another tag of that image, to which the tests upgrade}"
   export KUBECONFIG=$WEIR_TEST_KUBECONFIG
   { kubectl version && helm version --short; } >&2
   # Uninstalling the chart keeps its CRDs.
@@ -24,7 +25,7 @@ cluster() { bash "$scripts/kubernetes.sh" "$1" "$directory" "${@:2}"; }
 trap 'trap "" INT TERM HUP; cluster stop; rm -rf --one-file-system "$directory"' EXIT
 trap 'exit 143' INT TERM HUP
 
-export WEIR_TEST_IMAGE=weir:test WEIR_TEST_SPARK_IMAGE=weir-spark:test
+export WEIR_TEST_IMAGE=weir:test WEIR_TEST_NEXT_IMAGE=weir:next WEIR_TEST_SPARK_IMAGE=weir-spark:test
 bash "$scripts/docker-engine.sh" run \
   bash "$scripts/kubernetes/build-images.sh" "$directory/images.tar" </dev/null >&2
 echo "Starting Kubernetes …" >&2

@@ -5,10 +5,10 @@ import { join } from "node:path";
 import type { V1Pod } from "@kubernetes/client-node";
 import type { ClusterView } from "../../../src/client/monitoring/cluster-view.ts";
 import type { Progress } from "./support/checksum-workload.ts";
-import { until } from "./support/cluster.ts";
+import { nextImage, until } from "./support/cluster.ts";
 import { createVolumeSecret, inlineVolume, installDriver } from "./support/driver.ts";
 import { useNamespace } from "./support/namespace.ts";
-import { installWeir, type Release } from "./support/release.ts";
+import { imageValues, installWeir, type Release } from "./support/release.ts";
 
 const servers = ["master", "worker", "nats", "gateway"];
 const forServers = (values: object) => Object.fromEntries(servers.map((each) => [each, values]));
@@ -109,8 +109,15 @@ describe("A pod with checksummed files on a volume [needs: kubernetes]", functio
     const uids = async () => (await namespace.pods(selector)).map(({ metadata }) => metadata!.uid);
     const old = await uids();
     assert.equal(old.length, 10);
-    await cluster.upgrade(forServers({ podAnnotations: { revision: "2" } }));
+    await cluster.upgrade(imageValues(nextImage()));
     await until("the old pods to end", async () => !(await uids()).some((id) => old.includes(id)));
+    await assertProgress();
+  });
+
+  it("continues during an upgrade of the CSI driver", async () => {
+    await driver.upgrade(imageValues(nextImage()));
+    const [pod] = await system.pods(driver.selector("csi"));
+    assert.equal(pod!.spec!.containers[0]!.image, nextImage());
     await assertProgress();
   });
 

@@ -24,6 +24,9 @@ export const kubeconfig = (): string => setting("WEIR_TEST_KUBECONFIG");
 /** Returns Weir's image as `repository:tag`. It also has bash, coreutils, curl and node. */
 export const image = (): string => setting("WEIR_TEST_IMAGE");
 
+/** Returns the image to which tests upgrade. It may be another tag of the same image. */
+export const nextImage = (): string => setting("WEIR_TEST_NEXT_IMAGE");
+
 /**
  * Runs a program in the repository with `KUBECONFIG` set, and returns its standard output.
  * @throws Error with all of the program's output if it fails

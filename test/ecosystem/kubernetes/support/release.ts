@@ -14,9 +14,9 @@ export const smallValues = parse(
 ) as Values;
 
 /** Returns the values that select the image under test. */
-export function imageValues(): Values {
-  const colon = image().lastIndexOf(":");
-  return { image: { repository: image().slice(0, colon), tag: image().slice(colon + 1) } };
+export function imageValues(name = image()): Values {
+  const colon = name.lastIndexOf(":");
+  return { image: { repository: name.slice(0, colon), tag: name.slice(colon + 1) } };
 }
 
 /** Merges values as Helm does: maps recursively, and anything else by replacement. */

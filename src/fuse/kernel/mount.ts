@@ -94,9 +94,9 @@ export async function mountKernel(
     device.close();
     throw error;
   }
-  // With root squash, disable the kernel's name cache. The kernel lets root search any directory,
-  // so a cached name would bypass the permission check for the squashed user.
-  const nameMs = options.rootSquash ? 0 : kernelCacheMs;
+  // The kernel does not check a squashed user's permission to search a directory, so a cached name
+  // would bypass that check. Disable the name cache on such mounts.
+  const nameMs = options.rootSquash || options.allSquash ? 0 : kernelCacheMs;
   const lifetimes = { nameMs, attributesMs: kernelCacheMs };
   const deviceNumber = (inherited ?? (await mountedAt(mountPoint)))?.device;
   const dropper = new PageDropper(deviceNumber);

@@ -4,7 +4,7 @@
  *
  * Invariant: writes on a handle proceed in arrival order, even if some wait for the masters here.
  */
-import { hasCode } from "../../lib/errors.ts";
+import { hasCode, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { withoutSetId } from "../../rpc/posix/access.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
@@ -75,8 +75,11 @@ export class Privileges {
 
   async #dropSetId(status: FileStatus): Promise<boolean> {
     const mode = withoutSetId(status);
-    if (mode !== status.mode) await this.#own.setAttributes(status.inode, { mode });
-    return mode !== status.mode;
+    if (mode === status.mode) return false;
+    // A mount with a user's token may write to a file without being allowed to chmod it. The
+    // masters then clear the bits when they commit the write.
+    await this.#own.setAttributes(status.inode, { mode }).catch(undefinedOn("NotPermitted"));
+    return true;
   }
 
   async #dropCapabilities({ inode, hasXattrs }: FileStatus): Promise<void> {

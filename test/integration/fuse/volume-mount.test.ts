@@ -111,6 +111,32 @@ describe("a volume's mount [needs: fuse] [needs: root]", function () {
     }
   });
 
+  it("clears setuid and setgid when it changes another user's file", async () => {
+    for (const [i, change] of ["echo >>", "echo >", "truncate -s 1"].entries()) {
+      await admin.writeFile(`/volume/setid${i}`, Buffer.from("program"));
+      await admin.setAttributes(`/volume/setid${i}`, { mode: 0o6777 });
+      await shell(2001, `${change} setid${i}; sync setid${i}`);
+      assert.equal((await admin.stat(`/volume/setid${i}`)).mode, 0o777, change);
+    }
+  });
+
+  it("applies a chmod to names and data that the kernel has cached", async () => {
+    await shell(2001, "mkdir cached; echo one >cached/f");
+    for (const path of ["cached/f", "cached"]) {
+      const script = `cat cached/f cached/f >/dev/null; chmod 0 ${path}
+        cat cached/f || echo denied; chmod 700 ${path}`;
+      assert.equal(await shell(2001, script), "denied\n", path);
+    }
+  });
+
+  it("sets and inherits setgid as the token's user", async () => {
+    await admin.mkdir("/volume/team");
+    await admin.setAttributes("/volume/team", { gid: 77, mode: 0o2777 });
+    const script = `umask 022; mkdir mine team/d; touch team/f; chmod 2755 mine team/f
+      stat -c '%g %a' mine team/d team/f`;
+    assert.equal(await shell(2001, script), `${uid} 2755\n77 2755\n77 755\n`);
+  });
+
   it("reads the tier of a worker in another mount namespace, also after its replacement", async () => {
     assert.deepEqual(await fs.readdir(join(home, "inside")), []);
     await assertShortCircuit();

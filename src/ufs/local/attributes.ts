@@ -10,19 +10,28 @@ import type { UfsAttributes } from "../types.ts";
 import { openNoFollow } from "./anchor.ts";
 import { secondsOf, timestampOf } from "./stat.ts";
 
-export const fileBits = 0o1777;
+const fileBits = 0o1777;
 /**
  * Mode bits that may be set on a directory. Unlike on a file, setgid is safe here, because it only
  * selects the group of new files.
  */
 const directoryBits = 0o3777;
 
+/**
+ * Returns the mode that an entry gets in the UFS. A worker that is not root owns all that it writes,
+ * and keeps the owner's permission to read and search, so that it can load the data again.
+ */
+export function storedMode(mode: number, { isDirectory }: { isDirectory: boolean }): number {
+  const [allowed, needed] = isDirectory ? [directoryBits, 0o500] : [fileBits, 0o400];
+  return (mode & allowed) | (process.geteuid?.() === 0 ? 0 : needed);
+}
+
 /** Sets the attributes of a new file. Call after the last write. */
 export async function applyToHandle(handle: FileHandle, attributes: UfsAttributes): Promise<void> {
   const stat = await handle.stat();
   const { uid = stat.uid, gid = stat.gid, mode, mtime } = attributes;
   if (uid !== stat.uid || gid !== stat.gid) await ignoreEperm(handle.chown(uid, gid));
-  if (mode !== undefined) await handle.chmod(mode & fileBits);
+  if (mode !== undefined) await handle.chmod(storedMode(mode, { isDirectory: false }));
   if (mtime !== undefined) await handle.utimes(stat.atimeMs / 1000, secondsOf(mtime));
 }
 
@@ -55,7 +64,8 @@ export async function applyToEntry(
       await ignoreEperm(setOwner(path, uid, gid));
     }
     const setModeAndTime = async () => {
-      if (mode !== undefined && !stat.isSymbolicLink()) await chmod(path, mode & bits);
+      if (mode !== undefined && !stat.isSymbolicLink())
+        await chmod(path, storedMode(mode, { isDirectory: stat.isDirectory() }));
       if (mtime === undefined) return;
       await setTimes(path, secondsOf(timestampOf(stat.atimeNs)), secondsOf(mtime));
     };

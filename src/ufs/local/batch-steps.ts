@@ -8,7 +8,7 @@ import * as fs from "node:fs";
 import { parentPort, workerData } from "node:worker_threads";
 import { assertRelease } from "../../lib/os/threads.ts";
 import type { NewFile } from "../types.ts";
-import { fileBits } from "./attributes.ts";
+import { storedMode } from "./attributes.ts";
 import { fingerprintOf, secondsOf, statMatchesFingerprint } from "./stat.ts";
 
 // All paths are host paths in latin1.
@@ -75,7 +75,7 @@ function fill(fd: number, { content, attributes: { mode, uid, gid, mtime } }: Hi
   } catch (thrown) {
     if ((thrown as NodeJS.ErrnoException).code !== "EPERM") throw thrown;
   }
-  fs.fchmodSync(fd, mode & fileBits);
+  fs.fchmodSync(fd, storedMode(mode, { isDirectory: false }));
   return fingerprintOf(stat);
 }
 

@@ -294,6 +294,27 @@ describe("a local directory as UFS", () => {
     assert.equal(ended.status, 0, ended.stderr);
   });
 
+  it("can read back files and directories whose mode denies their owner [slow]", async () => {
+    const directory = await freshDirectory();
+    const script = `
+      import { readdir, readFile } from "node:fs/promises";
+      import { openUfs } from ${JSON.stringify(new URL("../../../src/ufs/open.ts", import.meta.url))};
+      if (process.getuid() === 0) process.setuid(65534);
+      process.chdir(${JSON.stringify(directory)});
+      const uri = ${JSON.stringify(pathToFileURL(directory).href)};
+      const store = await openUfs({ uri, readOnly: false, options: {} });
+      await store.mkdir("d");
+      await store.write("d/f", [Buffer.from("x")], { size: 1, attributes: { mode: 0o040 } });
+      await readFile("d/f");
+      for (const path of ["d/f", "d"]) await store.setAttributes(path, { mode: 0 });
+      await Promise.all([readdir("d"), readFile("d/f")]);
+      await store.setAttributes("d", { mode: 0o700 });`;
+    await chmod(directory, 0o777);
+    const args = ["--import=tsx", "--input-type=module", "--eval", script];
+    const ended = spawnSync(process.execPath, args, { encoding: "utf8" });
+    assert.equal(ended.status, 0, ended.stderr);
+  });
+
   it("skips the attributes of another user's directory [needs: root] [slow]", async () => {
     const directory = await freshDirectory();
     const script = `

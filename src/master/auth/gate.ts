@@ -37,6 +37,7 @@ export function authorize<Q>(
   const role = principal.role === "admin" && caller !== undefined ? "user" : principal.role;
   requireAllowed(role, method, commands);
   if (isAccessKey(principal)) requireAllowed("gateway", method, commands);
+  for (const each of commands) if (each.kind === "addUser") identities.checkNewUser(each.user);
   return request;
 }
 

@@ -17,10 +17,11 @@ import { isMember } from "../../rpc/posix/access.ts";
 import type { Command, Request } from "../../rpc/protocol/commands.ts";
 import { type Caller, maxGroups } from "../../rpc/protocol/namespace.ts";
 import { SystemGroups } from "./system-groups.ts";
-import { maxId } from "../../rpc/protocol/users.ts";
+import { maxId, type User } from "../../rpc/protocol/users.ts";
 
 export class Identities {
   readonly #security: SecurityConfig;
+  readonly #ownUid: number;
   readonly #superusers: ReadonlySet<number>;
   /** Looks up a user's groups. Undefined if the groups sent by the client are trusted. */
   readonly #groupsOf: ((uid: number) => UserGroups | undefined) | undefined;
@@ -58,6 +59,7 @@ export class Identities {
     groupsOf: ((uid: number) => UserGroups | undefined) | undefined,
   ) {
     this.#security = security;
+    this.#ownUid = ownUid;
     this.#superusers = new Set([...security.superusers, ...(security.insecure ? [ownUid] : [])]);
     this.#groupsOf = groupsOf;
   }
@@ -92,6 +94,19 @@ export class Identities {
       caller,
       commands: commands.map((command) => withMappedOwner(command, sent, caller)),
     };
+  }
+
+  /**
+   * Reserves the servers' uid, which owns the root directory and the files of a local UFS.
+   * @throws WeirError `InvalidArgument`
+   */
+  checkNewUser({ name, role, uid }: User): void {
+    // The state machine reserves uid 0.
+    if (role === "admin" || uid !== this.#ownUid || uid === 0) return;
+    throw new WeirError(
+      "InvalidArgument",
+      `Cannot add user "${name}": only an admin may have uid ${uid}, because the servers run as it. Hint: choose another uid`,
+    );
   }
 
   #withGroups(sent: Caller): Caller {

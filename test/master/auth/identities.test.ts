@@ -3,6 +3,7 @@ import { loadConfig, type SecurityConfig } from "../../../src/lib/config/config.
 import { hasCode } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
+import { authorize } from "../../../src/master/auth/gate.ts";
 import { Identities } from "../../../src/master/auth/identities.ts";
 import type { UserFiles } from "../../../src/lib/os/user-files.ts";
 import { type Caller, maxGroups } from "../../../src/rpc/protocol/namespace.ts";
@@ -33,6 +34,26 @@ async function identitiesOf(
 }
 
 describe("identities", () => {
+  it("reserve the servers' uid for admins", async () => {
+    const identities = await identitiesOf({}, { ownUid: 10_001 });
+    const admin = {
+      kind: "token",
+      role: "admin",
+      name: "a",
+      tokenId: "a",
+      expiresAtMs: 1,
+      ...root,
+    } as const;
+    const add = (role: string, uid: number) =>
+      authorize(identities, admin, "mutate", {
+        commands: [{ kind: "addUser", user: { ...ann, name: "ann", role, uid } }],
+      });
+    add("admin", 10_001);
+    add("user", 10_002);
+    for (const role of ["user", "read-only"])
+      assert.throws(() => add(role, 10_001), /only an admin/);
+  });
+
   it("grant superuser only by uid or by group", async () => {
     const plain = await identitiesOf({});
     assert.equal(plain.of(undefined), undefined);

@@ -236,7 +236,7 @@ describe("Secure RPC", function () {
     }
     flood[100]!.write(Buffer.of(0x16));
     await clientOf(await user()).leader.call(zeros, { size: 1 }, limits);
-    assert(flood.filter(({ closed }) => closed).length >= 10);
+    await eventually("ten to be closed", () => flood.filter(({ closed }) => closed).length >= 10);
     await server.close();
   });
 

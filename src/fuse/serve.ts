@@ -153,7 +153,7 @@ async function main(): Promise<void> {
   };
   // Stopping flushes the open files, so its time limit must exceed the timeout of a write.
   const limitMs = config.client.operationTimeoutMs + 5000;
-  const end = stopOnSignals({ stop, limitMs, monitor, logger, operation });
+  const end = stopOnSignals({ stop, limitMs, savesData: true, monitor, logger, operation });
   const endBadly = (thrown: unknown) => {
     const detail = thrown instanceof Error ? thrown.message : String(thrown);
     logger.error({ error: thrown instanceof Error ? thrown.stack : detail }, "uncaught");

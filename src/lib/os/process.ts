@@ -54,6 +54,8 @@ export function stopOnSignals(options: {
   stop: () => Promise<void>;
   /** Time limit of `stop`; 4.5 s by default. */
   limitMs?: number;
+  /** Whether `stop` saves data. Reaching the time limit is then a failure. */
+  savesData?: boolean;
   /** Its `isStopping` flag is set when shutdown begins, which makes the readiness probe fail. */
   monitor?: { isStopping: boolean };
   logger: Logger;
@@ -65,11 +67,16 @@ export function stopOnSignals(options: {
     stopping = true;
     if (options.monitor !== undefined) options.monitor.isStopping = true;
     options.logger.info({}, "stopping");
+    const onTimeout = () => {
+      if (options.savesData !== true) process.exit(exitCode);
+      printErrorLine(`${options.operation}: stopping timed out, so recent writes may be lost`);
+      process.exit(exitCodeOf.DeadlineExceeded);
+    };
     const stop = async () => {
       try {
         if (options.prepare !== undefined) await options.prepare();
       } finally {
-        setTimeout(() => process.exit(exitCode), options.limitMs ?? stopLimitMs).unref();
+        setTimeout(onTimeout, options.limitMs ?? stopLimitMs).unref();
         await options.stop();
       }
     };

@@ -159,14 +159,18 @@ describe("the CSI driver [needs: kubernetes]", function () {
     });
   });
 
-  it("restores the volume in running pods after its mount container is killed", async () => {
-    const before = await deviceIn("writer");
+  async function killContainer(pod: string): Promise<void> {
     // The container sees all processes of the node. Its own have the same mount namespace.
     const script = `for each in /proc/[0-9]*; do
       if [ $each/ns/mnt -ef /proc/self/ns/mnt ] && [ $each != /proc/$$ ]; then all+=(\${each##*/}); fi
       done; kill -KILL "\${all[@]}"`;
     // The script can die with its container.
-    await system.shell(shared, script).catch(() => undefined);
+    await system.shell(pod, script).catch(() => undefined);
+  }
+
+  it("restores the volume in running pods after its mount container is killed", async () => {
+    const before = await deviceIn("writer");
+    await killContainer(shared);
     for (const pod of ["writer", "second"]) {
       await until(`a new mount in ${pod}`, async () => (await deviceIn(pod)) !== before);
     }
@@ -203,6 +207,23 @@ describe("the CSI driver [needs: kubernetes]", function () {
     const pod = await driverPod();
     const list = `ls -A /run/weir-csi/${driverName(system)}`;
     await until("no records", async () => (await system.shell(pod, list)) === "");
+  });
+
+  it("reports only a mount that was killed before it could commit its writes", async () => {
+    const reported = () =>
+      system.kubectl("get", "events", "--field-selector=reason=FailedFlush", "--output=name");
+    assert.equal(await reported(), "");
+    await start("last", inlineVolume(driver, { name: "data", secret: "ann", path: "/reports" }));
+    await team.shell("last", "echo last > /data/killed");
+    const [mount] = await system.pods(driver.selector("mount"));
+    // Without a valid configuration, the restarted container cannot clean up after the killed one.
+    await system.shell(
+      await driverPod(),
+      `echo '[' > /run/weir-csi/${driverName(system)}/${mount!.metadata!.name!}/config/weir.yaml`,
+    );
+    await killContainer(mount!.metadata!.name!);
+    await team.kubectl("delete", "pod", "last");
+    await until("the event", async () => (await reported()) !== "");
   });
 
   it("is not needed for the guide's hostPath volume", async () => {

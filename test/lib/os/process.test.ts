@@ -125,3 +125,18 @@ describe("A process whose output is lost", function () {
 function saysLoss(line: string): boolean {
   return line.includes("log lost lines");
 }
+
+describe("a process that must save data when it stops", () => {
+  it("fails if it runs out of time [slow]", async () => {
+    const script = `
+      import { stopOnSignals } from "${new URL("../../../src/lib/os/process.ts", import.meta.url).href}";
+      const stop = () => new Promise(() => setInterval(() => {}, 1000));
+      const logger = { info() {} };
+      stopOnSignals({ stop, limitMs: 1, savesData: true, logger, operation: "Cannot run" })(0);`;
+    const args = ["--import=tsx", "--input-type=module", "--eval", script];
+    await assert.rejects(promisify(execFile)(process.execPath, args), {
+      code: exitCodeOf.DeadlineExceeded,
+      stderr: /writes may be lost/,
+    });
+  });
+});

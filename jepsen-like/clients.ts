@@ -3,7 +3,7 @@ import { spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { mkdir, rename, writeFile } from "node:fs/promises";
-import { basename, join, resolve } from "node:path";
+import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 import { build } from "esbuild";
@@ -28,7 +28,8 @@ async function compile(program: string): Promise<string> {
     },
   });
   await mkdir(places, { recursive: true });
-  const path = join(places, `${basename(program, ".ts")}.mjs`);
+  // Several workloads have a client.ts, so the name must include the folder.
+  const path = join(places, `${program.replaceAll("/", "-")}.mjs`);
   // A concurrent run may be loading the bundle.
   const own = `${path}.${randomUUID()}`;
   await writeFile(own, outputFiles[0]!.contents);

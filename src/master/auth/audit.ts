@@ -103,7 +103,10 @@ function tokenIdOf(operation: string, fields: Fields, response: unknown, result:
   return operation === "revokeToken" ? fields["id"] : undefined;
 }
 
-/** Distinguishes an open by path from a stat, and names the file behind any symbolic links. */
+/**
+ * Returns the audit fields for a path lookup that opens a file. They distinguish the open from a
+ * stat, and name the file that any symbolic links lead to.
+ */
 function openedFileOf(reader: PointReader, response: unknown): Fields {
   const { status } = response as { status?: FileStatus };
   return { ...(status && targetOf(reader, { inode: status.inode })), forReading: true };

@@ -4,8 +4,8 @@
  *
  * Invariants
  * 1. After authorization, a request without a caller bypasses file permissions. It comes from an
- *    admin, a worker, or root on a trusted mount. That does not imply the right to administer the
- *    cluster.
+ *    admin, a worker, or root on a trusted mount. Bypassing file permissions does not imply the
+ *    right to administer the cluster.
  * 2. A request with a non-admin token always runs as the token's user, whichever caller it claims.
  * 3. An S3 access key allows only the calls that both its user and a gateway may make.
  */

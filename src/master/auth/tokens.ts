@@ -41,14 +41,16 @@ export async function findS3Key(
   parts: MasterParts,
   id: string,
 ): Promise<{ user: User; secret: string; token: string } | undefined> {
-  // Without this check, a gateway could obtain an admin's ordinary token from its id.
+  // Serve only S3 access keys. Ordinary tokens are stored in the same way, so without this check a
+  // gateway could obtain an admin's token by asking for its id.
   if (!isAccessKeyId(id)) return undefined;
   const account = accountOf(parts.metastore, userNameOf(id));
   const stored = account?.tokens.find((each) => each.id === id);
   if (!account || !stored || stored.expiresAtMs <= parts.clock.wallMs()) return undefined;
   const keys = requireTokenKeys(parts);
   const { token } = await keys.sign(account.user, stored.expiresAtMs, id);
-  // The hash differs if the cluster secret has changed since the key was created.
+  // The token was just signed again from its stored record. If its hash no longer matches, the
+  // cluster secret has changed since the key was created, and the key is invalid.
   if (hashOf(token) !== stored.hash) return undefined;
   return { user: account.user, secret: keys.secretOf(id), token };
 }

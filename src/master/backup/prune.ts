@@ -9,9 +9,10 @@ export function timestampedName(clusterName: string, time: Date): string {
 }
 
 /**
- * Deletes the oldest backups beside `latest` until `keep` remain, and the partial files of earlier
- * runs. Considers only complete backups with a timestamped name and the same cluster id, so that a
- * cluster that was recreated empty by accident cannot displace the backups of its predecessor.
+ * Deletes the oldest backups in the directory of `latest` until `keep` remain, and deletes partial
+ * files that interrupted backups left. Considers only complete backups with a timestamped name and
+ * the same cluster id, so that a cluster that was recreated empty by accident cannot displace the
+ * backups of its predecessor.
  */
 export async function pruneBackups(latest: VerifiedBackup, keep: number): Promise<void> {
   const { clusterId, clusterName } = latest.header;

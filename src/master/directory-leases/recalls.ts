@@ -1,6 +1,6 @@
 /**
- * Runs on the leader. Asks clients to give back (recalls) directory leases, waits for them to do
- * so, and revokes the leases that are not returned in time.
+ * Runs on the leader. Recalls directory leases, that is, asks their holders to give them back.
+ * Waits for the holders, and revokes the leases that are not returned in time.
  */
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";

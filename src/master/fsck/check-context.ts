@@ -13,7 +13,10 @@ export interface SmallTables {
   readonly mounts: Map<MountId, Mount>;
   /** The root directory of each mount. */
   readonly mountRoots: Set<InodeId>;
-  /** Directories without a parent: those under a mount, and those with unpublished outputs. */
+  /**
+   * Directories that legitimately have no parent: those hidden by a mount, and those that contain a
+   * job's unpublished outputs.
+   */
   readonly covered: Set<InodeId>;
   readonly workers: Set<WorkerId>;
   /** Workers in state `live`. */
@@ -115,9 +118,15 @@ export const facts = {
    * and the children's usage are added with opposite signs, so the result must be zero.
    */
   usage: (directory: InodeId, part: keyof Usage) => `usage\0${directory}\0${part}`,
-  /** Like `usage`, for a total of a directory output. */
+  /**
+   * Names a counter that checks one stored total of a job's output directory against the
+   * directory's files. As with `usage`, the counter must end at zero.
+   */
   outputTotal: (root: InodeId, total: string) => `outputTotal\0${root}\0${total}`,
-  /** Cross-checks a code file's content, its reference count and the jobs that use it. */
+  /**
+   * Builds the string that cross-checks a job's stored code file: its content must exist, and its
+   * reference count must equal the number of jobs that use it.
+   */
   code: (id: string, part: "content" | "references") => `code\0${id}\0${part}`,
   multipart: (subject: string) => `multipart\0${subject}`,
   hold: (inode: InodeId) => `hold\0${inode}`,

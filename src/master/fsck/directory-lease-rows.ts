@@ -15,7 +15,7 @@ const classes = ["all", "exclusive", "untrusted"] as const;
 export class DirectoryLeaseRows {
   readonly #context: CheckContext;
   /**
-   * For each item checked, its count in the records minus its count in the index. Any nonzero value
+   * For each item checked, its count in the records minus its count in the index. A nonzero value
    * at the end is an inconsistency.
    */
   readonly #excess = new Map<string, number>();

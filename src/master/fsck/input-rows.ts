@@ -1,4 +1,7 @@
-/** Checks input manifests against their jobs, and counts the readers of each file. Pure. */
+/**
+ * Checks each job's input manifest (the stored list of files that it reads) against the job's
+ * record, and counts the jobs that read each file. Does no I/O.
+ */
 import type { InodeId } from "../../lib/ids.ts";
 import { firstIdOf } from "../state/core/keys.ts";
 import { count, lineage } from "../state/core/model.ts";
@@ -21,7 +24,7 @@ export class InputRows {
   row(table: number, key: string, value: Uint8Array): void {
     const context = this.#context;
     if (table === 0) {
-      // An earlier pass has reported the records that cannot be decoded.
+      // Do not report a record that cannot be decoded, because an earlier pass already has.
       const record = recordOf({ ...context, report: () => undefined }, lineage, key, value);
       if (record === undefined) return;
       this.#addReader(fileInputsOf(record));

@@ -34,12 +34,18 @@ export const outputTables = [
 
 export class OutputRows {
   readonly #context: CheckContext;
-  /** For each subject, the number of stored rows minus the number of expected ones, unless 0. */
+  /**
+   * For each item checked, the number of stored rows minus the number of expected rows. Items for
+   * which the two numbers agree are omitted.
+   */
   readonly #excess = new Map<string, number>();
   readonly #names = new Set<string>();
   readonly #charged: InodeId[] = [];
   readonly #unpublished = new Set<InodeId>();
-  /** The last directory output seen whose inodes are being detached from their job. */
+  /**
+   * The root of the most recently seen output directory whose files are being detached from the job
+   * that produced them.
+   */
   #released: InodeId | undefined;
 
   constructor(context: CheckContext) {
@@ -98,7 +104,7 @@ export class OutputRows {
   }
 
   #lineage(key: string, value: Uint8Array): void {
-    // An earlier pass has reported the records that cannot be decoded.
+    // Do not report a record that cannot be decoded, because an earlier pass already has.
     const record = recordOf({ ...this.#context, report: () => undefined }, lineage, key, value);
     if (record === undefined) return;
     const { outputs, staged, diverged, hidden, owner, name } = record;

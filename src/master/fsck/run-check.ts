@@ -82,8 +82,8 @@ export async function* runCheck(options: RunOptions): AsyncGenerator<FsckProgres
 }
 
 /**
- * Checks that the snapshot's rows match its state hash. Repeats `progress`, only to show the
- * client that the check is still running.
+ * Checks that the snapshot's rows match its state hash. Meanwhile yields the unchanged `progress`
+ * repeatedly, to show the client that the check is still running.
  */
 async function* verifyChecksum(
   { source, rateLimit }: RunOptions,

@@ -51,8 +51,8 @@ interface Progress extends Retry {
   pass?: AsyncGenerator<void, void> | undefined;
   /**
    * Set if the last pass skipped a mostly overwritten block file because a client was still writing
-   * to it. `deadBytes` is how much garbage the file had then. The file is not examined again until
-   * that write ends or much more garbage has accumulated.
+   * to it. `deadBytes` is the amount of garbage in the file at that time. The file is not examined
+   * again until that write ends or much more garbage has accumulated.
    */
   written?: { readonly writeId: WriteId; readonly deadBytes: number };
   /** The version being written back, and the deadline for waiting on it. */

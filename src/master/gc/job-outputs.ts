@@ -1,4 +1,7 @@
-/** Finds the background work that directory outputs and superseded job versions leave behind. */
+/**
+ * Finds pending cleanup work for jobs' output directories, and for old job versions that a newer
+ * version has superseded.
+ */
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { inodeAtEnd, lineageOfKey, outputWorkRange, supersededRange } from "../state/core/keys.ts";
@@ -9,7 +12,10 @@ const pageSize = 32;
 
 export class OutputCleanup {
   readonly #reader: StateReader;
-  /** Superseded versions may be needed indefinitely, so the search for unneeded ones rotates. */
+  /**
+   * The key at which the search for unneeded old job versions resumes. Some versions stay needed
+   * indefinitely, so a search that always began at the first key might never get past them.
+   */
   #from = supersededRange.from;
 
   constructor(reader: StateReader) {

@@ -38,7 +38,7 @@ async function nextExpirySteps(reader: StateReader, cutoffMs: number): Promise<C
   for (const [key, value] of await reader.iterate(due, batchSize)) {
     const upload = decode(storedId, value, key);
     const idleSinceMs = uploadOf(reader, upload)?.idleSinceMs;
-    // A part may have arrived since the scan.
+    // Check the idle time again, because a part may have been uploaded since the scan.
     if (idleSinceMs === undefined || idleSinceMs >= beforeMs) continue;
     const parts = await partsPage(reader, { upload, after: 0, limit });
     await reader.readAhead(parts.map(({ inode }) => inodeKey(inode)));

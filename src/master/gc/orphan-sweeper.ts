@@ -23,8 +23,8 @@ const sweepsPerStep = 10;
  */
 const maxSweptReplicas = 1000;
 /**
- * After a complete scan, the next one is postponed by a round for each batch since the last orphan,
- * up to this many rounds. Otherwise an idle leader would scan continuously.
+ * Maximum pause between two complete scans, in cleanup rounds. The pause is one round for each
+ * batch checked since an orphan was last found. Without it, an idle leader would scan continuously.
  */
 const maxSweepPauseRounds = 60;
 
@@ -86,7 +86,7 @@ export class OrphanSweeper {
           { only: worker, urgent: true },
           AbortSignal.any([leaderTerm.signal, timeoutSignal(30_000)]),
         )
-        // After a failure, the next scan finds these orphans again.
+        // A failure can be ignored, because the next scan finds these orphans again.
         .catch(() => undefined)
         .finally(() => this.#dropping.delete(worker));
     }

@@ -147,7 +147,8 @@ export class Reaper {
         empty.push(name);
         continue;
       }
-      // A tree that is still in the UFS must keep its shape, so it is emptied from the bottom up.
+      // While a deleted tree still exists in the UFS, its entries must keep their paths. Such a
+      // tree is therefore emptied from the bottom up.
       await remove(child, below, inodeOf(reader, child)?.trashPath !== undefined);
       if (left <= 0) break;
     }

@@ -14,8 +14,8 @@ export function deferralTermsOf(
   { metastore, config }: MasterParts,
   { id, mountId }: Inode,
 ): DeferralTerms | undefined {
-  // If the masters remap users or groups, clients cannot check permissions locally. Decide that
-  // here, because a client's own configuration may lack these settings.
+  // If the masters remap users or groups, clients cannot check permissions locally. The master
+  // makes this decision, because a client's own configuration may lack these settings.
   const { squash, groupMapping } = config.security;
   if (squash !== "none" || groupMapping !== "client") return undefined;
   const depth = new Depths(metastore).of(id) ?? maxDepth;

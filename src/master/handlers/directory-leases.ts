@@ -103,8 +103,9 @@ export function grantsOfRequest(
   if (directories.length === 0) return undefined;
   return [...new Set(directories)].flatMap((directory) => {
     const lease = leaseOf(parts.metastore, { directory, session });
-    // Report only a lease that this request created (its id is the command's log position). The
-    // client may be releasing an older one, and the directory may have changed before a newer one.
+    // Report only a lease that this request created; its id is the command's log position. An older
+    // lease is unsafe to report because the client may be releasing it. A newer lease is unsafe
+    // because the directory may have changed before it was granted.
     if (lease === undefined || lease.id < position || lease.id >= position + commands.length)
       return [];
     return grantOf(parts, lease) ?? [];

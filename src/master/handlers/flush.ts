@@ -90,7 +90,8 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
     const handOff = async ({ id }: Inode) => {
       for (const part of await partsOf(metastore, locations, id)) {
         if (part.isStored || part.holders.some((holder) => holder !== worker)) continue;
-        // The replicator may be copying it already, for example to a worker that just restarted.
+        // Wait for any copy of this block file that the replicator has already started, for example
+        // to a worker that just restarted.
         await replicas.copier.settled(id, part.writeId);
         const now = blockFileOf(metastore, id, part.writeId);
         const isNew = (holder: WorkerId) => holder !== worker && !part.leaving.includes(holder);

@@ -15,7 +15,8 @@ export function serveMultipart(server: RpcServer, master: MasterParts): void {
     await readBarrier(master, "linearizable", { signal });
     const limit = Math.min(request.limit, multipartPageSize);
     const parts = await partsPage(metastore, { ...request, limit });
-    // Read the record last: if it is still open, no part was released during the scan.
+    // Read the upload's record after scanning its parts. If the upload is still open now, none of
+    // its parts can have been freed during the scan.
     const record = uploadOf(metastore, request.upload, request.caller);
     if (record === undefined || (!record.isOpen && record.result === undefined)) {
       return { upload: undefined, parts: [] };

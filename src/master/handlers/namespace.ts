@@ -231,7 +231,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       await yieldBeforeListing(metastore, directory, limit);
       const readAtIndex = appliedIndex();
       const { entries, more } = await listDirectory(metastore, directory, { after, limit, upTo });
-      // A replaced job output is emptied in the background, and must not be seen half empty.
+      // Refuse to list a directory that is no longer reachable. A job's replaced output directory
+      // is emptied in the background, and clients must not see it half empty.
       if (found.nlink > 0 && !isReachable(metastore, directory)) {
         throw new WeirError("NotFound", `Cannot list inode ${directory}: it was removed`);
       }

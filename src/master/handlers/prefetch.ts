@@ -16,7 +16,10 @@ import { mountOf, primaryLinkOf } from "../state/core/queries.ts";
 import { existingInode, type MasterParts } from "./context.ts";
 
 const partitionsPerCall = 12;
-/** Two such batches leave a worker some of its 16 concurrent loads for demand reads. */
+/**
+ * Number of partitions that one worker is asked to prefetch at a time. A worker runs 16 loads at
+ * once, so even two such batches leave capacity for reads that clients are waiting on.
+ */
 const partitionsPerWorker = 6;
 
 export function servePrefetch(server: RpcServer, parts: MasterParts): void {
@@ -50,7 +53,7 @@ export function servePrefetch(server: RpcServer, parts: MasterParts): void {
     const { attributes, bulkLoader, layouts, loader } = await parts.leader(signal);
     for (const inode of [after, ...samples]) requireReachable(metastore, caller, inode, "first");
     const mount = mountOf(metastore, existingInode(metastore, after).mountId);
-    // A local disk has too little latency to be worth speculative reads.
+    // Do not prefetch from a local UFS: its latency is so low that prefetching gains little.
     if (mount === undefined || mount.uri.startsWith("file:")) return { loaded: [] };
 
     const load = (directory: InodeId) =>
@@ -63,7 +66,8 @@ export function servePrefetch(server: RpcServer, parts: MasterParts): void {
       const { id: inode, size } = file;
       if (!isPartitionSize(size) || !bulkLoader.isLoadable(file, maxPartitionBytes)) continue;
       if (samples.includes(inode) || layouts.cacheFlagsOf(inode).cache === false) continue;
-      // A reader picks its worker in the same way, and so joins a load that is still running.
+      // Pick the worker by the same formula as clients do. A client's read then goes to this worker
+      // and shares the load if it is still running.
       const worker = workers[inode % workers.length]!;
       leftBytes -= size;
       if (leftBytes < 0 || batchOf(worker).length === partitionsPerWorker) break;

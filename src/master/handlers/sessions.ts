@@ -71,8 +71,9 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
       await readBarrier(parts, "linearizable", { signal });
       if (sessionOf(metastore, session)?.clientName !== clientName) return {};
     }
-    // Directory leases can end at once if their client no longer uses them. That is so if it closes
-    // its own session, or if the caller passes `clientName` to clean up after an exited process.
+    // Directory leases can end at once if their client no longer uses them. That is the case if the
+    // client closes its own session, or if the caller passes `clientName` to clean up after an
+    // exited process.
     const hasStopped = clientName !== undefined || isKnownOwner(parts, principal, session);
     if (hasStopped && holdingsOf(metastore, session).all.length > 0) {
       await proposer.propose([{ kind: "endDirectoryLeases", session }], signal);
@@ -192,7 +193,8 @@ async function mutateWhenReady(
   if (!(await ownsSession(parts, call, received.session))) throw expired(received.session);
   if (isDecided(metastore, received)) return await proposer.submit(received, signal);
   const { revalidation, inputs } = await parts.leader(signal);
-  // Until its manifest is gone, a job that was just deleted still counts as a reader of its inputs.
+  // Delete unused input manifests (lists of the files that a job read) first. Until its manifest is
+  // gone, a recently deleted job still counts as a reader of other jobs' outputs.
   if (deletesJob(received)) await inputs.sweep();
   const names = revalidation.namesFor(received.commands);
   await Promise.all(names.map((name) => revalidation.check(name, signal)));
@@ -203,7 +205,8 @@ async function mutateWhenReady(
     ? await checkAgainstUfs(parts, request, signal)
     : undefined;
   // `absent` lists names that were not found in the UFS. If leadership has changed since, another
-  // leader may have renamed their directories and made that wrong, so make the client retry.
+  // leader may have renamed their directories and the list may be out of date, so make the client
+  // retry.
   if (absent.length > 0 && leadership.leaderTerm !== leaderTerm) throw leadership.error();
   if (refusal === undefined) return await proposer.submit(request, signal);
   return await proposer.submit(refused(request, refusal), signal);

@@ -26,9 +26,10 @@ import { hasRole } from "../../security/principal.ts";
 /** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a dead one. */
 const maxWaitMs = 5000;
 /**
- * Shortened long poll for a heartbeat whose response allows the worker to evict replicas. It is not
- * 0, because that would skip task delivery, and the case can recur on every heartbeat while an
- * abandoned write stream keeps such a replica open.
+ * Shortened long poll for a heartbeat whose response allows the worker to evict replicas. A wait of
+ * 0 would skip task delivery. The worker could then go without tasks for a long time, because an
+ * abandoned write stream can keep such a replica open and cause the same response on every
+ * heartbeat.
  */
 const releaseWaitMs = 10;
 
@@ -74,8 +75,9 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     const { leaderTerm } = leadership;
     const released = leaderTerm === undefined ? [] : releasedOf(parts, beat);
     const writebackLeaseMs = Math.floor(config.master.workerTimeoutMs * writebackLeasePart);
-    // The lease counts from the start of this poll and is renewed only at the end of the next one.
-    // If it expired in between, every longer write-back would be cancelled again and again.
+    // Limit the long poll to a third of the worker's write-back lease. The lease must last for two
+    // polls: it starts with this poll and is renewed when the next one ends. If it expired in
+    // between, long write-backs would be cancelled on every attempt.
     const longestMs = Math.min(beat.waitMs, Math.floor(writebackLeaseMs / 3));
     const waitMs = Math.min(longestMs, released.length > 0 ? releaseWaitMs : maxWaitMs);
     // Skip the long poll if the worker is in a different Raft term. A worker in an older term must

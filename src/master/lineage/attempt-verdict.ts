@@ -84,7 +84,8 @@ export function evaluateAttempt(
     if (actual === undefined) return refuse(`The job did not create ${shownPath(expected.path)}`);
     const differs =
       record.committed && (actual.hash !== expected.hash || actual.size !== expected.size);
-    // A differing output that the worker has staged is kept aside by the commit.
+    // A rerun whose output differs from the original fails here, unless the output was staged
+    // (written to a hidden location). The commit keeps a staged output for the user to accept.
     if (differs && stagedOutputOf(record, index) === undefined) {
       return refuse(
         `The job created ${shownPath(expected.path)} with different content than the original run (blake3 ${actual.hash}, expected ${expected.hash})`,

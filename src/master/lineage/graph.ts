@@ -66,8 +66,9 @@ export async function graphOf(
 }
 
 /**
- * Sorts nodes with parents first, and otherwise by id. An updated job may read the output of its
- * own former dependent; the edge that closes such a cycle is removed.
+ * Sorts nodes with parents first, and otherwise by id. Updating a job can create a cycle, if the
+ * new version reads the output of a job that depended on the old version. The edge that closes such
+ * a cycle is removed.
  */
 export function inDependencyOrder(nodes: readonly LineageNode[]): LineageNode[] {
   const byId = new Map(nodes.map((node) => [node.id, node]));
@@ -134,7 +135,10 @@ function currentVersionOf(reader: PointReader, id: LineageId): LineageId[] {
   return record === undefined || current === undefined ? [] : [current];
 }
 
-/** Returns whether an input's inode has left the namespace, so that only its path is of use. */
+/**
+ * Returns whether the inode recorded for a job's input is no longer in the namespace. The input
+ * must then be looked up by its path.
+ */
 function isReplaced(reader: PointReader, { inode }: LineageInput): boolean {
   return (inodeOf(reader, inode)?.nlink ?? 0) === 0 || pathOf(reader, inode) === undefined;
 }

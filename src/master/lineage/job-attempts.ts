@@ -165,7 +165,10 @@ export class JobAttempts {
     return fault.blameless ? new WeirError(fault.code, fault.error) : "failed";
   }
 
-  /** Proposes a command that replaces outputs, after checking that only the job's files go. */
+  /**
+   * Proposes a command that replaces a job's outputs, after checking that it would remove only
+   * files that the job itself produced.
+   */
   publish(command: CommandOf<"commitAttempt" | "acceptOutputs">): Promise<CommandResult> {
     return proposePublishing(this.#options, command);
   }
@@ -192,7 +195,8 @@ export class JobAttempts {
       if (code === "Corrupt") return "failed";
       // An output is being written or cleared. The results remain valid, so retry later.
       const mayWait = code === "Busy" || code === "LeaseConflict";
-      // A file that is in the way stays there until the user moves it.
+      // Do not retry after `AlreadyExists`: another file is in the way of the output, and every
+      // attempt would fail until the user moves that file.
       const isFinal = code === "AlreadyExists";
       if (!mayWait) return { code, error, exitCode: 0, blameless: false, isFinal, durationMs };
       await pause(pauseMs);

@@ -24,8 +24,8 @@ export interface JobRun {
 /** Errors that may clear with time or on another worker. Others are reported to the caller. */
 export const transientCodes: readonly ErrorCode[] = [
   ...(["Unavailable", "Cancelled", "DeadlineExceeded", "Busy"] as const),
-  // These mean that the worker no longer knows the job, or that an input changed or moved after its
-  // location was looked up.
+  // These codes mean that the worker no longer knows the job, or that an input changed or moved
+  // after its location was looked up.
   ...(["NotFound", "Stale", "Corrupt", "Lost"] as const),
 ];
 

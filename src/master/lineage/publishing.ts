@@ -1,7 +1,8 @@
 /**
- * Checks that publishing a job's outputs removes only that job's files. A directory is too large to
- * search in one command, so the leader searches it and the command verifies that it is unchanged.
- * The search also finds entries whose permissions have changed since the new tree was staged.
+ * Checks that publishing a job's outputs removes only files that the job produced. An output
+ * directory can be too large for the state machine to scan in one command. The leader therefore
+ * scans it first, and the command only verifies that the directory has not changed since. The scan
+ * also finds entries whose permissions changed after the new outputs were prepared.
  */
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
@@ -41,7 +42,7 @@ interface PublishingOptions {
 const pageSize = 500;
 
 /**
- * Proposes the command unless it would remove a user's data. The result's code is then
+ * Proposes the command unless it would remove a user's data. If it would, the result has the code
  * `AlreadyExists`. `Busy` means that an output changed meanwhile and that the call can be repeated.
  */
 export async function proposePublishing(
@@ -73,8 +74,9 @@ export async function proposePublishing(
 }
 
 /**
- * Describes the first entry of a directory output that must not be removed. If there is none,
- * returns the entries below `newRoot` whose permissions differ from those that they replace.
+ * Scans the output directory that is about to be replaced, and describes the first entry that must
+ * not be removed. If all may be removed, returns the entries below `newRoot` whose permissions
+ * differ from those of the entries that they replace.
  */
 async function search(
   { reader, sync }: PublishingOptions,

@@ -1,6 +1,7 @@
 /**
- * Lets an explicit recovery check its files against fresh block reports. The metadata lists a
- * worker that restarted without its data as a holder until `HolderCheck` has journaled the loss.
+ * Makes a recovery that a user requested wait for fresh block reports. The metadata alone can be
+ * out of date: if a worker restarts without its data, it is still listed as holding the data until
+ * `HolderCheck` records the loss.
  */
 import { backoffMs } from "../../lib/backoff.ts";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
@@ -57,7 +58,7 @@ export function replicaConfirmation(
     for (let retries = 0; waitedMs < config.master.workerTimeoutMs + marginMs; retries++) {
       const workers = await awaitedWorkers(inode);
       if (workers.length === 0) return;
-      // A worker sends its next report as soon as its heartbeat is answered.
+      // Answer the workers' pending heartbeats now, which makes them send their next block reports.
       for (const worker of workers) registry.pollOf(worker)?.answer([]);
       const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
       await sleepOn(clock, pauseMs, signal);

@@ -48,7 +48,7 @@ function maySeeRecovery(reader: PointReader, viewer: Viewer, files: readonly Ino
   if (viewer === "admin") return true;
   const jobs = new Set<LineageId>();
   for (const file of files) {
-    // An unpublished output has no path to reveal.
+    // A job output that is not yet published has no path, so there is no path permission to check.
     const link = pathOf(reader, file) === undefined ? undefined : primaryLinkOf(reader, file);
     if (viewer !== "nobody" && link !== undefined && !mayReach(reader, link, viewer)) return false;
     const id = inodeOf(reader, file)?.lineageId;

@@ -123,8 +123,8 @@ export class Flusher {
     const dueInMs = this.#lastFlushMs + flushIntervalMs - clock.monotonicMs();
     this.#cancelTimer ??= clock.after(Math.max(0, dueInMs), () => {
       this.#cancelTimer = undefined;
-      // Do nothing while a flush is running or an entry is partly applied. Both call `wake` when
-      // they finish, which schedules the flush again.
+      // Do nothing while a flush is running or an entry is partly applied. When the flush or the
+      // entry finishes, `wake` is called and schedules the flush again.
       if (this.#inFlight !== undefined || !this.#overlay.canSeal) return;
       if (this.#failure !== undefined || this.#isPaused) return;
       this.#seal();

@@ -13,7 +13,10 @@ import { inputPageCount, inputPageOf } from "../../state/lineage/inputs.ts";
 import { inodesToStore } from "../../state/lineage/outputs.ts";
 import type { MasterParts } from "../context.ts";
 
-/** Refusals that do not count against the job. Any other would recur on every attempt. */
+/**
+ * Error codes that do not count as a failure of the job, because a retry may succeed. Any other
+ * error would recur on every attempt.
+ */
 const transientCodes: readonly string[] = ["Stale", "Busy", "Unavailable"];
 
 export function serveJobFiles(server: RpcServer, parts: MasterParts): void {
@@ -31,7 +34,7 @@ export function serveJobFiles(server: RpcServer, parts: MasterParts): void {
   ): Promise<void> => {
     const result = (await proposer.propose([command], signal))[0]!;
     if (result.ok) return;
-    // The worker repeats a call that fails with `Busy`.
+    // Report a lease conflict as `Busy`, because that code makes the worker retry the call.
     const code = result.code === "LeaseConflict" ? "Busy" : result.code;
     const refusal = { ...result, code: transientCodes.includes(code) ? code : "JobFailed" };
     unwrap(refusal, "Cannot store the job's outputs");

@@ -55,7 +55,8 @@ export function serveJobLookup(server: RpcServer, parts: MasterParts, time: Time
       for (const { path, inode } of files) {
         await time.rest(signal);
         const at = resolve(path);
-        // Writing to an output detaches it from its lineage.
+        // Also compare `lineageId`: a write to an output clears it, so a match shows that the file
+        // still has the job's content.
         if (at.found && at.inode.id === inode && at.inode.lineageId === lineage) continue;
         if (count++ < maxShownChanges)
           changes.push({ path, change: at.found ? "modified" : "removed" });

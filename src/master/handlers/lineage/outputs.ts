@@ -1,4 +1,7 @@
-/** RPC handlers that list a job's output files and accept the result of a differing rerun. */
+/**
+ * RPC handlers that list a job's output files, and that let a user accept a rerun's outputs when
+ * they differ from those of the original run.
+ */
 import { WeirError } from "../../../lib/errors.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../../rpc/transport/server.ts";

@@ -137,12 +137,13 @@ export class Checkpoints {
    */
   isNeeded(inode: InodeId): boolean {
     const isKnown = this.#known.catchUp() && this.#isComplete;
-    // Called for every deleted file, so skip the lookup if no job reads it.
+    // This method runs for every deleted file, so return early if no job reads the file.
     if (isKnown && !this.#known.hasReaders(inode)) return false;
     const { reader } = this.#options;
     const file = inodeOf(reader, inode);
     if (file?.readers === undefined) return false;
-    // A job is often updated because its input has changed, and then cannot produce its old outputs.
+    // Having a producer job is not enough. If that job's own inputs have changed (`isUrgent`), as
+    // is common for an old job version, a rerun cannot reproduce this file.
     const isReproducible = canBeRecomputed(reader, file) && !this.#known.isUrgent(file.lineageId!);
     if (isKnown && isReproducible) return false;
     return !isKnown || this.#known.isNeeded(inode);

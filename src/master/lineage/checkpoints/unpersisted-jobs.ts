@@ -22,13 +22,19 @@ const sampleSize = 16;
 export interface KnownJob extends UnpersistedJob {
   /** Cluster time at which the last successful run finished, or 0. */
   readonly madeAtMs: number;
-  /** True if every output that can be persisted is queued for write-back, up to a batch. */
+  /**
+   * True if all outputs that can be persisted are queued for write-back. For an output directory,
+   * it is enough that one batch of its files is queued.
+   */
   readonly isInTransit: boolean;
   /** The inputs declared as files, and their recorded versions. */
   readonly inputs: readonly { readonly inode: InodeId; readonly version: number }[];
   /** Deleted outputs that other jobs use as inputs. */
   readonly deleted: readonly InodeId[];
-  /** True if other jobs may use deleted files of a directory output. `deleted` omits those. */
+  /**
+   * True if an output directory has deleted files that other jobs may use as inputs. Those files
+   * are not listed in `deleted`.
+   */
   readonly hasDeletedParts: boolean;
   /** The distinct mounts of the outputs that can still be persisted. */
   readonly mounts: readonly MountId[];
@@ -59,14 +65,16 @@ export function unpersistedJobOf(
     const file = inodeOf(reader, inode);
     const tree = kind && record.committed ? outputTreeOf(reader, inode) : undefined;
     if (tree !== undefined) {
-      // The files of a replaced directory are unlinked gradually, but are as good as deleted.
+      // If a newer job version has replaced this directory, treat its files as deleted, even though
+      // they are unlinked only gradually.
       hasDeletedParts ||= tree.deletedInputs > 0 || record.isSuperseded === true;
       if (tree.unpersistedFiles === 0 || file?.link?.parent === trashInodeId) continue;
       const sample = sampleOf(reader, inode);
       isNeeded = true;
       found.readers += Math.max(0, ...sample.map(({ readers = 0 }) => readers));
       found.bytes += Math.max(1, tree.unpersistedBytes);
-      // The root is gone if the user has moved the files out, and it was then removed or replaced.
+      // Fall back to one of the output's files if its root directory is gone. That happens when a
+      // user moves the files out and the directory is then removed or replaced.
       const holder = file ?? sample[0];
       const isStorable = holder ? canPersist(reader, holder) : isWritable(reader, tree.mountId);
       if (!isStorable) found.isStorable = false;
@@ -129,7 +137,10 @@ export function sampleOf(reader: PointReader, root: InodeId): Inode[] {
   });
 }
 
-/** A lazy job's empty file counts as persisted, unless it is part of a directory output. */
+/**
+ * Returns whether an output needs no checkpoint. With `checkpoint: lazy`, an empty file needs none,
+ * unless it is inside an output directory.
+ */
 export function isPersisted({ job }: Lineage, { size, persistence, part }: Inode): boolean {
   if (persistence === "persisted") return true;
   return size === 0 && part === undefined && job.checkpoint === "lazy";

@@ -14,7 +14,7 @@ const maxShownChanges = 20;
 type Change = InputChanges["changes"][number];
 type Place = Pick<InputFile, "input" | "path">;
 
-/** @throws WeirError as `listInputs` */
+/** Returns how a job's input files have changed. Throws the same errors as `listInputs`. */
 export async function inputChangesOf(
   view: NamespaceView,
   id: LineageId,
@@ -27,11 +27,13 @@ export async function inputChangesOf(
     if (count++ < maxShownChanges)
       changes.push({ input: record.inputs[input]!.path, path, change });
   };
-  // A job reads only outputs of earlier jobs, so a later producer requires a new version.
+  // A job may read only the outputs of jobs recorded before it. If an input now comes from a later
+  // job, report a change, so that this job is recorded again as a new version.
   for (const [producer, output] of producers) {
     if (producer > id && (!record.committed || unrun.has(producer))) report(output, "added");
   }
-  // A job that has not run lists its directories when it does, so they cannot be out of date.
+  // If the job has not run yet, its input directories cannot be out of date: they are listed only
+  // when it first runs.
   const current = new Map<string, InputFile>();
   for (const file of record.committed ? files : []) {
     await view.rest();
@@ -67,7 +69,8 @@ function hasSameContent({ reader, caller }: NamespaceView, read: InputFile, now:
   }
   const [before, after] = [inodeOf(reader, read.inode), inodeOf(reader, now.inode)];
   if (before === undefined || after === undefined) return false;
-  // A job may be recorded before its input is computed, which raises the input's version by one.
+  // A job may be recorded before its input is computed. Computing the input raises the file's
+  // version by one, which does not count as a change.
   const isComputed =
     before.lineageId === undefined
       ? before.version === before.producedVersion
@@ -76,7 +79,7 @@ function hasSameContent({ reader, caller }: NamespaceView, read: InputFile, now:
     return false;
   }
   if (before.id === after.id) return true;
-  // Equal hashes would reveal the content of a file that the caller may not read.
+  // Do not compare hashes if the caller may not read the file: a match would reveal its content.
   if (!may(reader, caller, after, permission.read)) return false;
   const hash = outputHashOf(reader, before);
   return hash !== undefined && hash === outputHashOf(reader, after);

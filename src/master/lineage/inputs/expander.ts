@@ -1,7 +1,7 @@
 /**
- * Records the files that a job's directory and glob inputs select, before its first attempt, and
- * deletes manifests that are no longer used. Lives for one leader term. A manifest that a previous
- * leader left incomplete is replaced by the job's next run.
+ * Records the files that a job's directory and glob inputs select, before its first attempt, in a
+ * list called the manifest. Also deletes manifests that are no longer used. Lives for one leader
+ * term. A manifest that a previous leader left incomplete is replaced by the job's next run.
  */
 import { sleepOn } from "../../../lib/clock.ts";
 import { batchesOf } from "../../../lib/collections/batches.ts";
@@ -30,7 +30,7 @@ import { NamespaceView, type NamespaceViewOptions } from "./namespace-view.ts";
 const sliceMs = 10;
 const sweepEveryMs = 500;
 const pollMs = 20;
-/** Inputs that change while they are recorded are listed again, this many times. */
+/** Maximum number of times to list a job's inputs again because they changed during recording. */
 const maxRetries = 5;
 const retryPauseMs = 200;
 /** A job fails if it has waited this long for one input file to be persisted. */
@@ -113,7 +113,8 @@ export class InputExpander {
     for (let retries = 0; ; retries++) {
       const { files, producers, unrun, absent } = await listInputs(view, id, record);
       for (const [producer, { path }] of producers) {
-        // Waiting only for earlier jobs rules out deadlocks.
+        // A job may wait only for jobs recorded before it (smaller ids), so that two jobs can never
+        // wait for each other.
         if (producer > id) {
           const reason = "a later job produces it. Hint: update this job with weir lineage repro";
           throw inputError("InvalidArgument", path, reason);

@@ -6,7 +6,7 @@
  *    error, because a job that silently skipped it would compute a wrong result.
  * 2. Outputs of the job and of its downstream jobs are skipped, so that a job may write into the
  *    directory that it reads.
- * 3. A listing never has only a part of a directory that was replaced meanwhile.
+ * 3. If a directory is replaced while it is being listed, the partial listing is never returned.
  */
 import { posix } from "node:path";
 import { type ErrorCode, WeirError } from "../../../lib/errors.ts";
@@ -107,7 +107,8 @@ class InputWalk {
     const before = files.length;
     let at = base;
     let top = await this.#resolve(at);
-    // A missing directory may belong to the output of a job that has yet to run.
+    // Find the nearest ancestor that exists. The missing directory may be inside the output of a
+    // job that has not run yet.
     while (top === undefined) top = await this.#resolve((at = posix.dirname(at)));
     const exists = at === base && top.kind === "directory";
     if (exists) await this.#visit(top, base, selection, kind === "directory");
@@ -198,7 +199,10 @@ class InputWalk {
     throw inputError("TooLarge", file.path, `a job reads at most ${limit}; split the job`);
   }
 
-  /** Notes the inode's producer, and returns whether its content can be listed. */
+  /**
+   * Records the job that produces the inode, if any. Returns whether the inode's content may be
+   * included in the listing.
+   */
   async #admit(node: Inode, path: string, { input }: Selection): Promise<boolean> {
     const { reader } = this.#view;
     const { lineageId } = node;
@@ -212,7 +216,10 @@ class InputWalk {
     return false;
   }
 
-  /** Returns whether a lineage is a version of the job, or depends on one. */
+  /**
+   * Returns whether job `id` is a version of the job whose inputs are being listed, or depends on
+   * such a version.
+   */
   async #isDownstream(id: LineageId): Promise<boolean> {
     const { reader } = this.#view;
     const known = id < this.#origin ? false : this.#downstream.get(id);

@@ -76,7 +76,10 @@ export class NamespaceView {
     await loader.freshen(directory, { name, maxAgeMs: nowMs - sinceMs }, signal);
   }
 
-  /** Fetches the owners and modes that permission checks need. An admin needs none. */
+  /**
+   * Fetches the owners and modes that permission checks need. Does nothing for an admin, who
+   * bypasses those checks.
+   */
   async loadAttributes(inodes: readonly InodeId[]): Promise<void> {
     if (this.caller === undefined) return;
     const pending = inodes.filter((inode) => hasPendingAttributes(this.reader, inode));

@@ -106,7 +106,10 @@ export class RecoveryService {
   readonly #runs = new Map<LineageId, JobRun>();
   /** For each file, the number of running or queued jobs that have it as an input. */
   readonly #inputs = new Map<InodeId, number>();
-  /** For each job, the number of such jobs that have its outputs in their input manifests. */
+  /**
+   * For each job, the number of running or queued jobs that read its outputs through a directory or
+   * glob input.
+   */
   readonly #producers = new Map<LineageId, number>();
   /** Settles when the most recently started planning pass finishes. */
   #surveyed: Promise<unknown> = Promise.resolve();
@@ -195,7 +198,8 @@ export class RecoveryService {
     try {
       const waiting = AbortSignal.any([signal, attemptTimeout.signal]);
       const restore = () => this.#restore([inode], waiting, { isRead: true });
-      // A rerun fails if one output differs, but it restores the others, which may be enough.
+      // Try once more after `JobFailed`. A rerun fails if any output differs from the original, but
+      // it still restores the other outputs, which may be all that this reader needs.
       if ((await restore().catch(undefinedOn("JobFailed"))) === undefined) await restore();
       return true;
     } catch (error) {
@@ -250,7 +254,8 @@ export class RecoveryService {
   async accept(lineage: LineageId, epoch: WriteId): Promise<void> {
     const operation = `Cannot accept the new result of lineage ${lineage}`;
     const outputs = this.#lineage(lineage).diverged?.outputs.map(({ output }) => output) ?? [];
-    // Some parts of the published outputs may have survived, so do not trade them for lost ones.
+    // Refuse if the new outputs have been lost too. Accepting them would discard the current
+    // outputs, parts of which may still be readable.
     if ((await this.#missingOutputs(lineage, outputs)).length > 0) {
       const hint = "Hint: compute it again with weir lineage recover";
       throw new WeirError("Lost", `${operation}: it has been lost too. ${hint}`);
@@ -295,7 +300,8 @@ export class RecoveryService {
   ): Promise<{ jobs: number }> {
     if (inodes.length === 0) return { jobs: 0 };
     const { reader } = this.#options;
-    // A job's first run replaces the placeholders of its directory outputs with other inodes.
+    // Track only files here. Until a job first runs, each of its output directories is a
+    // placeholder, which the run replaces with a different inode.
     const files = new Set(inodes.filter((inode) => inodeOf(reader, inode)?.kind !== "directory"));
     const targets = () => inodes.filter((id) => files.has(id) || inodeOf(reader, id) !== undefined);
     const file = this.survey.shownFile(inodes[0]!);
@@ -465,7 +471,8 @@ export class RecoveryService {
     record: Lineage,
     options: Pick<JobSlotRequest, "avoid" | "isRead">,
   ): Promise<JobSlot | "inputsGone" | "noWorker"> {
-    // An invalidation has discarded the manifest. The next run builds a new one.
+    // The job's list of input files (its manifest) is missing if the job was invalidated meanwhile.
+    // End this run; the next run lists the inputs again.
     if (hasTreeInputs(record) && record.expansion?.isComplete !== true) return "inputsGone";
     const holders = await this.#attemptInputs.holders(record);
     if (holders === undefined) return "inputsGone";

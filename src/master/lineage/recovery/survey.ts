@@ -116,8 +116,9 @@ export class RecoverySurvey {
   }
 
   /**
-   * Reduces many files to those that matter for a plan: one missing file per job, whose rerun also
-   * restores the others, and the first missing file that cannot be recomputed.
+   * Selects the files that recovery has to plan for. One missing file per job is enough, because
+   * rerunning the job restores all its outputs. Also selects the first missing file that cannot be
+   * recomputed.
    */
   async missingAmong(
     inodes: Iterable<InodeId> | AsyncIterable<InodeId>,
@@ -224,7 +225,8 @@ export class RecoverySurvey {
       const file = inodeOf(reader, inode);
       const id = file?.lineageId;
       const record = id === undefined ? undefined : lineageOf(reader, id);
-      // A directory was missing only as a placeholder, and its job may have finished meanwhile.
+      // This directory counted as missing only because its job had not run yet. Skip it if the job
+      // has finished in the meantime.
       if (placeholders.has(inode) && record?.committed !== false) continue;
       missing.add(inode);
       if (id === undefined || record === undefined) {
@@ -245,7 +247,8 @@ export class RecoverySurvey {
         const inputs = await this.#missingInputs(id, record);
         nodes.set(id, { id, inputs: inputs.map((input) => input.inode), outputs: [inode] });
         for (const input of inputs) {
-          // The job's owner may not be allowed to see where a file has been moved since.
+          // In messages, name the input by its recorded path. The file may have moved since, to a
+          // path that the job's owner is not allowed to see.
           names.set(input.inode, shownPath(input.path));
           if (input.kind !== undefined) placeholders.add(input.inode);
           if (input.reason === undefined) open.add(input.inode);

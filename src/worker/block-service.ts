@@ -99,8 +99,9 @@ export class WorkerBlockService implements BlockService {
       source ??= await this.#stagedSource(request, signal);
       if (source === undefined) throw error;
     }
-    // Cache the block only if the reader supplied its UFS location. If we had to look that up, the
-    // reader's metadata is outdated and the block length that it sent may be too short.
+    // Cache the block only if the reader supplied its UFS location. If this worker had to ask the
+    // masters for the location, the reader's metadata is outdated and the block length that it sent
+    // may be too short.
     const cache = request.cache && source === request.ufs;
     const rest = { ...request, offset: at, length: end - at, cache };
     for await (const piece of this.#loader.read(rest, source, signal, demand)) {

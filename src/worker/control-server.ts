@@ -75,14 +75,15 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     if (blockFile === undefined || proved.get(connection.id)?.has(blockFile.directory) !== true) {
       return { address: undefined };
     }
-    // While the tiers are full, do not lease clean block files: writers need to evict them.
+    // While the tiers are full, grant no lease on a clean block file. A lease would prevent its
+    // eviction, and writers need the space.
     if (blockStore.isFull && !blockFile.kept) return { address: undefined };
     // Give out no paths on a hung disk, because reading them would block the client's I/O threads
     // too.
     if (blockFile.directory.hangs) return { address: undefined };
     if (blockFile.isUnverified) {
-      // Direct file reads skip checksums. Verify the file in the background; until then the client
-      // must read through the worker.
+      // This file may be corrupt, and a client that reads it directly does not verify checksums.
+      // Verify it in the background; until then the client must read through the worker.
       void blockStore.checks.check(blockFile).catch(() => undefined);
       return { address: undefined };
     }

@@ -18,7 +18,10 @@ const stallMs = 3000;
  * service manager kills the worker before write-back ends.
  */
 const moveAfterMs = 2000;
-/** Time for copying to other workers, even if write-back has used up the shutdown timeout. */
+/**
+ * Minimum time allowed for copying dirty data to other workers, even if write-back has used up the
+ * shutdown timeout.
+ */
 const minHandOffMs = 10_000;
 /** Number of block files synced at once. Concurrent fsyncs can share one journal commit. */
 const syncConcurrency = 8;
@@ -59,13 +62,13 @@ export async function persistDirtyData(
   flushed.abort();
   await moving;
   if (left.kind === "unknown") {
-    logger.warn({ error: left.error }, "cannot persist dirty data; it moves to disk");
+    logger.warn({ error: left.error }, "cannot persist dirty data; saving it to local disk");
     return;
   }
   if (left.dirty.unpersisted.files + left.dirty.mustCache.files === 0) return;
   logger.warn(
     { ...left.dirty, error: left.queue.error },
-    "files are not persisted; they move to disk",
+    "some files are not persisted yet; saving them to local disk",
   );
   await moveToDisk(parts);
   const deadlineMs = Math.ceil(Math.max(minHandOffMs, endMs - performance.now()));
@@ -103,7 +106,8 @@ async function moveToDisk({ blockStore, writers, logger }: ShutdownParts): Promi
   await blockStore.scanned;
   const isDirty = ({ kept, dropped, blocks }: BlockFile) => kept && !dropped && blocks.size > 0;
   const dirty = [...blockStore.blockFiles].filter(isDirty);
-  // Start with memory tiers. The kernel flushes disk tiers even if this process is killed.
+  // Handle memory tiers first, in case this process is killed midway. Data in disk tiers is at less
+  // risk, because the kernel flushes it anyway.
   dirty.sort((a, b) => Number(a.directory.persistent) - Number(b.directory.persistent));
   const sync = async (blockFile: BlockFile) => {
     if (!isDirty(blockFile) || blockFile.directory.hangs) return;

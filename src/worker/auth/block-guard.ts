@@ -5,7 +5,8 @@
  * then, the lease may have ended or more bytes may have been committed. A recent token is enough to
  * open a new block file. The worker asks the masters before anything else that could change
  * committed bytes: a late or repeated open, discarding flushed data, or appending after the token
- * has expired. The same rule applies to a `create` token and its reservation.
+ * has expired. Likewise, a `create` token proves only that a new file's inode id was reserved at
+ * the time.
  */
 import { allowsRead, readGrant } from "../../blocks/access.ts";
 import {
@@ -172,8 +173,8 @@ export class BlockGuard implements BlockService {
       get length() {
         return sink.length;
       },
-      // When forwarding the write to the next replica, send a copy of the client's token with a new
-      // expiry time, so that the next worker applies the same checks.
+      // The token for forwarding this write to the next replica. It has a new expiry time but keeps
+      // the client's issue time, so that the next worker applies the same checks.
       downstreamToken: () => tokens.issue(token, token.issuedAtMs),
       append: async (chunk) => {
         if (isClient && clock.wallMs() >= checkAtMs) {
@@ -184,8 +185,9 @@ export class BlockGuard implements BlockService {
       },
       flush: (options) => sink.flush(options).catch(this.#rethrow),
       close: async ({ keep }) => {
-        // A client must not discard committed bytes. Throwing here aborts the stream, which keeps
-        // all flushed data.
+        // Closing without `keep` discards the bytes of this stream, which a client must not do once
+        // some of them are committed. Throwing aborts the stream instead, and an abort keeps all
+        // flushed data.
         if (isClient && !keep && (await this.#stateOf(blockFile)).committedBytes > openedAt) {
           throw committed();
         }

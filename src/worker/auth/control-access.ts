@@ -24,7 +24,8 @@ function isAdmin(principal: Principal): boolean {
 }
 
 const rules: Record<keyof typeof workerApi, (principal: Principal) => boolean> = {
-  // The handlers of these three methods restrict ordinary users further.
+  // Any client may call the next three methods. Their handlers apply further limits to ordinary
+  // users.
   tiers: isClient,
   status: isClient,
   syncBlockFiles: isClient,
@@ -48,7 +49,10 @@ const rules: Record<keyof typeof workerApi, (principal: Principal) => boolean> =
   auditTail: isAdmin,
 };
 
-/** The methods of short-circuit reads. They do nothing for a client that has not read a nonce. */
+/**
+ * The RPC methods that let a local client read block files directly. They reveal no paths until the
+ * client has proved its access by reading a random value from a tier directory.
+ */
 const readMethods = new Set<string>([
   "proveLocal",
   "leaseBlockFile",

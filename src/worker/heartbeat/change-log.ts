@@ -84,8 +84,8 @@ export class ChangeReader {
 
   /**
    * Returns up to `limit` changes after `sequence`, or undefined if the log no longer has them all.
-   * `begunAt` is the sequence number at which the master's last full report began. Earlier removals
-   * are skipped, because that report never listed those block files.
+   * `begunAt` is the sequence number at which the master's last full report began. Removals from
+   * before `begunAt` are skipped, because that report never listed those block files.
    */
   since(sequence: number, limit: number, begunAt = 0): readonly Change[] | undefined {
     if (Math.max(sequence, begunAt) < this.#log.trimmedUpTo) return undefined;
@@ -122,7 +122,8 @@ export class ChangeReader {
     this.#last = undefined;
     const last = this.#log.sequence;
     let { end } = page;
-    // Stop at the last entry: an exhausted iterator would miss later additions.
+    // Stop at the last entry without exhausting the iterator. It is reused for the next page, and
+    // an exhausted Map iterator never yields entries that are added later.
     while (found.length < limit && end < last) {
       const next = page.rest.next();
       if (next.done === true) return found;

@@ -5,7 +5,7 @@
  * Invariants
  * 1. Each master receives, in order, every change since its last acknowledged report, or a full
  *    report on request.
- * 2. A result is resent until a leader acknowledges it or its term ends.
+ * 2. A task result is resent until a leader acknowledges it or the leader's term ends.
  */
 import { randomBytes } from "node:crypto";
 import { setMaxListeners } from "node:events";
@@ -53,7 +53,7 @@ export interface HeartbeatOptions {
 export interface Registration {
   readonly worker: WorkerId;
   readonly clusterId: string;
-  /** Size of all blocks of the cluster. */
+  /** The block size, which is the same throughout the cluster. */
   readonly blockSizeBytes: number | undefined;
 }
 
@@ -189,7 +189,8 @@ export class WorkerHeartbeat {
   }
 
   /**
-   * Starts reporting to new masters, and stops for removed ones that are not in the config file.
+   * Starts reporting to masters that have joined the cluster. Stops reporting to masters that have
+   * left it, unless the config file lists them.
    */
   #updateMasters({ masters: addresses, ownAddress, leader }: HeartbeatReply, by: Reporting): void {
     const { masters, logger } = this.#options;
@@ -225,9 +226,9 @@ export class WorkerHeartbeat {
     let repeatedMs = 0;
     while (!signal.aborted) {
       const startedMs = performance.now();
-      // While tasks keep arriving, heartbeats are very frequent, because each task ends the long
-      // poll. Resend the list of dirty replicas only once per `heartbeatMs` then, since it is
-      // expensive.
+      // The leader answers a heartbeat as soon as it has a task, so a busy worker sends heartbeats
+      // very often. Listing dirty replicas is expensive, so a busy worker does it only once per
+      // `heartbeatMs`.
       const repeatsDirty: boolean = !hadTasks || startedMs - repeatedMs >= heartbeatMs;
       if (repeatsDirty) repeatedMs = startedMs;
       const report = reporter.next({ repeatsDirty });

@@ -51,8 +51,8 @@ export class Reporter {
     changed: BlockFileReport[];
     removed: BlockFileId[];
     /**
-     * `wanted` asks the master for permission to send a multi-page full report; pass the response
-     * to `slotAnswered`. `held` means that such a report is in progress.
+     * A full report that takes several pages needs the master's permission. `wanted` asks for it
+     * (pass the answer to `slotAnswered`), and `held` means that such a report is in progress.
      */
     slot: "wanted" | "held" | undefined;
   } {

@@ -113,8 +113,8 @@ export class ReplicaChecks {
         failure ??= error;
         continue;
       }
-      // Replace the block's info with an equal new object. `note` compares it by identity, and so
-      // ignores corruption found by reads that began before the repair.
+      // Replace the block's info with an equal but new object. A read that began before the repair
+      // still has the old object, so `note` will ignore any corruption that this read reports.
       const { length, crcs } = blocks.get(blockIndex)!;
       blocks.set(blockIndex, { length, crcs });
       blockFile.forgetDamaged(blockIndex);
@@ -185,8 +185,8 @@ async function repairBlock(
       for (const unitIndex of damaged) {
         const offset = unitIndex * crcUnitBytes;
         const unit = Buffer.alloc(Math.min(crcUnitBytes, block.length - offset));
-        // Prefill the buffer with the local bytes. Another replica may be shorter than this one,
-        // and then supplies only the start of the checksummed range.
+        // Prefill the buffer with the local bytes. If the other replica is shorter, it overwrites
+        // only the start of the buffer, and the local bytes supply the rest.
         await fill(file, unit, position + offset);
         let filled = 0;
         const from = blockIndex * blockFile.blockSizeBytes + offset;

@@ -1,6 +1,6 @@
 /**
  * Verifies all replicas in the background, to find corruption while an intact replica still exists.
- * Short-circuit reads skip checksums, so this is their only protection.
+ * Short-circuit reads skip checksums, so only this scrubber protects them from corrupt data.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";

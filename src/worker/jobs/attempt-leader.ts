@@ -6,13 +6,18 @@ import type { InputLayout, OutputPage, StoredFile } from "../../rpc/protocol/lin
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RunJobTask } from "../../rpc/protocol/tasks.ts";
 
-/** Long enough for an election, so that a change of leader does not waste a finished job. */
+/**
+ * RPC timeout. It outlasts an election, so that a leader change does not lose a finished job's
+ * result.
+ */
 const deadlineMs = 60_000;
 
 export interface AttemptLeader {
   /** Yields the files of all directory and glob inputs. */
   inputFiles(): AsyncIterable<InputLayout>;
-  /** Returns the job's code files with their content, which tasks omit to stay small. */
+  /**
+   * Fetches the job's code files. Their content is left out of the task message to keep it small.
+   */
   codeFiles(): Promise<readonly CodeFile[]>;
   beginOutputs(page: OutputPage): Promise<readonly (InodeId | undefined)[]>;
   finishOutputs(files: readonly StoredFile[], durationMs: number): Promise<void>;

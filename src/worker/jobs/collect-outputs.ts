@@ -2,8 +2,9 @@
  * Stores the outputs of a successful job. A block file is named after its inode, so the worker
  * first asks the leader for the inodes of a directory's files, one page at a time.
  *
- * Invariant: a rerun reports content for a recorded inode only if the whole declared output equals
- * the recorded one. An output that differs gets new inodes, which the leader keeps aside.
+ * Invariant: when a job is rerun, its output is stored under the original inodes only if it is
+ * identical to the recorded output. An output that differs gets new inodes, and the leader keeps it
+ * separate from the original.
  */
 import { createOutputHash } from "../../lib/codec/output-hash.ts";
 import type { JobAttempt } from "../../lineage/runner.ts";
@@ -16,13 +17,15 @@ import { inLanes } from "./lanes.ts";
 import { type OpenOutput, OutputDirectory, openOutput } from "./output-files.ts";
 import { changedOutput, type Digest, type OutputStore } from "./output-store.ts";
 
-/** A page ends once its paths are this long, so that it fits in a log entry. */
+/**
+ * Limit on the total path length in one page of output files, so that it fits in a Raft log entry.
+ */
 const pagePathBytes = 64 * 1024;
 
 export interface Collection extends Pick<JobAttempt, "outputs" | "user" | "signal"> {
   readonly store: Pick<OutputStore, "digest" | "store" | "discard">;
   readonly leader: Pick<AttemptLeader, "beginOutputs" | "finishOutputs">;
-  /** The job's run time, from which the leader derives the number of replicas. */
+  /** The job's run time. The leader uses it to decide how many replicas the outputs get. */
   readonly durationMs: number;
 }
 
@@ -36,7 +39,8 @@ interface Content {
 }
 
 /**
- * Returns one result per declared output. It has no extents if the content was reported in pages.
+ * Stores a job's outputs and returns one result per declared output. A result has no extents if its
+ * files were already reported to the leader in separate calls.
  * @throws WeirError `JobFailed` if an output is unusable; `NoSpace`; the leader's errors
  */
 export async function collectOutputs(
@@ -58,7 +62,8 @@ async function collectFile(
 ): Promise<StoredFile> {
   const { store, outputs, user } = collection;
   const open = () => openOutput(outputs[output]!.path, user, textOf(path));
-  // Reruns rarely differ, so store the file at once rather than read it twice.
+  // Store the file before comparing its hash with the recorded one. A rerun's output rarely
+  // differs, and hashing first would mean reading the file twice.
   const stored = await store.store(await open(), inode);
   if (hash === undefined || hash === stored.hash) return stored;
   await store.discard(stored);

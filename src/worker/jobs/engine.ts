@@ -41,7 +41,8 @@ export async function openEngine(
   const { limitsJobs } = await engine.open().catch((error: unknown) => {
     if (!hasCode(error, "Unavailable")) throw error;
     logger.warn({ reason: error.message }, "the job engine is unreachable");
-    // Kubernetes always enforces limits. For Slurm, that depends on its configuration.
+    // Kubernetes always enforces CPU and memory limits. Whether Slurm does depends on its
+    // configuration, which is unknown while it is unreachable.
     return { limitsJobs: settings.kind === "kubernetes" };
   });
   logger.info(

@@ -14,8 +14,8 @@ export interface JobUsers {
 const reservedId = 0xffff_ffff;
 
 /**
- * Returns the user for a job, or undefined for the worker's own. The job never gets group 0 or the
- * worker's group.
+ * Returns the user to run a job as, or undefined to run it as the worker's own user. The job never
+ * gets group 0 or the worker's group.
  * @throws WeirError `NotPermitted` if an ordinary user's job would share the worker's privileges
  */
 export function userFor(

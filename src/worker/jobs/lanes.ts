@@ -1,6 +1,6 @@
 /** Bounded concurrency for work on a job's files. */
 
-/** Files in flight, to hide the round-trip latency of small files. */
+/** Number of files processed concurrently, to hide the round-trip latency of small files. */
 const laneCount = 8;
 
 /**

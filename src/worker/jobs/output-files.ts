@@ -1,7 +1,7 @@
 /**
- * Lists and opens the files that a job has left, without letting it exploit the worker's
- * privileges. Another process of the job's user may still be changing them, so no symbolic link is
- * followed, and checks apply to open descriptors rather than to paths.
+ * Lists and opens a finished job's output files, without letting the job exploit the worker's
+ * privileges. Another process of the job's user may still be changing the files, so no symbolic
+ * link is followed, and checks apply to open descriptors rather than to paths.
  */
 import { constants } from "node:fs";
 import { type FileHandle, open, opendir, realpath } from "node:fs/promises";
@@ -66,7 +66,8 @@ export class OutputDirectory {
 
   /** Takes the same arguments as `openOutput`. */
   static async at(path: string, user: JobUser | undefined, shown = path): Promise<OutputDirectory> {
-    // The scratch directory itself may be reached through a link.
+    // Resolve the parent path, because the path to the scratch directory may contain symbolic
+    // links.
     const root = join(await realpath(dirname(path)), basename(path));
     return new OutputDirectory(latin1Of(root), user, shown);
   }

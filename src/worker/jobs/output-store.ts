@@ -33,8 +33,9 @@ export class OutputStore {
   readonly #epoch: WriteId;
   readonly #signal: AbortSignal;
   /**
-   * No output can be evicted until all are committed, so they must fit in a tier together. Files
-   * that exceed the remaining space are uploaded to the UFS instead.
+   * Maximum total size of the outputs that this attempt stores in the tiers. None can be evicted
+   * until all are committed, so they must fit together. Files beyond the limit are uploaded to the
+   * UFS instead.
    */
   readonly #limitBytes: number;
   #cachedBytes = 0;
@@ -72,7 +73,10 @@ export class OutputStore {
     }
   }
 
-  /** Writes a file to the tiers. Returns undefined if this attempt's own files leave no space. */
+  /**
+   * Writes an output file to the tiers. Returns undefined if the job's other outputs have used up
+   * the space.
+   */
   async #cache(id: BlockFileId, output: OpenOutput): Promise<{ hash: string } | undefined> {
     const { size } = output;
     if (this.#cachedBytes + size > this.#limitBytes) return undefined;
@@ -85,8 +89,9 @@ export class OutputStore {
         for await (const whole of hashed(chunks, hash)) await this.#storage.writers.put(id, whole);
     } catch (error) {
       this.#cachedBytes -= size;
-      // A tier fills before its limit because of per-file overhead. If most of it holds this
-      // attempt's files, a later attempt would fail at the same point.
+      // Per-file overhead can fill a tier before `#limitBytes` is reached. If this job's own
+      // outputs take most of the space, a retry would fail too, so let the caller upload the file
+      // to the UFS.
       if (hasCode(error, "NoSpace") && 2 * this.#cachedBytes > this.#limitBytes) return undefined;
       throw error;
     }
@@ -143,7 +148,7 @@ async function* hashed(
 
 /**
  * Reads a file one chunk ahead. Each chunk is valid until the next is requested.
- * @throws WeirError `JobFailed` if the file no longer has its size
+ * @throws WeirError `JobFailed` if the file has changed size since it was opened
  */
 async function* chunksOf(output: OpenOutput, signal: AbortSignal): AsyncGenerator<Uint8Array> {
   const buffers: Buffer[] = [];

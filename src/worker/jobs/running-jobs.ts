@@ -5,8 +5,8 @@
  *
  * Invariants
  * 1. An attempt runs once, no matter how many times or by which leaders it is assigned.
- * 2. An attempt that no leader asks for is cancelled after `retentionMs`. A delivered result is
- *    retained equally long, because the leader may fail before committing it.
+ * 2. An attempt whose result no leader waits for is cancelled after `retentionMs`. A delivered
+ *    result is retained equally long, because the leader may fail before committing it.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";

@@ -29,8 +29,8 @@ export interface InputSources {
 const bytesOf = (path: string) => Buffer.from(path, "latin1");
 
 /**
- * Copies each declared input to its place, and returns the places with the files that they now
- * contain. Even on failure, waits until all writes have stopped.
+ * Copies each declared input to its local path in `places`, and returns `places` with the copied
+ * files added. Even on failure, waits until all writes have stopped.
  */
 export async function stageInputs(
   inputs: RunJobTask["inputs"],
@@ -85,7 +85,8 @@ async function createDirectory(path: string, directories: Set<string>): Promise<
  * job's output may depend on that order.
  */
 async function* created(wanted: AsyncIterable<{ path: string; layout: FileLayout }>) {
-  // In a job with a mount point, a file that several inputs select has the same path each time.
+  // Skip duplicates. If the job's files are laid out as in the Weir mount, inputs that overlap map
+  // a file to the same local path.
   const seen = new Set<string>();
   for await (const { path, layout } of wanted) {
     if (seen.has(path)) continue;
@@ -121,7 +122,10 @@ async function fill(
   }
 }
 
-/** Collects the paths that a glob matched, given the files that it selected. */
+/**
+ * Reconstructs the paths that a glob matched from the list of selected files. A file is selected if
+ * the glob matches the file itself or a directory above it.
+ */
 class GlobMatches {
   readonly #pattern: string;
   readonly #isMatch: (path: string) => boolean;

@@ -15,7 +15,10 @@ interface Declared {
   readonly kind?: "directory" | "glob" | undefined;
 }
 
-/** Returns the normalized Weir path of a file or directory, or of the directory above a glob. */
+/**
+ * Returns the normalized Weir path of a file or directory. For a glob, returns the directory before
+ * its first wildcard.
+ */
 export function baseOf({ path, kind }: Declared): string {
   return resolve("/", kind === "glob" ? splitGlob(path).base : path);
 }
@@ -24,12 +27,12 @@ function placeAt(path: string, { kind }: Declared): JobFile {
   return kind === undefined ? { path } : { path, isDirectory: true };
 }
 
-/** Returns the deepest directory of a place that must exist before the job starts. */
+/** Returns the directory that must exist for an input or output before the job starts. */
 function directoryOf({ path, isDirectory }: JobFile): string {
   return isDirectory === true ? path : dirname(path);
 }
 
-/** A job and the Weir paths of its files. */
+/** A job and the Weir paths of its inputs and outputs. */
 interface RecordedFiles {
   readonly job: Job;
   readonly inputs: readonly Declared[];
@@ -129,7 +132,7 @@ export async function requireNoLinks({
     if ((await realpath(path)) === join(realRoot, relative(root, path))) continue;
     throw new WeirError(
       "JobFailed",
-      `Cannot use the output "${path}": a symbolic link leads to it`,
+      `Cannot use the output "${path}": its path contains a symbolic link`,
     );
   }
 }

@@ -1,7 +1,7 @@
 /**
  * Compacts packs, the files that each store many small block files as records. Live records are
  * moved to a new pack, and the old pack is deleted once it is empty. The moves are crash-safe. They
- * ignore the tier's quota, since otherwise a full tier could never reclaim this space.
+ * also ignore the tier's quota, since otherwise a full tier could never reclaim this space.
  */
 import pMap from "p-map";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
@@ -14,7 +14,9 @@ import { isMovable } from "../eviction/eviction.ts";
 import type { Pack, PackRecord } from "./pack.ts";
 
 const roundIntervalMs = 1000;
-/** Number of small block files moved concurrently, so that they can share writes and fsyncs. */
+/**
+ * Number of small block files moved concurrently, so that their writes and fsyncs can be batched.
+ */
 const concurrency = 64;
 /**
  * A pack file is compacted once this fraction of its data has been deleted. The lower threshold
@@ -66,8 +68,8 @@ export async function compactPacks(options: CompactionOptions, signal: AbortSign
 async function moveOut(blockStore: BlockStore, record: PackRecord): Promise<void> {
   const { placement, checks } = blockStore;
   const blockFile = blockStore.peek(record.id);
-  // Skip block files that are in use or corrupt. Moving one that a client is reading would free no
-  // space, because the client keeps the old pack file open.
+  // Skip block files that are in use or corrupt. Moving a block file that a client is reading would
+  // free no space, because the client keeps the old pack file open.
   if (blockFile?.record !== record || !isMovable(blockFile) || blockFile.damaged.size > 0) return;
   try {
     await placement.rewrite(blockFile, "repack");

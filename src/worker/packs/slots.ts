@@ -20,7 +20,8 @@ const at = {
   bootId: 32,
   flags: 36,
   /**
-   * Up to four CRCs, one per 64 KiB of data. This limits a packed block file to `maxPackedBytes`.
+   * Offset of the data checksums. There is space for four, one per 64 KiB, which limits a packed
+   * block file to `maxPackedBytes`.
    */
   crcs: 40,
   slotCrc: 60,

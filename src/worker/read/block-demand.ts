@@ -17,8 +17,8 @@ const smallBlockBytes = 1024 * 1024;
 const streamBytes = 128 * 1024;
 const worthwhilePart = 1 / 8;
 /**
- * A read of bytes that were read recently counts as at least this fraction of the block, so that a
- * small but hot range soon gets its block cached.
+ * A repeated read counts as at least this fraction of the block toward the threshold for caching
+ * it. A small but frequently read range therefore soon gets its block cached.
  */
 const repeatedPart = 1 / 64;
 const rememberedReads = 8;

@@ -50,7 +50,10 @@ export class Load {
     });
   }
 
-  /** Whether the block is being written to a tier file, or there is a failure to report. */
+  /**
+   * Whether readers should wait for this load: either it is writing the block to a tier file, or it
+   * has failed and they should get its error.
+   */
   get isWorthAwaiting(): boolean {
     return this.#file !== undefined || this.#failure !== undefined;
   }

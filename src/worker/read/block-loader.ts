@@ -178,8 +178,8 @@ export class BlockLoader {
     }
     if (load === undefined) {
       const length = lengthHere();
-      // Check the length, because a block that a client wrote here may be incomplete, and is never
-      // completed from the UFS.
+      // Check that the stored block reaches `end`. A block that a client wrote to this worker may
+      // be partial, and its remainder is never loaded from the UFS.
       return length !== undefined && length >= end ? length : undefined;
     }
     try {
@@ -257,7 +257,8 @@ export class BlockLoader {
     let blockFile: BlockFile | undefined;
     load.retain();
     const whole = this.#wholeBlock(request, source, others);
-    // A short block 0 must be the file's only block, so it can go in a pack with other small files.
+    // If block 0 is shorter than the block size, it is the whole file. A file that is small enough
+    // is stored in a shared pack file.
     const isPackable = request.blockIndex === 0 && blockStore.isPackable(request.blockLength);
     const isSmall = isPackable || request.blockLength <= smallBlockBytes;
     const chunks = isSmall ? load.gather(whole) : whole;
@@ -275,8 +276,8 @@ export class BlockLoader {
       const known = toWeirError(error, `Cannot load "${blockFileName(request.blockFile)}"`);
       logger.debug({ err: known }, "load failed");
       if (load.refusal !== undefined) blockFile?.directory.noteError(load.refusal, "write");
-      // Release the reserved space, unless the block is readable. If only saving its metadata
-      // failed, the block stays usable until the next restart.
+      // The load failed, so release its reserved space. The exception is a block that is readable
+      // because only saving its metadata failed: it stays in use until the next restart.
       const isPresent = blockFile?.blocks.has(request.blockIndex) === true;
       if (blockFile !== undefined && !isPresent) blockStore.shrink(blockFile, request.blockLength);
       load.finish(known);
@@ -347,8 +348,8 @@ export class BlockLoader {
     // The block file is being moved or repaired. Skip caching this block rather than make readers
     // wait.
     if (found?.exclusiveLock !== undefined) return undefined;
-    // This block file was stored in a shared pack file, where it cannot grow, because an earlier
-    // reader gave too small a length. Drop it, so that it can be cached again in full.
+    // An earlier reader gave too small a length, so this block file was stored in a shared pack
+    // file, where it cannot grow. Drop it, so that it can be cached again in full.
     if (found?.record !== undefined) {
       blockStore.drop(found);
       return undefined;
@@ -385,7 +386,10 @@ export class BlockLoader {
     }
   }
 
-  /** Reads from the UFS. If the file was deleted, tries the hidden copy kept for open handles. */
+  /**
+   * Reads from the UFS. If the file was deleted, tries the hidden UFS copy that Weir keeps for
+   * clients that still have the file open.
+   */
   async *#fromUfs(
     inode: InodeId,
     source: Source,

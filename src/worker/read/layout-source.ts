@@ -31,8 +31,8 @@ const unitsHeld = 64;
 const gatheredBytes = 256 * 1024;
 
 /**
- * Reads a whole file, given the first page of its layout. To salvage a damaged file, pass a write
- * id as `lost`: unreadable bytes of that write are then returned as zeros.
+ * Reads a whole file, given the first page of its layout. To salvage a damaged file, set `lost` to
+ * the id of the write whose data is lost. Its unreadable bytes are then returned as zeros.
  * @throws WeirError as `readLayout`; `Stale` if the file's version changes between layout pages
  */
 export function readWholeFile(

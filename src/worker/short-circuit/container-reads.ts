@@ -1,4 +1,7 @@
-/** Offers the tiers to privileged mounts in other containers (`worker.containerReads`). */
+/**
+ * Lets privileged FUSE mounts in other containers read this worker's tier files directly
+ * (`worker.containerReads`).
+ */
 import { ownMountNamespace } from "../../lib/os/mount-namespace.ts";
 import type { Credentials } from "../../security/tls/credentials.ts";
 import { trustFileName, trustFileText } from "../../security/tier-trust.ts";
@@ -13,9 +16,13 @@ export class ContainerReads {
     this.#credentials = credentials;
   }
 
-  /** Updates the directories' trust files, and returns the id by which mounts find this container. */
+  /**
+   * Writes the file in each tier directory that FUSE mounts check before they read from it. Returns
+   * the worker's mount namespace id, which they use to find its container.
+   */
   async offer(directories: readonly TierDirectory[]): Promise<string> {
-    // A failure only makes mounts read that directory's data through NATS.
+    // Ignore failures: FUSE mounts then read that directory's data through NATS instead of
+    // directly.
     this.#writing ??= Promise.allSettled(directories.map((each) => this.#write(each)));
     await this.#writing;
     this.#writing = undefined;

@@ -76,7 +76,7 @@ export function serveLocalWrites(server: RpcServer, options: LocalWritesOptions)
     const { blockFile } = writerOf(writer, context);
     const { directory, ...file } = await blockFile.makeSpace(ends);
     if (shared(context.connection.id)?.has(directory) === true) return file;
-    const reason = "it had to move to a directory that the client does not share";
+    const reason = "it was moved to a tier directory that the client cannot access directly";
     throw new WeirError("Unavailable", `Cannot write a block file: ${reason}`);
   });
 

@@ -41,8 +41,8 @@ export const crcUnitBytes = unitBytes;
 export const maxPackedBytes = 256 * 1024;
 
 /**
- * A tier stops adding to pack files once its usage, including deleted data that still takes space
- * in them, exceeds its quota by this factor.
+ * A tier stops adding to pack files once its usage reaches this multiple of its quota. Usage here
+ * includes deleted data that has not been compacted away yet.
  */
 const maxOvercommit = 1.25;
 
@@ -83,7 +83,10 @@ export class BlockFile {
    * fsync would not mean that the data is on disk.
    */
   hasFailedSync = false;
-  /** True once no client on this host can still be writing directly to the data file. */
+  /**
+   * True if only the worker can write to the data file: no local client still has it open for
+   * writing.
+   */
   isOwn = false;
   /** Bytes charged to the tier, including reservations for blocks in flight. */
   bytes = 0;
@@ -107,7 +110,9 @@ export class BlockFile {
   formerFiles: readonly FormerFile[] = noFiles;
   /** Serializes sidecar writes. */
   sidecarWrites: Promise<void> = done;
-  /** Counter that increases with each write of the sidecar (the block file's metadata file). */
+  /**
+   * Version number of the block file's metadata file (sidecar). It increases with each write of it.
+   */
   revision = 0;
   /** The latest `revision` of the metadata file that was fsynced in the current directory, or 0. */
   syncedRevision = 0;
@@ -232,7 +237,8 @@ export interface DecodedSidecar {
 export function encodeSidecar(blockFile: BlockFile, { synced }: { synced: boolean }): Buffer {
   const body = encode(sidecar, {
     blockSizeBytes: blockFile.blockSizeBytes,
-    // The spread is not first because V8 would then create a new hidden class on every call.
+    // Keep this spread after another property. An object literal that starts with a spread is slow,
+    // because V8 creates a new hidden class for it on every call.
     ...blockFile.id,
     loaded: blockFile.loaded,
     kept: blockFile.kept,
@@ -274,7 +280,10 @@ export function decodeSidecar(
   return { blockFile, run };
 }
 
-/** Decodes native-endian checksums. Short arrays stay on the heap, avoiding an ArrayBuffer. */
+/**
+ * Decodes native-endian checksums. Short arrays are filled element by element, which lets V8 store
+ * them without allocating an ArrayBuffer.
+ */
 function checksumsOf(encoded: Uint8Array): Uint32Array {
   const count = encoded.length / 4;
   if (count > fewChecksums) return new Uint32Array(Uint8Array.from(encoded).buffer);

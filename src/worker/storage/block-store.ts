@@ -360,8 +360,8 @@ export class BlockStore {
     const directory = tier.directoryFor()!;
     const { blockSizeBytes } = this;
     const blockFile = new BlockFile({ id, blockSizeBytes, loaded, kept, directory, tier });
-    // Start the metadata revision number at the current time in microseconds. This file then wins
-    // over any older one of the same name that reappears when a hung disk recovers.
+    // Start the metadata revision at the current time in microseconds. A deleted block file of the
+    // same name may reappear when a hung disk recovers, and recovery keeps the higher revision.
     blockFile.revision = 1000 * Math.floor(this.#options.clock.wallMs());
     this.#charge(blockFile, bytes);
     this.#add(blockFile, 0);
@@ -404,8 +404,8 @@ export class BlockStore {
   }
 
   /**
-   * Fsyncs a block file that has no writer. One in a memory tier is left alone, or moved to a disk
-   * tier if `toDisk` is set.
+   * Fsyncs a block file that has no writer. A block file in a memory tier is left alone, or moved
+   * to a disk tier if `toDisk` is set.
    * @throws as `syncData`
    */
   async sync(blockFile: BlockFile, { toDisk = false } = {}): Promise<void> {
@@ -415,8 +415,8 @@ export class BlockStore {
       return;
     }
     const { directory, record } = blockFile;
-    // Always sync a block file that is stored in a shared pack file. After a restart, its index
-    // entry may say that the data was synced while the entry itself is only in the page cache.
+    // A block file in a shared pack file never counts as already synced. After a worker restart,
+    // its index entry may say "synced" although the entry itself has not reached the disk.
     const isSynced = record === undefined && blockFile.syncedRevision === blockFile.revision;
     if (!directory.persistent || isSynced) return;
     await this.placement.exclusively(blockFile, async () => {
@@ -529,7 +529,8 @@ export class BlockStore {
       .sort((a, b) => a - b);
     const isDense = !loaded && damaged.size === 0;
     const length = isDense ? blockFile.prefixLength : undefined;
-    // The spread is not first because V8 would then create a new hidden class on every call.
+    // Keep the spread last. An object literal that starts with a spread is slow, because V8 creates
+    // a new hidden class for it on every call.
     const entry = { blocks, kept, length, ...blockFile.id };
     return isEndangered ? { ...entry, isEndangered } : entry;
   }

@@ -26,9 +26,9 @@ const copiedBytes = 1024 * 1024;
 const zeros = Buffer.alloc(copiedBytes);
 
 /**
- * Writes a block file's metadata, either to its own sidecar file or, for a small block file, into
- * the shared pack file that stores it. Waits for earlier metadata writes. Does nothing if the block
- * file was deleted.
+ * Writes a block file's metadata, either to its metadata file (sidecar) or to the index of the pack
+ * file that contains it. Waits for earlier metadata writes. Does nothing if the block file was
+ * deleted.
  */
 export async function writeSidecar(
   blockFile: BlockFile,

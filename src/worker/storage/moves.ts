@@ -55,7 +55,7 @@ export class BlockFileMoves {
   ): Promise<void> {
     const directory = rewrite === undefined ? tier.directoryFor(blockFile) : blockFile.directory;
     if (directory === undefined) {
-      const reason = "every usable directory already has a file for it";
+      const reason = "every usable tier directory already holds a copy of it";
       throw new WeirError("Busy", `Cannot move block file "${blockFile.key}": ${reason}`);
     }
     const { key, id } = blockFile;
@@ -75,13 +75,13 @@ export class BlockFileMoves {
       damaged = await this.#copy(blockFile, target, { sync, salvage });
       await blockFile.sidecarWrites.catch(() => undefined);
       // Record corrupt blocks before switching to the new file. Local clients read it without
-      // verifying checksums, so they must not be given those blocks.
+      // verifying checksums, so the corrupt blocks must be marked by then.
       this.#options.noteDamage(blockFile, damaged);
       if (blockFile.dropped) throw wasDropped(key);
     } catch (error) {
       directory.usedBytes -= reserved;
-      // Mark the disk as full again. Otherwise the reservation that was just released would count
-      // as free space.
+      // If the disk was full, record that again. Otherwise the reservation that was just released
+      // would count as free space.
       if (isFullDisk(error)) directory.noteError(error, "write");
       await this.#remove(target);
       throw error;
@@ -120,9 +120,9 @@ export class BlockFileMoves {
       this.settleLeases(blockFile);
       return;
     }
-    // The old copy is either in a pack file or corrupt. One in a pack can be removed even while a
-    // client reads it, because its bytes are not overwritten. A corrupt one is quarantined, because
-    // an operator may be able to recover more of it.
+    // Remove the old copy now. If it is in a pack file, that is safe even while a client reads it,
+    // because pack data is never overwritten. If it is corrupt, it is quarantined, so that an
+    // operator can try to recover more of it.
     former.directory.usedBytes -= former.bytes;
     await this.#remove(source, { preserve: !isIntact });
   }
@@ -140,7 +140,7 @@ export class BlockFileMoves {
     }
   }
 
-  /** Discards the copy that a move leaves unused. Never rejects. */
+  /** Deletes the copy that is no longer needed after a move succeeds or fails. Never rejects. */
   async #remove(copy: StoredCopy, options?: { preserve: boolean }): Promise<void> {
     const { directory, key } = copy;
     const remove = () => discard(copy, options);

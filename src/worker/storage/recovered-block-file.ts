@@ -27,14 +27,16 @@ export interface Home {
 
 export interface Named extends Home {
   readonly key: string;
-  /** True if the block file has no `.unsynced` metadata file. */
+  /**
+   * True if all updates of the block file's metadata were fsynced, so there is no `.unsynced` file.
+   */
   readonly isSynced: boolean;
   readonly logger: Logger;
 }
 
 export interface Found {
   readonly blockFile: BlockFile;
-  /** Wall time at which its data was last written. */
+  /** Wall-clock time at which the block file's data was last written. */
   readonly writtenMs: number;
 }
 
@@ -204,8 +206,8 @@ function lengthOf(blocks: BlockTable): number {
 }
 
 /**
- * Chooses between the two copies that an interrupted move left. Prefers the later one, unless it is
- * dirty and corrupt and the earlier one has more intact data. The other copy is deleted, or
+ * Chooses between the two copies that an interrupted move left. Prefers the newer copy, unless it
+ * is a corrupt dirty replica and the older copy has more intact data. The other copy is deleted, or
  * quarantined if the chosen one is incomplete.
  */
 export async function resolveDuplicate(one: Found, other: Found, logger: Logger): Promise<Found> {
@@ -249,7 +251,10 @@ export async function intactLength(blockFile: BlockFile): Promise<number> {
   }
 }
 
-/** Awaits a write, recording disk errors instead of throwing: the data may still be readable. */
+/**
+ * Awaits a write. A disk error is recorded instead of thrown, because the block file may still be
+ * readable.
+ */
 export async function tolerateDiskError(
   directory: TierDirectory,
   change: Promise<void>,

@@ -43,7 +43,7 @@ export interface ReadFiles {
   readonly sidecars: readonly Buffer[];
   /** Size of the data file in bytes. */
   readonly size: number;
-  /** Wall time at which its data was last written. */
+  /** Wall-clock time at which the block file's data was last written. */
   readonly writtenMs: number;
 }
 
@@ -100,7 +100,8 @@ function readTo(buffer: Buffer, path: string): number {
     const length = readSync(file, buffer, 0, buffer.length, 0);
     return length < buffer.length ? length : notRead;
   } catch {
-    // The startup scan later reads this block file on its own, and handles the error then.
+    // Ignore the error here. The startup scan retries this block file individually and handles it
+    // then.
     return notRead;
   } finally {
     if (file !== undefined) closeSync(file);

@@ -38,8 +38,8 @@ export interface LentFile {
 /** A block file that a co-located client writes directly and sequentially. */
 export interface LentBlockFile extends Pick<BlockFileSink, "close" | "abort"> {
   /**
-   * Reserves space for a file of `max` bytes if its current tier allows that, else for `min` bytes,
-   * moving the file if necessary.
+   * Reserves space for the file to grow to `max` bytes if its current tier has that much. Otherwise
+   * reserves space for `min` bytes, moving the file if necessary.
    * @throws WeirError `NoSpace`
    */
   makeSpace(ends: { readonly min: number; readonly max: number }): Promise<LentFile>;
@@ -74,8 +74,8 @@ export class BlockFileWriters {
 
   /**
    * Opens a block file for appending at `resumeAt`.
-   * @throws WeirError `InvalidArgument` if that is not its length; `NotFound` if resuming a missing
-   *   file
+   * @throws WeirError `InvalidArgument` if `resumeAt` is not its current length; `NotFound` if
+   * resuming a missing file
    */
   open(id: BlockFileId, { resumeAt }: { resumeAt: number }): Promise<BlockFileSink> {
     return this.#serialized(blockFileName(id), () => this.#open(id, resumeAt));
@@ -101,9 +101,9 @@ export class BlockFileWriters {
       // full.
       const sink = await this.#open(id, isRepeated ? bytes.length : 0);
       try {
-        // On a repeated call the data is already here, but may have been marked evictable since.
-        // Force a sync to record that it is dirty again; a plain flush does nothing without new
-        // data.
+        // On a retried call the data is already stored, but may have been marked clean since. Force
+        // a sync to save that it is dirty again, because a flush without sync does nothing when
+        // there is no new data.
         await (isRepeated ? sink.flush({ sync: true }) : sink.append(bytes));
         await sink.close({ keep: true });
       } finally {

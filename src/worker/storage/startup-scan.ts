@@ -2,9 +2,9 @@
  * Scans the tiers at startup, recovering valid block files and deleting leftovers.
  *
  * Before the worker starts serving, it reads only file names and the indexes of packs (files that
- * hold many small block files). Each other block file's metadata file is read in the background or
- * on first access, by dedicated threads in large directories. Block files on a hung disk stay
- * unknown until it responds.
+ * hold many small block files). The metadata of all other block files is read in the background or
+ * on first access. Large directories get dedicated threads for this. Block files on a hung disk
+ * stay unknown until it responds.
  */
 import type { Dir } from "node:fs";
 import { opendir } from "node:fs/promises";
@@ -75,8 +75,8 @@ export class BlockFileScan {
   readonly #options: BlockFileScanOptions;
   readonly #homes: readonly Searched[];
   /**
-   * Block files found inside pack files and not yet added to the block store. Once `begin` has
-   * returned, each is also listed as unscanned in some directory's `left`.
+   * Block files found inside pack files and not yet added to the block store. After `begin`, only
+   * those that need individual recovery remain, and they are also listed in `Searched.left`.
    */
   readonly #packed = new Map<string, BlockFile[]>();
   readonly #inFlight = new Map<string, Promise<void>>();
@@ -320,7 +320,7 @@ export class BlockFileScan {
 
 /**
  * Estimates when a block file inside a pack file was written. It has no mtime of its own, but its
- * revision number started at its creation time in microseconds.
+ * revision number is initialized to its creation time in microseconds.
  */
 function createdMs({ revision }: BlockFile): number {
   return revision / 1000;
@@ -346,7 +346,8 @@ async function* namesIn(directory: TierDirectory): AsyncIterable<readonly string
 }
 
 /**
- * Reads the next batch of names, so that the disk timeout is set up per batch and not per entry.
+ * Reads the next batch of directory entries. Batching needs only one disk timeout timer for all of
+ * them.
  */
 async function pageOf(names: Dir): Promise<readonly string[]> {
   const page: string[] = [];

@@ -147,7 +147,7 @@ export class TaskExecutor {
   }
 }
 
-/** Refuses a UFS that is about to be mounted read-write and cannot be written. */
+/** Checks that a UFS is writable before it is mounted read-write, and throws if it is not. */
 async function requireWritable(ufs: UnderFileSystem): Promise<void> {
   try {
     await ufs.checkWritable?.();

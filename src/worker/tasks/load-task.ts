@@ -7,7 +7,9 @@ import type { CopyOptions } from "./replicate-task.ts";
 
 type LoadTask = Extract<Task, { kind: "loadObjects" }>;
 
-/** Loads the objects. One that fails is reported as not loaded, and does not stop the others. */
+/**
+ * Caches the objects. An object that fails is reported as not loaded, and does not stop the others.
+ */
 export async function loadObjects(
   { taskId, objects }: LoadTask,
   { blockStore, loader }: Pick<CopyOptions, "blockStore" | "loader">,

@@ -99,8 +99,8 @@ async function cache(
   if (mustDrop) blockStore.drop(found);
   const beganMs = performance.now();
   const { from = 0, to = Infinity } = task.blocks ?? {};
-  // If the partial replica was just dropped, start at block 0. The leader requested only the
-  // missing blocks, and assumes that the earlier ones are still here.
+  // If the partial replica was just dropped, load from block 0 instead of `from`. The leader asked
+  // only for the missing blocks, and expects the earlier blocks to be on this worker too.
   const begin = mustDrop ? 0 : from * blockSizeBytes;
   const end = Math.min(size, to * blockSizeBytes);
   for (let offset = begin; offset < end; offset += blockSizeBytes) {

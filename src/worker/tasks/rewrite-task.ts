@@ -1,4 +1,7 @@
-/** Rewrites a range of a file into a single block file on a chain of workers. */
+/**
+ * Defragments a range of a file: rewrites it as one block file, replicated along a chain of
+ * workers.
+ */
 import type { BlockClient } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";

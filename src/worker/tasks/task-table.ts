@@ -65,7 +65,9 @@ export class WorkerTasks {
   readonly #running = new Map<number, Running | JobRun>();
   readonly #jobs: RunningJobs;
   readonly #writeback = new Map<WritebackOpId, WritebackEntry>();
-  /** Running copy tasks. A cancelled one still finishes its current block. */
+  /**
+   * Running replication tasks. A cancelled task stays here until it has finished its current block.
+   */
   readonly #copyTasks = new Map<CopyTask, Running>();
   /**
    * Write-back results already delivered to the current leader, kept in case it resends the task.
@@ -103,7 +105,10 @@ export class WorkerTasks {
     return [...this.#running.keys()];
   }
 
-  /** Unfinished write-back operations that are hung or were started by an earlier leader. */
+  /**
+   * Unfinished write-back operations that are hung or were started by an earlier leader. They may
+   * still change the UFS, so the current leader must wait for them.
+   */
   get ending(): WritebackOpId[] {
     return [...this.#writeback]
       .filter(([, { running, hangs }]) => hangs || running.term < this.#term)

@@ -97,7 +97,8 @@ export class UfsMounts {
       await this.useOnce(root, async (ufs) => ufs.checkWritable?.());
     } catch (cause) {
       if (!root.uri.startsWith("file:") || !hasCode(cause, "NotFound", "NotDirectory")) throw cause;
-      // Do not create the directory: it may be on a shared file system that is not mounted.
+      // Do not create the missing directory. It may belong on a shared file system that is not
+      // mounted yet, and data would then go to the local disk instead.
       const hint = "create or mount the root UFS directory (master.rootUri) on this host";
       throw new WeirError("ConfigInvalid", `${cause.message}; ${hint}`, { cause });
     }

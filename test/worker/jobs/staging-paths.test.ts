@@ -50,7 +50,7 @@ describe("a job with its files at a mount point [needs: root]", function () {
         await writeFile(join(directory, "out"), "secret");
         const script = `rmdir ../made && ln -s ${directory} ../made || exit 9; exit ${status}`;
         const running = run(directory, script, { user, view });
-        if (status === 0) await assert.rejects(running, /a symbolic link leads to it/);
+        if (status === 0) await assert.rejects(running, /its path contains a symbolic link/);
         else assert.equal((await running).exitCode, status);
         assert.equal(await readFile(join(directory, "out"), "utf8"), "secret");
       }));

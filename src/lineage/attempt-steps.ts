@@ -97,7 +97,7 @@ export async function reclaimTree(attempt: JobAttempt): Promise<void> {
       if (!stat.isSymbolicLink()) continue;
       const output = attempt.outputs.find((each) => each.path.startsWith(`${path.toString()}/`));
       if (output === undefined) continue;
-      const message = `Cannot use the output "${output.path}": a symbolic link leads to it`;
+      const message = `Cannot use the output "${output.path}": its path contains a symbolic link`;
       throw new WeirError("JobFailed", message);
     }
   }

@@ -85,15 +85,15 @@ export interface RunningWorker {
 
 /** Maximum number of concurrent tasks other than jobs, such as listings and write-back. */
 const ufsTaskSlots = 32;
-/** How long startup waits for the NATS connection. */
+/** How long the start waits for NATS. */
 const natsWaitMs = 2000;
 const pinsDeadlineMs = 5000;
 const mountTargetsDeadlineMs = 10_000;
 const writeStateDeadlineMs = 3000;
 const layoutDeadlineMs = 30_000;
 /**
- * Timeout for asking the masters which temporary UFS object holds a block file that was evicted
- * while dirty. It is short because a reader is waiting.
+ * Timeout for asking the masters where a block file was spilled to in the UFS. It is short because
+ * a reader is waiting.
  */
 const stagedObjectDeadlineMs = 2000;
 /** The default size of libuv's thread pool. */
@@ -134,8 +134,7 @@ export async function startWorker(
   // Workers on one host may share `worker.scratchDir`, so each uses its own subdirectory. Delete
   // what interrupted jobs left there.
   const scratchDir = join(own.scratchDir, `worker-${uuid}`);
-  // Only log a failure. A leftover job on an external engine such as Slurm may still be writing
-  // here, and that must not prevent the worker from starting.
+  // A job on an external engine may still be writing, which must not keep the worker from starting.
   await removeTrees(scratchDir).catch((error: unknown) =>
     logger.warn({ error: String(error) }, "cannot remove the files of interrupted jobs"),
   );

@@ -40,7 +40,8 @@ export async function openAzure(
       : anonymous || sasToken !== undefined
         ? undefined
         : new (await import("@azure/identity")).DefaultAzureCredential();
-  // requests.ts retries instead of the SDK, so that every attempt checks the write-back lease.
+  // Disable the SDK's retries. requests.ts retries instead, so that each attempt first checks that
+  // this worker may still write to the UFS.
   const pipeline = { agent, retryOptions: { maxTries: 1 } };
   const client = new sdk.ContainerClient(url.href, credential, pipeline);
   const store = new Container({ client, agent, root: prefix, warn }, { attributes, owner });

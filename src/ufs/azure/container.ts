@@ -94,7 +94,8 @@ export class Container extends ObjectStore {
 
   async head(key: string, operation: string, signal?: AbortSignal): Promise<Head | undefined> {
     const found = await this.#find(key, operation, signal);
-    // An unfinished copy has its metadata but no content. It must not pass for a retained version.
+    // Treat a hidden backup blob as missing until the copy that creates it has finished. Until then
+    // it has metadata but no content.
     if (key.includes(temporaryPrefix) && (found?.copyStatus ?? "success") !== "success") return;
     return found && headOf(found);
   }
@@ -110,14 +111,14 @@ export class Container extends ObjectStore {
     const { offset, length, fingerprint, signal } = wanted;
     const operation = `Cannot read "${key}" in az://${this.#client.containerName}`;
     const blob = blobAt(this.#client, key, operation);
-    // The caller resumes an interrupted download.
+    // Disable the SDK's retries, because the caller resumes an interrupted download itself.
     const settings = { conditions: ifMatch(fingerprint), maxRetryRequests: 0 };
     const response = await request(operation, signal, (options) =>
       blob
         .download(offset, length, { ...options, ...settings })
         .catch(ignoreServiceCodes("InvalidRange")),
     ).catch(async (thrown: unknown) => {
-      // A missing blob fails the condition too.
+      // If-Match also fails when the blob is missing, so check whether it was changed or deleted.
       if (!hasCode(thrown, "Stale") || (await this.#find(key, operation, signal))) throw thrown;
       throw new WeirError("NotFound", `${operation}: there is no such blob`);
     });
@@ -149,8 +150,9 @@ export class Container extends ObjectStore {
           commit((options) => blob.upload(body, body.length, { ...options, ...settings })),
         );
       }
-      // Concurrent uploads share one set of staged blocks, whose ids must all have the same length.
-      // The SDK's own ids have 48 bytes too. Azure discards uncommitted blocks after a week.
+      // Azure keeps one set of uncommitted blocks per blob, so a random id keeps concurrent uploads
+      // apart. All block ids of a blob must be equally long; 48 bytes matches the SDK's ids. Azure
+      // discards uncommitted blocks after a week.
       const uploadId = randomUUID();
       const ids = await sendParts(source, parts, async (body, partNumber) => {
         const id = btoa(uploadId + String(partNumber).padStart(12, "0"));
@@ -203,7 +205,7 @@ export class Container extends ObjectStore {
       return poller.getOperationState() as { readonly copyId?: string };
     });
     const copied = await finishedCopy(blob, started.copyId, operation, control.signal);
-    // A copy always gets the headers of its source, so other headers take a second request.
+    // Azure gives a copy the HTTP headers of its source, so changing them takes a second request.
     const headers = { ...headersOf(head), ...settings.blobHTTPHeaders };
     if (isDeepStrictEqual(headers, headersOf(head))) return fingerprintOf(copied.etag!);
     if (copied.contentMD5 !== undefined) headers.blobContentMD5 = copied.contentMD5;

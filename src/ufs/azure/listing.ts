@@ -2,8 +2,8 @@
  * Lists blobs after a given key. The Blob service continues a listing from an opaque marker, so the
  * markers of recent pages are remembered. Otherwise every page would start from the first blob.
  *
- * Invariant: a marker is reused only for keys after one that it has returned. It points at the
- * blob that was next at the time, and would skip blobs that were since created before that one.
+ * Invariant: a marker is reused only to list keys after the first key of its page. It points at
+ * that key, so it would skip any blob that has since been created just before it.
  */
 import type { BlobItem, BlobPrefix, ContainerClient } from "@azure/storage-blob";
 import { LRUCache } from "lru-cache";
@@ -14,7 +14,7 @@ import { request } from "./requests.ts";
 
 interface Bookmark {
   readonly marker: string;
-  /** The first key that the marker returned. */
+  /** The first key of the page that starts at this marker. */
   readonly key: string;
 }
 
@@ -25,14 +25,14 @@ interface Segment {
 
 const bookmarksPerPrefix = 16;
 /**
- * The characters that UTF-16 and UTF-8 order differently. The service does not promise byte order,
- * so a name with one of them cannot be the boundary of a page.
+ * Matches the characters that sort differently in UTF-16 and UTF-8. Azure does not say which order
+ * it lists in, so a page must not end at a name that contains one.
  */
 const ambiguousOrder = /[\ud800-\uffff]/;
 
 export class BlobLister {
   readonly #client: ContainerClient;
-  /** By delimiter and prefix, newest last. */
+  /** Continuation markers of recent listings, keyed by delimiter and prefix, newest last. */
   readonly #bookmarks = new LRUCache<string, readonly Bookmark[]>({ max: 256 });
 
   constructor(client: ContainerClient) {
@@ -49,8 +49,9 @@ export class BlobLister {
     let lastKey = "";
     let token =
       range.token ?? this.#bookmarks.get(id)?.findLast(({ key }) => !isWanted(key))?.marker;
-    // The service may return a short or empty page before the end. A limit of 1 only tests whether
-    // a blob exists, so it needs no boundary.
+    // Keep listing until there are enough entries and the last key is a safe place to resume,
+    // because Azure may return short or empty pages. A limit of 1 is only an existence test and
+    // never resumes.
     const isFull = () =>
       keys.length + prefixes.length >= limit && (limit === 1 || isBoundary(lastKey));
     let size = startAfter === "" ? limit : pageLimit;

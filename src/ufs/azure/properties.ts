@@ -11,7 +11,10 @@ import { latin1Of, percentEncoded } from "../paths.ts";
 import type { Warn } from "../types.ts";
 import { blobAt, request } from "./requests.ts";
 
-/** The access tiers that an edit preserves. A new blob in the archive tier would be unreadable. */
+/**
+ * The access tiers that a blob keeps when Weir rewrites it. The archive tier is left out, because
+ * the new blob would be unreadable.
+ */
 const tiers = [
   { tier: "Hot", storageClass: "STANDARD" },
   { tier: "Cool", storageClass: "STANDARD_IA" },

@@ -38,8 +38,9 @@ interface SdkFailure {
 }
 
 /**
- * Returns the client of one blob. URL parsers and the service resolve `..`, drop trailing dots and
- * read backslashes as slashes, so such a key could reach a blob outside the mount.
+ * Returns the client of one blob. Rejects a key with a backslash or a component that ends in a dot.
+ * URL parsers and the service resolve `..`, drop trailing dots and read backslashes as slashes, so
+ * such a key could reach a blob outside the mount.
  * @throws WeirError `InvalidArgument` for such a key
  */
 export function blobAt(client: ContainerClient, key: string, operation: string): BlockBlobClient {
@@ -84,7 +85,10 @@ export function ignoreServiceCodes(...codes: string[]): (thrown: unknown) => und
   };
 }
 
-/** Converts an error of the SDK. It is not kept as the cause, because it holds the signed URL. */
+/**
+ * Converts an Azure SDK error to a WeirError. The original is not attached as `cause`, because it
+ * contains the signed URL, which is a secret.
+ */
 export function azureError(thrown: unknown, operation: string, signal?: AbortSignal): WeirError {
   if (thrown instanceof WeirError) return thrown;
   const { name = "", message = "", code, statusCode } = thrown as SdkFailure;
@@ -95,7 +99,7 @@ export function azureError(thrown: unknown, operation: string, signal?: AbortSig
       "or use anonymous=true for a public container";
     return new WeirError("PermissionDenied", `${operation}: cannot sign in (${summary}); ${hint}`);
   }
-  // An error without an error status means that the response is missing or incomplete.
+  // The SDK failed without an HTTP error status, so the response was missing or incomplete.
   if (statusCode === undefined || statusCode < 300) {
     const cause = { code: code === "PARSE_ERROR" ? "ECONNRESET" : code };
     return connectionError(Object.assign(new Error(summary), cause), operation, signal);

@@ -113,7 +113,8 @@ export class HttpClient {
         content.on("error", reject).pipe(request);
       });
       const status = body.statusCode!;
-      // The source can still fail after its last byte, for example because it is too long.
+      // Wait for the source stream to end even after a successful response. It can still fail after
+      // the last expected byte, for example because it has more data than declared.
       if (status < 300) await finished(content.unpipe().resume());
       return { status, headers: body.headers, body };
     } catch (thrown) {

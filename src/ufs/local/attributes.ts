@@ -69,8 +69,8 @@ export async function applyToEntry(
       if (mtime === undefined) return;
       await setTimes(path, secondsOf(timestampOf(stat.atimeNs)), secondsOf(mtime));
     };
-    // A writable directory may belong to another user, as is common on a shared file system.
-    // A failure here would block the write-back of everything below it.
+    // Ignore EPERM for a directory: on a shared file system it is often writable but owned by
+    // another user. Failing here would block the write-back of everything below it.
     await (stat.isDirectory() ? ignoreEperm(setModeAndTime()) : setModeAndTime());
     return await statNow();
   } finally {

@@ -16,7 +16,7 @@ import type { Anchor } from "./anchor.ts";
 import { isHole, temporaryName } from "./content.ts";
 import type { LocalChanges } from "./removal.ts";
 
-/** Files that a thread writes at a time. */
+/** Number of files written per request to a helper thread. */
 const filesPerStep = 16;
 
 /** See `UnderFileSystem.createFiles`. `nameOf` validates a path and returns its last component. */
@@ -34,12 +34,14 @@ export async function createFiles(
     else others.push(file);
   }
   const created = new Map<NewFile, string | undefined>();
-  // Work on several directories at a time if none has enough files to use the concurrency.
+  // Process several directories at once if no single directory has enough files to reach the
+  // concurrency limit.
   const largest = Math.max(1, ...[...directories.values()].map(({ length }) => length));
   const concurrency = Math.min(Math.ceil(largest / filesPerStep), options.concurrency);
   const fill = ([directory, group]: [string, NewFile[]]) =>
     changes.changing(directory, async (anchor) => {
-      // A rejection would close the directory while other threads are still using it.
+      // Ignore errors; the caller retries those files individually. A rejection here would close
+      // the directory while other threads are still using it.
       const create = (some: readonly NewFile[]) =>
         createIn(anchor, some, { ...options, ...changes, nameOf }).catch(() => []);
       const made = await pMap(batchesOf(group, filesPerStep), create, { concurrency });

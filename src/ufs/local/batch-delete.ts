@@ -16,7 +16,9 @@ import { replacedName, splitPath } from "../paths.ts";
 import type { FileDeleteResult, FileToRemove, OperationControl } from "../types.ts";
 import { syncPath } from "../../lib/os/file-io.ts";
 
-/** For fewer files in a directory, a call to a thread saves nothing. */
+/**
+ * Minimum number of files in one directory for which using a helper thread is worth its overhead.
+ */
 const minFilesPerStep = 4;
 
 /** Deletes the files. `validate` checks a path and returns the prefix for its error messages. */
@@ -47,7 +49,10 @@ interface Batch {
 
 interface RemovalContext extends Omit<Batch, "files"> {
   readonly control: OperationControl;
-  /** See `unlinkOrRetain`. */
+  /**
+   * True if the file can be deleted without first handling a retained previous version (see
+   * `unlinkOrRetain`).
+   */
   readonly isDirect: boolean;
 }
 

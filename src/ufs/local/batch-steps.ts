@@ -1,8 +1,9 @@
 /**
- * Entry point of the threads in batch-threads.ts: the steps of a batch that use blocking calls.
+ * Entry point of the threads in batch-threads.ts: the blocking system calls for batches of small
+ * files.
  *
- * Invariant: no step changes a name that users can see. Such a change needs a permit immediately
- * before it, which only the main thread can check.
+ * Invariant: no step changes a name that users can see. Right before such a change, the worker must
+ * check that it may still write to the UFS, and only the main thread can do that.
  */
 import * as fs from "node:fs";
 import { parentPort, workerData } from "node:worker_threads";
@@ -11,7 +12,7 @@ import type { NewFile } from "../types.ts";
 import { storedMode } from "./attributes.ts";
 import { fingerprintOf, secondsOf, statMatchesFingerprint } from "./stat.ts";
 
-// All paths are host paths in latin1.
+// A temporary file to write. Its path is a host path in latin1.
 interface HiddenFile {
   readonly hidden: string;
   readonly attributes: NewFile["attributes"];
@@ -22,7 +23,10 @@ interface HiddenFile {
 interface WrittenFile {
   readonly hidden: string;
   readonly target: string;
-  /** The result of `writeHidden`, if the file was linked to `target`. */
+  /**
+   * The fingerprint that `writeHidden` returned, or undefined if the file was not linked to
+   * `target`.
+   */
   readonly fingerprint: string | undefined;
 }
 
@@ -32,7 +36,8 @@ const steps = {
     const fds = files.map(({ hidden }) =>
       orUndefined(() => fs.openSync(host(hidden), "wx", 0o600)),
     );
-    // Write all files before the first sync, which then covers the metadata blocks they share.
+    // Write all files before syncing any. They share file system metadata blocks, which then have
+    // to be flushed only once.
     const written = fds.map((fd, i) =>
       fd === undefined ? undefined : orUndefined(() => fill(fd, files[i]!)),
     );
@@ -92,7 +97,10 @@ function host(path: string): Buffer {
   return Buffer.from(path, "latin1");
 }
 
-/** Drops the error, because the file is then handled individually, which reports the cause. */
+/**
+ * Returns undefined if `call` throws. The file is then retried outside the batch, where any error
+ * is reported.
+ */
 function orUndefined<T>(call: () => T): T | undefined {
   try {
     return call();

@@ -63,7 +63,8 @@ export class BatchThreads {
     try {
       worker = startThread("ufs/local/batch-steps", { name: "ufs", workerData: runningRelease });
     } catch {
-      // The process has reached its limit of threads.
+      // No more threads can be started. If there are none at all, end the queued jobs with empty
+      // results.
       if (this.#threads.size === 0) for (const job of this.#queue.splice(0)) job.resolve([]);
       return;
     }

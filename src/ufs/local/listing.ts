@@ -44,7 +44,7 @@ interface Window extends Names {
   readonly path: string;
   /** Version of the directory, derived from its inode number and timestamps. */
   readonly state: string;
-  /** The listing cursor at which this scan started. All its names sort after this one. */
+  /** The listing cursor at which this scan started. All names in the window sort after it. */
   readonly after: string;
 }
 

@@ -273,8 +273,8 @@ export class LocalFileSystem implements UnderFileSystem {
             await check();
             await retainRenameTarget(changes, targetAnchor.child(target.name), aside.path);
           }
-          // Weir may keep the file's previous version under a hidden name. Move that first, because
-          // a retry that finds the rename already done would leave it behind.
+          // Weir may keep the file's previous version under a hidden name. Move the previous
+          // version first: a retry that finds the file already renamed would skip this step.
           await moveReplaced([sourceAnchor, source.name], [targetAnchor, target.name]);
           await check();
           requirePermit(options, operation);

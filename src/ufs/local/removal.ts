@@ -71,7 +71,10 @@ interface Named {
   readonly fingerprint: string | undefined;
   /** Moves the file to the directory of unlinked files. Returns false if that is impossible. */
   readonly keep: ((put: PutAway) => Promise<boolean>) | undefined;
-  /** The file has no retained previous version, and `keep` does no I/O before it moves the file. */
+  /**
+   * Enables a fast path with fewer system calls. Set it only if the file has no retained previous
+   * version and `keep` does no I/O before moving the file.
+   */
   readonly isDirect?: boolean | undefined;
 }
 

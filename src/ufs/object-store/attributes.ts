@@ -28,8 +28,8 @@ export async function setObjectAttributes(
     previousFingerprints(store, seen, operation),
   ]);
   const former = [...noted, objectFingerprint(head)];
-  // Copying the object may change its ETag, unless it was uploaded in one part without KMS. If it
-  // may, first record the old ETags as aliases, so that reads that use them keep working.
+  // Copying an object keeps its ETag only if it was uploaded in one part without KMS. Otherwise,
+  // first record the old ETags as aliases, so that readers that know only those keep working.
   const usesKms = [head.ServerSideEncryption, store.options.sse].some((s) => s?.includes("kms"));
   const keepsEtag = /^[0-9a-f]{32}$/.test(objectFingerprint(head)) && !usesKms;
   const announced = keepsEtag ? {} : await announceCopy(store, seen, former, control, operation);

@@ -112,7 +112,10 @@ export class ObjectFileSystem implements UnderFileSystem {
     return this.#statDirectory(key, operation);
   }
 
-  /** Takes one round trip. Returns undefined if the key is not of that kind. */
+  /**
+   * Stats a key whose kind the caller expects, in one round trip. Returns undefined if it is not of
+   * that kind.
+   */
   async #statAs(
     kind: UfsStat["kind"] | undefined,
     key: string,
@@ -387,7 +390,7 @@ export class ObjectFileSystem implements UnderFileSystem {
     await this.#putMarker(below(key), attributes ?? {}, control, operation);
   }
 
-  /** Creates the marker of a directory, or changes the attributes of the existing one. */
+  /** Creates the empty marker object that represents a directory, or updates its attributes. */
   async #putMarker(
     key: string,
     attributes: UfsAttributes,

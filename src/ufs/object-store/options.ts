@@ -9,7 +9,10 @@ export interface StoreOptions extends AttributeOptions {
   readonly storageClass?: ObjectProperties["StorageClass"];
 }
 
-/** Parses the options `uid` and `gid`, which default to root. Throws the error of `refuse`. */
+/**
+ * Parses the options `uid` and `gid`, which default to root. `refuse` creates the error for an
+ * invalid value.
+ */
 export function defaultOwnerOf(
   options: Readonly<Record<string, string>>,
   refuse: (reason: string) => WeirError,
@@ -23,7 +26,9 @@ export function defaultOwnerOf(
   return { uid: read("uid"), gid: read("gid") };
 }
 
-/** Returns a function that parses a boolean option, and throws the error of `refuse`. */
+/**
+ * Returns a function that parses a boolean option. `refuse` creates the error for an invalid value.
+ */
 export function flagReader(
   options: Readonly<Record<string, string>>,
   refuse: (reason: string) => WeirError,

@@ -52,7 +52,8 @@ export async function previousFingerprints(
 
 /**
  * Saves an object's fingerprints in a hidden object before it is copied onto itself, which may
- * change its ETag. Returns metadata to set on the copy: a random token that ties the two together.
+ * change its ETag. Returns metadata to set on the copy: a random token that links the copy to that
+ * hidden object.
  */
 export async function announceCopy(
   store: ObjectStore,
@@ -141,7 +142,10 @@ export async function noteFormer(
   await store.putEmpty(at, { [formerName]: textOf(former), [nowName]: now }, operation);
 }
 
-/** Serializes up to `maxFormer` fingerprints. Keeps the oldest, which the masters may still use. */
+/**
+ * Serializes up to `maxFormer` fingerprints. The oldest is always kept, because the masters may
+ * still know the object by it.
+ */
 function textOf([first, ...later]: readonly string[]): string {
   return [first, ...later.slice(1 - maxFormer)].join(" ");
 }

@@ -60,9 +60,9 @@ export async function removeObject(
     each === undefined
       ? undefined
       : store.delete(each, operation, each === key ? print : undefined);
-  // A copy can change an object's fingerprint, and a hidden "note" object then records the old one.
-  // Delete the object before its note. Otherwise a retry would not recognize the object and would
-  // assume that it was written outside Weir.
+  // This object is a copy whose earlier fingerprint is recorded in a hidden "note" object. Delete
+  // the object before the note: without the note, a retry would mistake the object for one written
+  // outside Weir.
   const isCopy = print !== fingerprint;
   if (isCopy) await remove(key);
   // Also delete a hidden copy from an earlier attempt if it is no longer needed.

@@ -10,7 +10,7 @@ export type Head = Omit<HeadObjectCommandOutput, "$metadata">;
 export interface AttributeOptions {
   /** If false, objects have default modes and owners, and changes to them are not persisted. */
   readonly attributes: boolean;
-  /** The owner of objects and prefixes that record none. */
+  /** The default owner, for objects and directories whose metadata names none. */
   readonly owner: { readonly uid: number; readonly gid: number };
 }
 

@@ -43,7 +43,10 @@ export abstract class ObjectStore {
   abstract readonly properties: PropertyReader;
   /** Whether a listing and `deleteMany` are cheaper than checking and deleting each object. */
   abstract readonly hasBatchDelete: boolean;
-  /** Matches the valid UTF-8 file names (in latin1) that the store would reject or alter. */
+  /**
+   * Matches the file names that the object store would reject or alter although they are valid
+   * UTF-8. Names are tested as latin1 strings, one character per byte.
+   */
   readonly unsafeNames: RegExp | undefined;
   protected readonly memory = uploadMemory.ofBucket();
 

@@ -55,7 +55,8 @@ export class Bucket extends ObjectStore {
   readonly #fence = new Fence();
   /**
    * Sends conditional copy requests, and remembers whether the server supports them. It is separate
-   * from `#fence`, which does the same for uploads, because a server may support only those.
+   * from `#fence`, which does the same for uploads, because a server may support conditions on
+   * uploads but not on copies.
    */
   readonly #copyFence = new Fence();
   readonly #uploads: MultipartUploads;

@@ -40,8 +40,8 @@ export function reloadRejectedCredentials(client: S3Client): void {
       try {
         return await next(args);
       } catch (thrown) {
-        // Go by HTTP status, because HEAD responses have no error code. An expired token causes a
-        // 400.
+        // Detect rejected credentials by HTTP status, because HEAD responses have no error code. An
+        // expired token causes a 400.
         if (![400, 401, 403].includes(httpStatusOf(thrown) ?? 0)) throw thrown;
         if (used === (await current()) && performance.now() - reloadedMs >= reloadIntervalMs) {
           reloadedMs = performance.now();

@@ -168,7 +168,7 @@ function isRejection(thrown: unknown): boolean {
   return !isTransient && [400, 403, 405, 501].includes(httpStatusOf(thrown) ?? 0);
 }
 
-/** Returns the properties that a HEAD shows. Node gives header values as one character per byte. */
+/** Returns the properties in a HEAD response. Node decodes header values as latin1. */
 function headersOf(head: Head): ObjectProperties {
   const { StorageClass, Metadata = {} } = head;
   const properties = { ...encryptionOf(head), Expires: expiryOf(head.ExpiresString) };

@@ -31,8 +31,8 @@ export function evictionScoreOfUse(
 }
 
 /**
- * Returns whether a block file scoring `evictionScore` is hot enough to push one scoring `than` out
- * of a faster tier. It must lead by at least 1, so that the two do not keep swapping places.
+ * Returns whether a block file with `evictionScore` may displace a block file with the score `than`
+ * from a faster tier. Its score must be higher by at least 1, so that the two do not keep swapping.
  */
 export function isClearlyWarmer(evictionScore: number, than: number): boolean {
   return evictionScore >= than + 1;

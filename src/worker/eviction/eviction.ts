@@ -69,8 +69,8 @@ export interface Watermarks {
 }
 
 /**
- * Selects block files to demote from a tier above its high watermark. Skips any that would take it
- * below the low watermark, so that one very large file can stay cached.
+ * Selects block files to demote from a tier above its high watermark. Skips any whose removal would
+ * take the tier below the low watermark, so that one very large file can stay cached.
  */
 export function chooseDemotions<T extends Candidate>(
   coldestFirst: Iterable<T>,

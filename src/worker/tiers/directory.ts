@@ -1,5 +1,6 @@
 /**
- * One directory of a tier: its lock, nonce, free space and disk health.
+ * One directory of a tier: its lock, its nonce (a file with a random value), its free space and
+ * disk health.
  *
  * Invariants
  * 1. The directory belongs to the worker's uid and has mode 0700. The nonce has mode 0600 and
@@ -174,8 +175,8 @@ export class TierDirectory {
     try {
       const { device, totalBytes, freeBytes, hasInodes } = await this.call(() => this.fileSystem());
       this.#device = device;
-      // The threshold is at most 1 %, below the 5 % that eviction keeps free by default. A healthy
-      // cache that uses its whole disk is therefore not reported as full.
+      // Report the disk as full only below 1 % free. Eviction keeps 5 % free by default, so a
+      // healthy cache that uses its whole disk never reaches this threshold.
       this.isDiskFull = !hasInodes || freeBytes < Math.min(minFreeBytes, totalBytes / 100);
       this.#spaceBytes = this.usedBytes + freeBytes;
     } catch (error) {
@@ -292,8 +293,9 @@ async function prepare(path: string, nonce: string): Promise<void> {
 }
 
 /**
- * Returns whether a directory of block files records its format version. Without this check, the
- * startup scan would take another version's dirty data for corrupt files.
+ * Checks the format version of a directory of block files. Returns false if none is recorded.
+ * Without this check, the startup scan would mistake another version's dirty data for corrupt
+ * files.
  * @throws WeirError `NotSupported` for another format version
  */
 export async function checkFormatOf(path: string): Promise<boolean> {

@@ -179,8 +179,8 @@ export class Placement {
    */
   async rewrite(blockFile: BlockFile, rewrite: Rewrite): Promise<void> {
     const { moves } = this.#options;
-    // A block file is moved to its own file so that a writer can append to it. Allow that even if
-    // it has corrupt data, which is repaired later.
+    // "unpack" gives the block file its own data file so that a writer can append to it. Allow that
+    // move even if some data is corrupt, because it can be repaired later.
     const options = { bytes: 0, salvage: rewrite === "unpack", rewrite };
     await this.exclusively(blockFile, () => moves.move(blockFile, blockFile.tier, options));
   }

@@ -64,7 +64,10 @@ export class BaseChecks {
     );
   }
 
-  /** Whether the object has exactly these bytes, so that replacing it destroys nothing. */
+  /**
+   * Returns whether the UFS object already has exactly this content, so that overwriting it loses
+   * nothing.
+   */
   async hasBytes(
     seen: Seen,
     size: number,

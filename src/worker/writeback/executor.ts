@@ -172,7 +172,8 @@ export class WritebackExecutor {
       if ("readError" in copied) throw copied.readError;
       return copied;
     }
-    // The UFS object with the file's unmodified ranges is gone. Try the workers' cached replicas.
+    // The upload needs the file's unmodified ranges, but the UFS object that held them is gone. Try
+    // reading them from the workers' caches.
     const lost = action.salvage === true ? source.writeId : undefined;
     const cached = await this.#upload(action, { ...layout, ufs: undefined }, lost);
     if (!("readError" in cached)) return cached;

@@ -122,7 +122,8 @@ export class WeirClient {
   /**
    * Returns a client that acts as `caller`, or as the superuser if that is undefined. Both clients
    * share one connection, so closing either closes both.
-   * @throws WeirError `NotPermitted` if the client's token belongs to another user who is no admin
+   * @throws WeirError `NotPermitted` if the client's token belongs to another user who is not an
+   *   admin
    */
   as(caller: Caller | undefined): WeirClient {
     return new WeirClient(connectionAs(caller, this.#connection));

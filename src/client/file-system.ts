@@ -96,8 +96,9 @@ export interface OpenOptions {
   /** Makes even a small read cache its whole block, unless the read type is `NO_CACHE`. */
   readonly cachesEagerly?: boolean | undefined;
   /**
-   * What the masters returned when they checked the permissions for this open. They are
-   * asked again only to locate the data, which `lazy` leaves to the first read.
+   * The result of a path lookup in which the masters already checked the permissions for this open.
+   * The open then contacts them only to locate the data. `lazy` postpones that until the first
+   * read.
    */
   readonly resolved?: ResolvedFile & { readonly lazy?: boolean | undefined };
   /** Never waits for the UFS on flush or close. The caller does that when necessary. */
@@ -106,9 +107,9 @@ export interface OpenOptions {
 
 export interface ResolvedFile {
   readonly status: FileStatus;
-  /** The directory in which the path's last name was found. */
+  /** The directory that contains the path's last component. */
   readonly parent?: InodeId | undefined;
-  /** The complete layout of that version. */
+  /** All block locations of the file version in `status`. */
   readonly layout?: FileLayout | undefined;
   /** The requested extended attributes that exist and are readable. */
   readonly xattrs?: readonly Xattr[] | undefined;
@@ -144,7 +145,10 @@ export interface NodeOptions extends Ownership {
   readonly rdev?: number | undefined;
   /** Target of a symbolic link. */
   readonly target?: string | undefined;
-  /** Lets a removal with `prune` remove the new directory together with its last entry. */
+  /**
+   * Marks a new directory as implicit, like an S3 prefix: `prune` removes it when its last entry is
+   * removed.
+   */
   readonly implicit?: boolean | undefined;
 }
 

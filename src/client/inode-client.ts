@@ -194,8 +194,9 @@ export class InodeClient implements FileSystem {
   }
 
   /**
-   * Removes the file or empty directory that was `found` at `place`, and the implicit directories
-   * that become empty. The cache learns of the latter through the change feed.
+   * Removes the file or empty directory at `place`, whose status is `found`. Also removes implicit
+   * parent directories (see `NodeOptions.implicit`) that become empty. The cache learns of those
+   * removals only through the masters' change notifications.
    */
   prune(place: PathPlace, found: FileStatus, options: PruneOptions = {}): Promise<void> {
     return this.#commands.prune(place, found, options);

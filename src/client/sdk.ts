@@ -144,7 +144,10 @@ export interface JobSelection {
   readonly path?: string | undefined;
   /** A lineage id or job name. */
   readonly job?: number | string | undefined;
-  /** Ignore local edits to the jobs' scripts. Default: false. Implied for another user. */
+  /**
+   * Ignore local edits to the jobs' scripts. Default: false, but always on when acting as another
+   * user.
+   */
   readonly recordedCode?: boolean | undefined;
 }
 
@@ -481,7 +484,8 @@ export class Weir {
   }
 
   /**
-   * Runs the stale jobs, stopping where an output comes out unchanged. Returns a step for each job.
+   * Runs the stale jobs. An output that turns out unchanged does not cause downstream jobs to run.
+   * Returns the outcome for each job.
    * @throws WeirError `NotFound`, `JobFailed`
    */
   async repro(selection: JobSelection = {}): Promise<ReproStep[]> {
@@ -489,7 +493,8 @@ export class Weir {
   }
 
   async #select({ path, job, recordedCode }: JobSelection): Promise<SurveyOptions> {
-    // Another user's job must not choose which of this process's local files are uploaded.
+    // When acting as another user, use only the recorded code. Otherwise that user's job could name
+    // any local file of this process and have it uploaded.
     const readsLocalCode = recordedCode !== true && !this.#client.isImpersonating;
     return {
       path: path === undefined ? undefined : fromText(path),
@@ -531,7 +536,8 @@ export class Weir {
 
   /**
    * Yields the files that a job produced, with their sizes in bytes and hex BLAKE3 hashes.
-   * @param options.diverged List the files of a differing rerun instead. Default: false.
+   * @param options.diverged Instead list the files of a rerun whose result differed from the
+   *   original. Default: false.
    */
   async *lineageFiles(
     lineage: number | string,

@@ -43,7 +43,8 @@ export class Replicas {
   }
 
   /**
-   * Queues write-back of a file or tree, and with `wait` awaits it. Returns the number of files.
+   * Queues write-back of a file or tree. With `wait`, also waits until the data is in the UFS.
+   * Returns the number of files.
    * @throws WeirError `Busy` for a file that is being overwritten, after handling the others
    */
   async persist(path: string, options: { wait?: boolean } = {}): Promise<number> {
@@ -124,7 +125,10 @@ export class Replicas {
     return await this.#paths.read(masterApi.unpersistedOn, { worker });
   }
 
-  /** Moves dirty replicas off a worker and stops writes to it; `end` cancels. Superuser only. */
+  /**
+   * Moves a worker's unpersisted data to other workers and stops new writes to it. `end` cancels
+   * the drain. Superuser only.
+   */
   async drain(
     worker: WorkerId,
     { end = false, bytesPerSecond }: { end?: boolean; bytesPerSecond?: number | undefined } = {},

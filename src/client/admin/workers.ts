@@ -8,7 +8,10 @@ export function stateOf({ state, draining }: Pick<WorkerInfo, "state" | "drainin
   return state === "live" && draining === true ? "draining" : state;
 }
 
-/** Returns the first label of a worker's address, such as its pod's name. An IP address has none. */
+/**
+ * Returns the first DNS label of a worker's host name, such as its pod's name. Returns undefined
+ * for an IP address.
+ */
 export function shortNameOf({ address }: Pick<WorkerInfo, "address">): string | undefined {
   return /^([a-z][\w-]*)(\.|:\d+$)/i.exec(address)?.[1];
 }

@@ -65,14 +65,15 @@ export class Commits {
     return this.#parts.shared.reservations.take();
   }
 
-  /** Releases a reserved inode id whose create failed or will not be executed. Idempotent. */
+  /** Releases a reserved inode id whose file was not created and never will be. Idempotent. */
   discard(reserved: ReservedInode): void {
     this.#parts.shared.reservations.settle(reserved);
   }
 
   /**
-   * Returns whether a name is unused, checking the UFS too. Creates with a reserved inode id skip
-   * that check. If the UFS has the name, the masters load it and recall the directory's leases.
+   * Returns whether a name is unused, checking the UFS too. The masters skip the UFS check when a
+   * file is created with a reserved inode id. If the UFS has the name, the masters load that entry
+   * and recall all leases on the directory.
    */
   async isNameFree(parent: InodeId, name: string): Promise<boolean> {
     return (await this.#parts.metadata.read(masterApi.checkName, { parent, name })).isFree;
@@ -163,8 +164,8 @@ export class Commits {
   }
 
   /**
-   * Stores the data of the first operations and returns their commands. Takes as many as fit in the
-   * workers' free space, and at least one.
+   * Prepares the next batch: stores the data of the leading operations on workers and returns their
+   * commands. The batch has as many operations as fit in the workers' free space, and at least one.
    */
   async #prepareLeading(operations: readonly Operation[]): Promise<(ClientCommand | undefined)[]> {
     const { shared } = this.#parts;

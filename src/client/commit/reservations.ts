@@ -61,7 +61,9 @@ export class Reservations {
     return { inode, writeId, session };
   }
 
-  /** Records that the id was used or never will be. Idempotent. */
+  /**
+   * Marks a reserved inode id as used or abandoned, so that its range can be released. Idempotent.
+   */
   settle({ inode, writeId }: ReservedInode): void {
     const held = this.#held.get(writeId);
     if (held?.unsettled.delete(inode) === true && isSpent(held)) this.#release(held);

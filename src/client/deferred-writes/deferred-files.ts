@@ -67,7 +67,10 @@ export class DeferredFiles extends OverlaidFiles {
     return new DeferredFiles(this.client.as(caller), this.pending);
   }
 
-  /** Sets the directory at the mount point, whose fsync acknowledges any failure. */
+  /**
+   * Records which directory is at the mount point. An fsync of that directory reports a failed
+   * deferred change anywhere on the mount, which allows removals again (see `guardRemoval`).
+   */
   setTop(directory: InodeId): void {
     this.pending.top = directory;
   }

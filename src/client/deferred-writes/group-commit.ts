@@ -1,7 +1,8 @@
 /**
- * Group commit for concurrent closes, so that they share their requests to workers and masters. It
- * expects as many writers as there were during the last commit, and waits for them no longer
- * than that commit took. A lone writer never waits. Compare ext4's `max_batch_time`.
+ * Group commit for concurrent closes, so that they share their requests to workers and masters. A
+ * group is sent once it has as many writers as were active during the previous commit. If fewer
+ * arrive, it is sent after waiting at most as long as that commit took. A lone writer never waits.
+ * Compare ext4's `max_batch_time`.
  *
  * Invariant: groups do not wait for each other, so a stalled commit delays no later one.
  */
@@ -14,7 +15,7 @@ export class GroupCommit<T> {
   readonly #commit: (group: readonly T[]) => Promise<unknown>;
   readonly #waiting: T[] = [];
   #inFlight = 0;
-  /** The most items that were waiting or in flight at once, since the last group was sent. */
+  /** The highest number of items waiting or in flight at once since the last group was sent. */
   #peak = 0;
   #expected = 1;
   #waitMs = 0;

@@ -48,7 +48,7 @@ export class PendingChanges {
    * Counts the changes made in each unleased directory, to decide when a lease is worth acquiring.
    */
   readonly demand = lru<InodeId, number>(maxTracked);
-  /** Queued files whose commit failed. They may exist without their data. */
+  /** New files whose queued commit failed. They may exist on the masters without their data. */
   readonly incomplete = lru<InodeId, WeirError>(maxTracked);
   /** The directory at the mount point. */
   top: InodeId = rootInodeId;
@@ -57,7 +57,11 @@ export class PendingChanges {
   readonly #failures = lru<InodeId, WeirError>(maxTracked);
   #unreported: WeirError | undefined;
   #lastFailure: WeirError | undefined;
-  /** False from a failure until it is reported to an fsync that it concerns. */
+  /**
+   * Becomes false when a deferred change fails, and true again once an fsync of an affected inode
+   * or of the mount point has reported the error. While it is false, `guardRemoval` refuses
+   * removals.
+   */
   #isAcknowledged = true;
 
   constructor(options: DeferralOptions) {
@@ -134,7 +138,8 @@ export class PendingChanges {
    * Returns a check to run just before an unlink, truncate or rename. It throws `Lost` if a queued
    * change has failed since this call, or earlier without being acknowledged by an fsync. This
    * keeps a program from destroying the original of a file whose new copy was never stored.
-   * @param target The file to destroy. One that has itself lost its data needs no acknowledgement.
+   * @param target The file to be removed or replaced. If its own commit failed, it may be removed
+   *   without an fsync first.
    */
   guardRemoval(target?: InodeId): () => void {
     const isExempt = target !== undefined && this.incomplete.has(target);
@@ -163,16 +168,17 @@ export class PendingChanges {
   }
 
   /**
-   * Called by fsync to throw the error of a failed deferred change. The error goes to the next
-   * fsync anywhere on the mount. Since that may come from an unrelated program, it also goes to the
-   * first fsync of each affected inode.
+   * Called by fsync to throw the error of a failed deferred change. The next fsync anywhere on the
+   * mount gets the error. That fsync may come from an unrelated program, so the first fsync of each
+   * affected inode gets the error too.
    */
   report(inode?: InodeId): void {
     const ofMount = inode === this.top && !this.#isAcknowledged ? this.#lastFailure : undefined;
     const own = (inode && this.#failures.get(inode)) ?? ofMount;
     const error = own ?? this.#unreported;
     if (error === undefined) return;
-    // After a crash the inodes are unknown, so the loss concerns every fsync.
+    // After a crash of the mount process, `#failures` is empty because the affected inodes are
+    // unknown. Any fsync then counts as having reported the loss.
     if (own !== undefined || this.#failures.size === 0) this.#isAcknowledged = true;
     if (inode !== undefined) this.#failures.delete(inode);
     this.#unreported = undefined;

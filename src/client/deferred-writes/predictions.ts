@@ -16,7 +16,9 @@ import type { AttributeChanges, Ownership } from "../file-system.ts";
 const setIdBits = setUserId | setGroupId;
 const reservedPrefixes = [temporaryPrefix, markPrefix, escapePrefix];
 const greatestId = 2 ** 32 - 2;
-/** Directory depth is limited by total path bytes. Shorter names are counted as this long. */
+/**
+ * The limit on directory depth is measured in path bytes. Each name counts as at least this many.
+ */
 const minNameBytes = 8;
 
 export function may(caller: Caller | undefined, status: FileStatus, access: number): boolean {

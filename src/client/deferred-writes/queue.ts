@@ -20,8 +20,9 @@ import { Salvage } from "./salvage.ts";
 /** How long the first change of a batch waits for others. */
 const batchDelayMs = 85;
 /**
- * A smaller batch waits while changes keep arriving, up to `maxDelayMs`. Otherwise the cost
- * of each change would grow as the machine slows down, and slow it down further.
+ * A batch with fewer changes than this is held back while more keep arriving, for up to
+ * `maxDelayMs`. Otherwise a slow machine would send small batches, whose higher cost per change
+ * would slow it down further.
  */
 const minBatchChanges = 64;
 const maxDelayMs = 750;
@@ -62,7 +63,7 @@ interface QueueOptions {
 export class CommitQueue {
   readonly isOrdered: boolean;
   readonly #options: QueueOptions;
-  /** Oldest first, including those in flight. */
+  /** The uncommitted changes, oldest first, including those being sent. */
   readonly #changes: Queued[] = [];
   readonly #groups = new WeakMap<InodeClient, GroupCommit<Queued>>();
   #bytes = 0;
@@ -193,7 +194,8 @@ export class CommitQueue {
       if (error !== undefined) throw error;
     } catch (error) {
       const cause = toWeirError(error, "Cannot commit");
-      // The other files of a group fail too only if they may have been sent, or in an outage.
+      // One file's error also fails the rest of its batch in two cases: the request may have been
+      // applied, or the cluster is unreachable.
       const others = this.isOrdered ? [] : batch.slice(done + 1);
       const isShared =
         cause.outcome === "unknown" || hasCode(cause, "Unavailable", "DeadlineExceeded");

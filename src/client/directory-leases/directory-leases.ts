@@ -26,7 +26,7 @@ const listAccess = permission.read | permission.execute;
 const maxPagesAtOnce = 4;
 /**
  * Reloading a page of a changed directory requires sorting all its names again. To amortize that
- * cost, the reload waits for one cache miss per this many names.
+ * cost, a directory of N names is reloaded only after N / `sortedPerMiss` cache misses.
  */
 const sortedPerMiss = 100;
 
@@ -96,7 +96,7 @@ export class DirectoryLeases {
     return listing.entries.get(name)?.inode ?? "absent";
   }
 
-  /** Waits briefly if a running prefetch will supply the missing attributes of this name. */
+  /** If a running prefetch will load this entry's missing attributes, waits briefly for it. */
   untilPrefetched(directory: InodeId, name: string): Promise<void> | undefined {
     const entry = this.#holder.listings.of(directory)?.entries.get(name);
     return entry?.state === "unknown" ? entry.untilPrefetched?.() : undefined;
@@ -192,7 +192,8 @@ export class DirectoryLeases {
     if (this.holds(directory, "shared") || !this.#mayList(directory)) return false;
     const listing = listings.of(directory);
     const status = listing?.self.status ?? this.#options.cache.status(directory);
-    // Looking up a few names must not load a whole directory from the UFS.
+    // Do not lease a directory that the masters have not listed from the UFS yet. Listing all of it
+    // would cost too much for a few lookups.
     if (status?.loaded !== true) return false;
     // Renewing an outdated listing syncs the whole directory with the UFS, which costs far more
     // than a single lookup. So wait for one cache miss per page of the directory first.

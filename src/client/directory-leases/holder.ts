@@ -76,7 +76,10 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
     });
   }
 
-  /** Returns whether leases are usable now, with capacity for this one and `count` more names. */
+  /**
+   * Returns whether directory leases can be used now, and the cache has space for this directory
+   * and `count` more entries.
+   */
   mayLoad(directory: InodeId | undefined, count: number): boolean {
     if (!this.#isLive || this.#inDoubt !== undefined) return false;
     if (this.listings.size + count > this.#options.capacity) return false;

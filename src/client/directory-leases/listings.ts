@@ -94,7 +94,7 @@ export class Entry {
 
 export class Listing {
   readonly directory: InodeId;
-  /** All entries reflect the changes up to this log position. */
+  /** Every cached entry reflects all changes up to this Raft log position. */
   readonly since: number;
   readonly self: Entry;
   readonly entries = new Map<string, Entry>();

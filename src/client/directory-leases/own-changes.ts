@@ -15,7 +15,7 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Listings } from "./listings.ts";
 
 type Change =
-  /** Without `status`, the name was removed. */
+  /** A directory entry was added or replaced, or removed if `status` is undefined. */
   | { kind: "name"; directory: InodeId; name: string; status?: FileStatus | undefined }
   | { kind: "status"; inode: InodeId; status: FileStatus | undefined }
   /** Anything may have changed in the directory, or in all directories. */
@@ -141,7 +141,8 @@ function changesOf(command: ClientCommand, result: CommandResult): Change[] {
     if (command.kind !== "punch" && command.kind !== "commit") return [];
     return [{ kind: "status", inode: command.inode, status: undefined }];
   }
-  // These can change directories that the command does not name.
+  // Pruning empty parents or creating missing ones changes directories that the command does not
+  // name, so any cached listing may be outdated.
   if ("prune" in command && command.prune === true) return [{ kind: "unknown" }];
   if (command.kind === "publish" && command.below?.[0] !== undefined) return [{ kind: "unknown" }];
   const { status } = result;

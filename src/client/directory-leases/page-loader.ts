@@ -51,7 +51,7 @@ export class PageLoader {
 
   /**
    * Takes one step towards a complete listing: acquires or renews the lease, or fetches the next
-   * page. Returns false if the caller should do without a lease.
+   * page. Returns false if the caller should proceed without a lease.
    * @throws WeirError if the masters do not respond
    */
   async advance(directory: InodeId, mode: LeaseMode = "shared"): Promise<boolean> {
@@ -107,7 +107,8 @@ export class PageLoader {
     const { masters, session, cache, clock, config } = this.#options;
     const { table, listings, ownChanges, demand } = this.#holder;
     let listing = listings.of(directory);
-    // A large directory cannot be leased until it has been loaded from the UFS, which this starts.
+    // A large directory cannot be leased until the masters have loaded it from the UFS. The request
+    // below starts that load.
     const wasUnloaded = cache.status(directory)?.loaded === false;
     const holder = await session.ensure();
     const requestedAtMs = clock.monotonicMs();

@@ -313,7 +313,10 @@ export class LeaseTable {
 
 type LeaseName = Pick<LeaseRelease, "directory" | "id">;
 
-/** Remembers ended leases in bounded memory. It may report a very old lease wrongly as ended. */
+/**
+ * Remembers which leases have ended, in bounded memory. Once old records have been evicted, a very
+ * old lease may be reported as ended even though it is not.
+ */
 class Tombstones {
   #floor = 0;
   readonly #ids = lru<InodeId, number>(2 * maxLeasesPerSession, (id) => {

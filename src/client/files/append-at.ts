@@ -1,6 +1,6 @@
 /**
- * Appends at a known offset. This lets a writer without a session send a file in pieces, and repeat
- * a piece through any client without duplicating it.
+ * Appends at a known offset. A stateless writer, such as an HTTP client, can thus send a file in
+ * pieces, and retry a piece through any Weir client without appending it twice.
  *
  * Invariants
  * 1. Existing bytes are never overwritten.
@@ -20,9 +20,12 @@ export interface AppendAtOptions {
   readonly inode: InodeId;
   /** The size that the file must have, in bytes. */
   readonly offset: number;
-  /** Also accepts a file that ends with a prefix of the data, as an interrupted call leaves it. */
+  /** Continues an interrupted append: the file may already contain the first part of the data. */
   readonly resume: boolean;
-  /** `flush` makes the data visible, but unlike the others never waits for the UFS. */
+  /**
+   * How the append ends. `flush` makes the data visible and never waits for the UFS, as the others
+   * may.
+   */
   readonly durability: "flush" | "close" | "fsync";
 }
 
@@ -61,7 +64,10 @@ export async function appendAt(
   return durability === "flush" ? status : writeThrough({ inodes }, status);
 }
 
-/** Compares the part of `source` that lies below the offset `size`, and appends the rest. */
+/**
+ * Verifies that the bytes already in the file, up to offset `size`, match the start of `source`.
+ * Then appends the rest of `source`.
+ */
 async function writeMissing(
   handle: FileHandle,
   source: AsyncIterable<Uint8Array>,
@@ -79,7 +85,8 @@ async function writeMissing(
     position += chunk.length;
   }
   await (options.durability === "fsync" ? handle.sync() : handle.flush());
-  // The lock is advisory, so another kind of writer may have interfered.
+  // Check the size again. The file lock is advisory, so a writer that does not take it may have
+  // changed the file.
   const { status } = handle;
   if (status.size !== position || status.nlink === 0) throw conflict(options);
   return status;

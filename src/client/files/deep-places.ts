@@ -1,4 +1,4 @@
-/** Addresses a path whose directories may be missing, or may be removed at any moment. */
+/** Runs an operation on a path whose parent directories may be missing or removed concurrently. */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { type DeepPlace, splitPath } from "../path-names.ts";
@@ -7,8 +7,9 @@ import type { Paths } from "../paths.ts";
 const maxAttempts = 20;
 
 /**
- * Runs `work` from the deepest existing directory of `path`, without following symbolic links. If
- * that directory disappears, runs it again from a higher one, but from none above `beneath`.
+ * Calls `work` with the deepest existing ancestor of `path` and the remaining names. Symbolic links
+ * are not followed. If that ancestor is removed meanwhile, retries with a higher one, up to the
+ * directory `beneath`.
  * @throws WeirError `NotFound` if `beneath` is not a directory; `NotDirectory` if something else is
  *   in the place of a directory below it; any error of `work`
  */
@@ -39,8 +40,9 @@ export async function atDeepPlace<T>(
       return await work({ parent, name: names[depth]!, below: names.slice(depth + 1) });
     } catch (error) {
       if (!hasCode(error, "NotFound", "Stale", "PermissionDenied")) throw error;
-      // A removed directory that awaits garbage collection is hidden from other users, so a denial
-      // is final only if the path has led to the same directory again.
+      // `PermissionDenied` may only mean that the directory was just removed, since removed
+      // directories are hidden from other users. Resolve the path again, and fail only if the same
+      // directory denies access twice.
       if (hasCode(error, "PermissionDenied")) {
         if (parent === deniedIn) throw error;
         deniedIn = parent;

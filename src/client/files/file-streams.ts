@@ -1,4 +1,4 @@
-/** Whole files as streams of bytes. */
+/** Reads and writes whole files as streams of bytes. */
 import { WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import { needsEmptying } from "../write/draft.ts";
 import type { FileHandle } from "../file-system.ts";

@@ -17,7 +17,10 @@ import { atDeepPlace } from "./deep-places.ts";
 import { bytesOf } from "./file-streams.ts";
 import { createUnnamed, writeThrough } from "./whole-files.ts";
 
-/** The future file, and the existing ancestor under which the upload is listed. */
+/**
+ * The path that a multipart upload will create, and the existing ancestor directory (such as a
+ * bucket) in which the upload is listed.
+ */
 export interface UploadTarget {
   readonly path: string;
   readonly beneath: string;
@@ -62,7 +65,10 @@ export class MultipartUploads {
     }
   }
 
-  /** Returns the next open uploads by key and id, starting at `from`. None means the end. */
+  /**
+   * Returns a page of open uploads, ordered by key and id and starting at `from`. An empty page
+   * marks the end.
+   */
   async list(
     directory: InodeId,
     from: Pick<UploadSummary, "key" | "id">,

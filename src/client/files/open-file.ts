@@ -5,7 +5,8 @@
  * 1. All writes of this client to one inode go through one `InodeWriter`.
  * 2. Each handle reads one version of the file. It switches to this client's commits immediately.
  *    It switches to another client's commit when a read reaches end of file, before this client
- *    writes, and, with `followsCuts`, when that commit shrinks the file. A `snapshot` never does.
+ *    writes, and, with `followsCuts`, when that commit shrinks the file. A handle opened with
+ *    `snapshot` never switches.
  */
 import { toWeirError, WeirError, withOutcomeUnknown, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -112,7 +113,7 @@ export class SharedFile {
     this.follow(status);
   }
 
-  /** Moves all handles to this version, unless they have a later one. */
+  /** Switches all handles to the file version in `status`, except those that read a newer one. */
   follow(status: FileStatus): void {
     for (const handle of this.handles) handle.follow(status);
   }

@@ -210,7 +210,8 @@ export class OpenFiles {
     if (options.resolved !== undefined) {
       const { status, layout, lazy = false } = options.resolved;
       if (layout !== undefined && status.size <= layoutWindowBytes) this.#layouts.adopt(layout);
-      // A job's output may have to be computed first, which a layout request waits for.
+      // A job's output may have to be computed first. Fetch its layout even for a lazy open,
+      // because that request waits for the job.
       const mayBeMissing = status.lineageId !== undefined;
       if ((lazy && !mayBeMissing) || this.#layouts.cached(status, 0) !== undefined) return status;
     }
@@ -285,7 +286,10 @@ export class OpenFiles {
     return file;
   }
 
-  /** Runs `use` with the inode's `SharedFile`, and keeps that alive even if no handle is open. */
+  /**
+   * Runs `use` with the inode's `SharedFile`, which is kept during the call even if no handle is
+   * open.
+   */
   async #pinned<T>(inode: InodeId, use: (file: SharedFile) => Promise<T>): Promise<T> {
     const file = this.#file(inode);
     file.pins++;

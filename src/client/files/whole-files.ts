@@ -11,7 +11,7 @@ import { type DeepPlace, splitPath } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
 import { atDeepPlace } from "./deep-places.ts";
 
-/** How often to try again when other clients keep replacing the file. */
+/** Maximum number of attempts when other clients keep replacing the file. */
 const maxAttempts = 20;
 /** Quotas are checked during an upload only after it has grown beyond this size. */
 const uncheckedBytes = 8 * 1024 * 1024;
@@ -30,8 +30,9 @@ export interface ReplaceOptions {
     | ((current: FileStatus | undefined) => boolean | Promise<boolean>)
     | undefined;
   /**
-   * An existing ancestor of the path. Missing directories below it appear together with the file,
-   * as implicit directories. No symbolic link is followed.
+   * An existing ancestor directory of the path. Missing directories below it are created atomically
+   * with the file and marked implicit (see `NodeOptions.implicit`). Symbolic links are not
+   * followed.
    */
   readonly beneath?: string | undefined;
   /** Returns the `user` attributes to publish with the file, once all its content is written. */
@@ -92,18 +93,21 @@ export async function replaceFile(
   }
 }
 
-/** Creates a temporary file for content that is meant for `place`. */
+/**
+ * Creates an unnamed temporary file, like O_TMPFILE, for content that will be published at `place`.
+ */
 export function createUnnamed(
   { inodes, owner }: Paths,
   { parent, name, below = [] }: DeepPlace,
   { mode = 0o644, writeType, writeReplicas }: ReplaceOptions,
 ): Promise<FileHandle> {
   const options = { ...owner, mode, writeType, writeReplicas, exclusive: true, unnamed: true };
-  // The masters check that `name` could be replaced, which does not apply to a directory.
+  // The masters check that the new file could replace the given name. If `name` is a parent
+  // directory of the target, that check does not apply, so pass a random name.
   return inodes.create(parent, below.length > 0 ? randomUUID() : name, options);
 }
 
-/** The name that is being replaced. */
+/** The path at which a file is being created or replaced. */
 interface Target {
   at<T>(work: (place: DeepPlace) => Promise<T>): Promise<T>;
   current(): Promise<FileStatus | undefined>;
@@ -153,7 +157,10 @@ export async function writeThrough(
 }
 
 export interface SnapshotOptions {
-  /** Does not locate the data until the first read. For callers that may need only the status. */
+  /**
+   * Postpones fetching block locations until the first read. Useful if only the status may be
+   * needed.
+   */
   readonly lazy?: boolean | undefined;
 }
 

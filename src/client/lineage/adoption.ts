@@ -125,7 +125,10 @@ async function copyAttributes(client: WeirClient, { trial, tree }: Original): Pr
   }
 }
 
-/** Moves a trial output into place. `disposable` has the paths that a failure may remove. */
+/**
+ * Replaces an original output with the one from the trial run. `disposable` holds the temporary
+ * paths that are safe to delete after a failure.
+ */
 async function replace(
   client: WeirClient,
   { path, trial, tree }: Original,
@@ -136,7 +139,8 @@ async function replace(
   if (tree.get("")!.kind === "file") return client.rename(trial, path);
   disposable.delete(trial);
   await client.rename(trial, path, { exchange: true });
-  // Checking a large tree takes long enough for a write to slip in.
+  // Check the original tree again before deleting it. The first check can take long on a large
+  // tree, and a write may have happened meanwhile.
   if (await isUnchanged(client, trial, tree)) return client.remove(trial, { recursive: true });
   throw refusal("Stale", path, `${modified}; the modified directory is now "${trial}"`);
 }

@@ -83,8 +83,9 @@ export class Lineages {
   }
 
   /**
-   * Yields the files that a job produced, with their original paths, sizes and BLAKE3 hashes.
-   * With `diverged`, yields those of a differing rerun instead; they can be opened by inode.
+   * Yields the files that a job produced, with their original paths, sizes and BLAKE3 hashes. With
+   * `diverged`, yields the files of a rerun whose result differed from the original. Those can be
+   * opened by inode.
    */
   async *manifest(
     lineage: LineageId,
@@ -98,7 +99,10 @@ export class Lineages {
     }
   }
 
-  /** Returns a page of the files of the directory output `root`. Pass `next` as `from` to go on. */
+  /**
+   * Returns a page of the files in the output directory `root`. For the next page, pass the
+   * result's `next` as `from`.
+   */
   manifestPage(lineage: LineageId, root: InodeId, from: number) {
     return this.#paths.read(masterApi.lineageManifest, { lineage, root, from });
   }
@@ -129,7 +133,8 @@ export class Lineages {
     try {
       await this.#paths.masters.call(masterApi.acceptLineage, request, options);
     } catch (error) {
-      // A call that was repeated after a failover is refused if the first one has taken effect.
+      // After a failover, a retry is rejected if the first attempt had succeeded. Ignore the error
+      // if the rerun's outputs are in place.
       const { outputs } = await this.get(lineage);
       if (diverged.outputs.some(({ index, output }) => outputs[index]?.inode !== output.inode))
         throw error;
@@ -275,8 +280,8 @@ export class Lineages {
    * Marks a lineage and its dependents for recomputation from the current inputs at the next read
    * or run. Returns their ids.
    *
-   * If any of them uses directories or globs, or reads a job that has been updated since, they run
-   * now as new versions, whose ids are returned.
+   * If any of these jobs uses directories or globs, or depends on a job that has since been
+   * updated, the jobs instead run immediately as new versions, and the new ids are returned.
    */
   async invalidate(lineage: LineageId): Promise<readonly LineageId[]> {
     const all = await this.#withDependents(lineage);
@@ -321,12 +326,16 @@ export class Lineages {
     return false;
   }
 
-  /** Records and runs a new version of each job. Each must finish before its readers are bound. */
+  /**
+   * Records and runs a new version of each job, one at a time. A job must finish before the jobs
+   * that read its outputs are recorded, because recording fixes their input versions.
+   */
   async #renew(records: readonly LineageInfo[]): Promise<LineageId[]> {
     const renewed: LineageId[] = [];
     for (const record of records) {
       const { id: replaces, job, owner, replacedBy } = record;
-      // Other users decide about their own jobs, and a pending update stands for its predecessor.
+      // Skip jobs of other users, who decide themselves when to rerun them. Also skip a version
+      // whose replacement is in the list.
       const { uid, isAdmin } = records[0]!.owner;
       if (owner.isAdmin !== isAdmin || (!isAdmin && owner.uid !== uid)) continue;
       if (records.some(({ id }) => id === replacedBy)) continue;

@@ -28,8 +28,8 @@ export async function placeOutput(paths: Paths, path: string): Promise<PathPlace
 }
 
 /**
- * Rethrows an error from recording a job. If an output directory was not empty, adds one of its
- * entries, provided that the user may list it.
+ * Rethrows an error from recording a job. If the cause is a non-empty output directory, adds the
+ * name of one of its entries to the message, provided that the user may list the directory.
  */
 export async function nameForeignFile(
   paths: Paths,

@@ -2,7 +2,7 @@
  * The client's cache of file attributes and name lookups. The masters send invalidations over the
  * change feed. While the feed is connected, entries live for up to `feedLifetimeMs`. Otherwise they
  * live for `blindLifetimeMs`, and "not found" results (negative entries) are not cached.
- * Directories under a lease are cached in ../leases/ instead, without these lifetimes.
+ * Directories under a lease are cached in ../directory-leases/ instead, without these lifetimes.
  *
  * Invariants
  * 1. A cache hit is at most `blindLifetimeMs` out of date: within that time, either the value was
@@ -77,7 +77,10 @@ export class MetadataCache implements ChangeListener {
   readonly #names: Lru<string, CacheEntry<InodeId | undefined>>;
   /** When each inode last changed, and when this client last changed each `parent/name`. */
   readonly #changed: LastChanges<InodeId | string>;
-  /** When each inode's links, and each directory's entries, last changed. */
+  /**
+   * `#renamed` records when each inode last gained or lost a name, and `#relisted` when each
+   * directory's entries last changed.
+   */
   readonly #renamed: LastChanges<InodeId>;
   readonly #relisted: LastChanges<InodeId>;
   #changeCount = 0;

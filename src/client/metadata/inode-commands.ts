@@ -49,11 +49,15 @@ export interface Published {
 
 export interface PruneOptions {
   /**
-   * For a file: fail with `VersionConflict` if it has been changed or replaced. This is implied if
-   * the client has it open, so that the masters do not retain another file for the client.
+   * For a file: fail with `VersionConflict` if it has been changed or replaced. Always on if this
+   * client has the file open. The removal then asks the masters to retain the inode, which must not
+   * apply to a different file.
    */
   readonly ifUnchanged?: boolean | undefined;
-  /** For a directory that has entries: make it implicit instead of failing with `NotEmpty`. */
+  /**
+   * For a non-empty directory: instead of failing with `NotEmpty`, mark it as implicit, so that it
+   * is pruned with its last entry.
+   */
   readonly whenEmpty?: boolean | undefined;
 }
 

@@ -5,11 +5,14 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 
 const stepTimeoutMs = 15_000;
 
-/** A walk that the caller paces. It is no snapshot, and counts a file once per hard link. */
+/**
+ * Walks a tree one page per `step` call. The totals are not a consistent snapshot, and count a file
+ * once per hard link.
+ */
 export class CacheSurvey {
   readonly root: InodeId;
   bytes = 0;
-  /** Bytes that at least one live worker has, and holes. */
+  /** Bytes cached on at least one live worker. Holes in sparse files count as cached. */
   cachedBytes = 0;
   readonly bytesByWorker = new Map<WorkerId, number>();
   /** False if the totals omit directories that have not been listed from the UFS. */

@@ -14,7 +14,7 @@ export interface ClusterReport extends ClusterView {
   readonly hasQuorum: boolean;
   /** Capacity and usage per storage medium, summed over the live workers, fastest first. */
   readonly capacity: readonly TierUsage[];
-  /** Total size of the files whose current version is in no UFS. */
+  /** Total size of the files whose current version is not in a UFS yet. */
   readonly unpersistedBytes: number | undefined;
   readonly pendingWriteback: number | undefined;
 }

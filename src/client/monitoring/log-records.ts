@@ -2,7 +2,7 @@
 import type { LogLevel } from "../../lib/log-buffer.ts";
 
 export interface LogRecord {
-  /** ISO 8601. */
+  /** The timestamp in ISO 8601 format. */
   readonly time: string;
   readonly level: LogLevel;
   readonly message: string;

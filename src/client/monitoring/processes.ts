@@ -32,7 +32,7 @@ export interface Setting {
 }
 
 export interface LogPage {
-  /** Oldest first. */
+  /** The log records, oldest first. */
   readonly records: LogRecord[];
   /** Pass this as `after` to get the next log lines. It stays valid if the process restarts. */
   readonly cursor: string;

@@ -3,7 +3,10 @@ import type { MasterConnection } from "../../rpc/discovery/master-connection.ts"
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { TrafficSample } from "../../rpc/protocol/traffic.ts";
 
-/** Workers prefetch from the UFS, so a cache miss is matched with reads up to this much later. */
+/**
+ * Workers prefetch from the UFS, so a cache miss can be counted before the read that it serves. The
+ * hit rate attributes a miss to reads that happen up to this much later.
+ */
 const prefetchLeadMs = 3000;
 
 export interface StatsSample {

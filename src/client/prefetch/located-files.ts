@@ -29,7 +29,10 @@ const sweepMs = 2000;
 const callOptions = { deadlineMs: callTimeoutMs };
 
 interface TierPath {
-  /** Unique among workers, whose paths can be equal if they run in different containers. */
+  /**
+   * Identifies the file across workers. The path alone does not, because workers in different
+   * containers can use the same paths.
+   */
   readonly key: string;
   readonly path: string;
   readonly worker: ColocatedWorker;

@@ -3,8 +3,10 @@
  * too large for `Prefetcher`, and too small for read-ahead within a file to hide the UFS's latency.
  *
  * Invariants
- * 1. At most one batch is in flight, and each needs a new read, so loading stops with the reader.
- * 2. Reads never wait for a batch. They join the load of their own file on the worker.
+ * 1. At most one batch of files is loading, and only a read starts the next, so prefetching stops
+ *    when the program stops reading.
+ * 2. Reads never wait for a batch. If a read's file is already loading, the worker serves the read
+ *    from that load.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
@@ -19,7 +21,10 @@ import type { ColocatedWorkers } from "../short-circuit/colocated-workers.ts";
 import type { Workers } from "../workers.ts";
 import { loadBudgetBytes, UnreadFiles } from "./unread-files.ts";
 
-/** A file counts once in this time, because its cached layout may still show it as uncached. */
+/**
+ * Repeated reads of a file within this time count only once. Its cached layout may still show it as
+ * uncached, so each read would otherwise look like a new cache miss.
+ */
 const rememberMs = 60_000;
 const rememberedFiles = 10_000;
 
@@ -33,7 +38,10 @@ interface PartitionPrefetcherOptions {
 }
 
 export class PartitionPrefetcher {
-  /** Bytes of files that were prefetched and then read. Workers see these reads as hits. */
+  /**
+   * Bytes of files that were prefetched and then read. The client counts them as cache misses,
+   * because to the workers these reads look like hits.
+   */
   missBytes = 0;
   isRunning = false;
   readonly #options: PartitionPrefetcherOptions;
@@ -50,7 +58,7 @@ export class PartitionPrefetcher {
     this.#unread = new UnreadFiles(options.clock);
   }
 
-  /** Records that most of a file has been read, which may start a batch. */
+  /** Records that most of a file has been read, which may start prefetching the next files. */
   onRead({ status: { inode, size }, ufs, cache, segments }: FileLayout): void {
     if (!isPartitionSize(size) || ufs === undefined || cache === false) return;
     if (this.#wasRead(inode)) return;

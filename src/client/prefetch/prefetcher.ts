@@ -8,7 +8,7 @@
  * 1. Prefetched data is keyed by inode, write id and size, so it cannot be mistaken for another
  *    version. Opening a file still selects the version and checks permissions.
  * 2. A read never fails because of a prefetch. It waits only for a load of its own file from the
- *    UFS, and the readers of one part share a timeout of `maxWaitMs`.
+ *    UFS, and all reads that wait for the same batch share a timeout of `maxWaitMs`.
  */
 import pMap from "p-map";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
@@ -35,10 +35,13 @@ import type { Logger } from "../../lib/logger.ts";
  */
 const loadsAtOnce = 2;
 const fetchesAtOnce = 8;
-/** Prefetching fewer files takes more requests than reading them on demand. */
+/** Minimum number of files worth prefetching. For fewer, reading on demand takes fewer requests. */
 const minFiles = 4;
 const maxWaitMs = 2000;
-/** With a longer queue, a load is unlikely to end within `maxWaitMs`. */
+/**
+ * Reads do not wait for a prefetch when more batches than this are queued, because it would be
+ * unlikely to finish within `maxWaitMs`.
+ */
 const maxAwaitedParts = 32;
 /** Queued work is dropped once no small file has been read for this long. */
 const abandonMs = 5000;
@@ -146,7 +149,10 @@ export class Prefetcher {
     await this.#announce(missing, this.#loadAndGather(listing, part, missing));
   }
 
-  /** Lets readers of these files wait for `work` instead of repeating it one file at a time. */
+  /**
+   * Marks these files as being prefetched, so that readers wait for `work` instead of loading each
+   * file themselves.
+   */
   async #announce(entries: readonly Entry[], work: Promise<void>): Promise<void> {
     let waiting: Promise<void> | undefined;
     const wait = async () => {

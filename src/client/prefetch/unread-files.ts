@@ -25,7 +25,7 @@ export function loadBudgetBytes(
 
 export class UnreadFiles<T extends { readonly size: number }> {
   readonly #clock: Pick<Clock, "monotonicMs">;
-  /** Oldest first. */
+  /** The prefetched files that have not been read, oldest first. */
   readonly #files = new Map<InodeId, { readonly file: T; readonly atMs: number }>();
   #bytes = 0;
 

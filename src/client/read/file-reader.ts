@@ -195,7 +195,8 @@ export class FileReader {
     const { writeId } = first.segment.block!;
     const holders = this.#holders(first.layout, first.segment);
     const held = await this.#sources.local.hold({ inode, writeId }, holders, size);
-    // The kernel may read the block file without any further call.
+    // Count the whole file as read now. With FUSE passthrough, the kernel reads the block file
+    // without calling this client again.
     if (held !== undefined) this.#countRead(size);
     return held && { version, ...held };
   }
@@ -306,7 +307,10 @@ export class FileReader {
     return this.#run.streak > 0 && this.#run.bytes >= runBytes;
   }
 
-  /** Reports the file once half of it is read, so that reading headers prefetches nothing. */
+  /**
+   * Counts bytes read, and notifies the prefetcher once half of the file has been read. A program
+   * that reads only file headers thus triggers no prefetch.
+   */
   #countRead(bytes: number): void {
     const half = this.#status.size / 2;
     if (this.#bytesRead >= half) return;

@@ -76,7 +76,8 @@ export class HeldVersions {
 
   async #check(file: SharedFile): Promise<void> {
     if (!this.#isOpen(file)) return;
-    // This client holds the write lease, so its handles are current. Check again later.
+    // This client is writing the file, so its handles already read the latest version. Check again
+    // later.
     if (file.writer?.busy === true) {
       this.changed(file);
       return;

@@ -27,7 +27,10 @@ const capacity = 10_000;
  */
 const maxRestarts = 5;
 
-/** How soon a reader learns that its file is being recomputed. */
+/**
+ * How long the first layout request waits for a lost file. It is short, so that the reader soon
+ * learns that the file is being recomputed.
+ */
 const firstWaitMs = 3000;
 
 interface Known {
@@ -82,7 +85,10 @@ export class Layouts {
     return new Layouts({ ...this.#options, masters }, this.#known);
   }
 
-  /** The cluster's block size in bytes; `inode` is any file. */
+  /**
+   * Returns the cluster's block size in bytes. It is read from a layout, so `inode` can be any
+   * file.
+   */
   async blockSizeBytes(inode: InodeId): Promise<number> {
     if (this.#blockSizeBytes === undefined) {
       await this.#request({ inode, offset: 0, length: 0 });

@@ -95,7 +95,7 @@ class Window {
     target.set(this.#bytes.subarray(from, to));
   }
 
-  /** The buffer, unless a fetch or a read still uses it. */
+  /** The buffer if it can be reused; undefined while a fetch or a read still uses it. */
   get idleBuffer(): Buffer | undefined {
     return this.#settled && this.readers === 0 ? this.#bytes : undefined;
   }

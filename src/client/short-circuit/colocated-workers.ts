@@ -36,7 +36,9 @@ const maxCallsAtOnce = 3;
 
 /** A co-located worker and the tier directories that it shares with this process. */
 export class ColocatedWorker {
-  /** Differs for each proof of access, even at the same address. */
+  /**
+   * Changes each time that the client verifies its access to the worker, even at the same address.
+   */
   readonly id = randomUUID();
   readonly connection: RpcClient;
   readonly #directories: readonly SharedDirectory[];
@@ -55,7 +57,10 @@ export class ColocatedWorker {
     this.#directories = directories;
   }
 
-  /** Whether the worker is in another container, so that its files may only be read. */
+  /**
+   * Whether the worker runs in another container. If so, this client may read its files but not
+   * write them.
+   */
   get isInContainer(): boolean {
     return this.#directories.some(({ container }) => container !== undefined);
   }
@@ -83,7 +88,9 @@ export interface ColocatedWorkersOptions {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly enabled: boolean;
-  /** If set, tier directories are accessed only as a `ContainerTier`. */
+  /**
+   * If set, tier directories are treated as belonging to another container (see `ContainerTier`).
+   */
   readonly containerTrust?: TrustHistory | undefined;
   /** Timeout for one disk operation, which usually only touches the page cache. */
   readonly diskTimeoutMs: number;
@@ -154,7 +161,8 @@ export class ColocatedWorkers {
     shared.stopRenewing ??= clock.after(Math.min(periodMs, renewEveryMs), () => {
       shared.stopRenewing = undefined;
       if (this.#closed || shared.leases === 0) return;
-      // A restarted worker would accept the renewal, although it knows none of the leases.
+      // Drop the leases if the connection was re-established. The worker may have restarted, and
+      // would then accept the renewal without knowing any of the leases.
       const { link } = this.#proofs.get(shared.connection.address) ?? {};
       if (link !== undefined && link !== shared.connection.link) {
         this.forget(shared.connection);

@@ -14,7 +14,10 @@ import { type FileHandle, open } from "node:fs/promises";
 import { WeirError } from "../../lib/errors.ts";
 import { isTrustedBy, trustFileName, type TrustHistory } from "../../security/tier-trust.ts";
 
-/** O_PATH, which Node lacks. It pins an entry without the effects of opening a device or FIFO. */
+/**
+ * The O_PATH flag, which Node does not export. It yields a descriptor without really opening the
+ * file, which could block or have side effects for a FIFO or device.
+ */
 const pathOnly = 0o10000000;
 const maxTextBytes = 64 * 1024;
 
@@ -29,19 +32,22 @@ export class ContainerTier {
     this.#trust = trust;
   }
 
-  /** Whether the last trust file that was read covers the CAs that this process trusts by now. */
+  /**
+   * Whether the directory's trust file, as last read, matches the CAs that this process now trusts.
+   */
   get isTrusted(): boolean {
     return isTrustedBy(this.#trustText, this.#trust);
   }
 
-  /** @throws as `openBlockFile` does */
+  /** Reads the directory's nonce, which proves access to the worker. @throws as `openBlockFile` */
   async nonce(): Promise<string> {
     return readAndClose(await this.#open(["nonce"]));
   }
 
   /**
    * Opens a block file or pack by its base name. The caller must close it.
-   * @throws WeirError `PermissionDenied` if an invariant forbids it; otherwise the system error
+   * @throws WeirError `PermissionDenied` if the directory or file fails a security check; otherwise
+   *   the system error
    */
   openBlockFile(name: string): Promise<FileHandle> {
     return this.#open(["block-files", name]);
@@ -61,7 +67,10 @@ export class ContainerTier {
   }
 }
 
-/** Opens a regular file one name at a time. `/proc/self/fd` stands in for openat(2). */
+/**
+ * Opens a regular file one path component at a time. Node has no openat(2), so this uses
+ * `/proc/self/fd`.
+ */
 async function openBelow(
   parent: FileHandle,
   [name, ...rest]: readonly string[],

@@ -61,7 +61,8 @@ export class LocalBlockFile {
       const { bytesRead } = await this.#file.read(target, 0, target.length, this.#base + position);
       return bytesRead === target.length;
     } catch {
-      // The caller then reads through the worker, which checks its disk, or from another replica.
+      // After a disk error, the caller falls back to another replica or reads through the worker,
+      // which then checks its disk.
       return false;
     } finally {
       this.#reads--;

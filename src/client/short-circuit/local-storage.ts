@@ -336,7 +336,8 @@ export class LocalStorage {
     const local = await this.open(blockFile, locations, length);
     const entry = this.#entries.get(blockFileName(blockFile));
     if (local === undefined || entry?.local !== local || hold.isOver) return undefined;
-    // The kernel would keep the file open, and so its volume busy, after the container has gone.
+    // Do not pass a file of another container to the kernel. The kernel could keep it open after
+    // the container has exited, which would keep the volume from being unmounted.
     if (entry.shared.isInContainer) return undefined;
     entry.holds.add(hold);
     hold.entry = entry;

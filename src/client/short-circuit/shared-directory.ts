@@ -1,4 +1,4 @@
-/** A co-located worker's tier directory, and the opening of its files for reading. */
+/** Describes a co-located worker's tier directory and opens its files for reading. */
 import { basename } from "node:path";
 import type { DiskCalls } from "../../lib/os/disk-calls.ts";
 import { guardFile, openGuarded, type TierFile } from "../../lib/os/guarded-file.ts";
@@ -15,7 +15,10 @@ export interface SharedDirectory {
   readonly container?: ContainerTier | undefined;
 }
 
-/** Opens a tier file. Small in-memory files use synchronous calls, which beat the thread pool. */
+/**
+ * Opens a tier file. Small in-memory files use synchronous calls, which are faster than the thread
+ * pool.
+ */
 export async function openForReading(
   { inMemory, calls, container }: SharedDirectory,
   path: string,

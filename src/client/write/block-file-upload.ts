@@ -48,11 +48,17 @@ interface BlockFile {
   readonly base: number;
   /** Whether a commit may reference this block file. If so, its flushed data must be kept. */
   named: boolean;
-  /** Some of its committed data may not be on disk. */
+  /** Whether some of the block file's committed data may not be on disk yet. */
   unsynced: boolean;
-  /** Workers that confirmed having it on a disk tier, where it stays while it is dirty. */
+  /**
+   * Workers that have confirmed that the block file is on a disk tier. It stays there until it is
+   * persisted.
+   */
   onDisk?: readonly WorkerId[];
-  /** Whether it has non-sequential writes, so that its offsets differ from the file's offsets. */
+  /**
+   * Whether the block file contains non-sequential writes, so that its offsets differ from the
+   * file's.
+   */
   isScattered: boolean;
 }
 
@@ -305,7 +311,8 @@ export class BlockFileUpload {
       await blockFile.writer.flush({ sync: true });
     } catch (error) {
       if (!(await this.#syncHolders(blockFile))) {
-        // A restarted worker answers a short-circuit writer with `NotFound`.
+        // `NotFound` also means a lost connection: a worker that has restarted no longer knows this
+        // short-circuit writer.
         if (hasCode(error, "Unavailable", "NotFound")) {
           blockFile.unsynced = true;
           this.#seal();

@@ -54,7 +54,7 @@ export class WriteBudget {
     return Math.min(this.#memory.shareBytes, this.commitBytes);
   }
 
-  /** The most that one writer should commit at once: its share of the available tier space. */
+  /** Maximum bytes that one writer should commit at once: its share of the available tier space. */
   get commitBytes(): number {
     const even = this.#uncommittedBytes / Math.max(1, this.#holders.size);
     return Math.max(minBytes, Math.floor(even));

@@ -88,7 +88,7 @@ export class InodeWriter {
   #committingAhead: Promise<void> | undefined;
   /** The last write that is blocked until a commit makes space. Later writes queue behind it. */
   #throttled: Promise<void> | undefined;
-  /** Bytes of the writes that wait for the lease. */
+  /** Total size of the writes that are waiting for the write lease. */
   #leasingBytes = 0;
   #failure: WeirError | undefined;
   /** A write was split over several commits, so a failure may leave a part of it applied. */

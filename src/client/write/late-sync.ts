@@ -66,7 +66,7 @@ export async function syncDirtyData(inode: InodeId, parts: SyncParts): Promise<n
     if (failed.size > 0) round++;
     if (failed.size === left.length) continue;
     await sleep(retryPauseMs);
-    // A restarted worker may have a new address.
+    // Refresh the worker list before retrying, because a restarted worker may have a new address.
     await parts.workers.refresh().catch(() => undefined);
   }
 }

@@ -1,6 +1,7 @@
 /**
- * Remembers which local paths this account has used as code. A recorded job cannot be trusted to
- * say so, because anyone who has the user's token can record one.
+ * Keeps a local allowlist of the paths that this OS account has uploaded as job code. The paths in
+ * a recorded job cannot be trusted: anyone with the user's token could record a job that names
+ * private local files.
  *
  * Each working directory has a file of NUL-terminated entries, which the Python package shares.
  */
@@ -25,7 +26,8 @@ export async function approve(directory: string, approvals: readonly Approval[])
     await mkdir(dirname(fileOf(directory)), { recursive: true, mode: 0o700 });
     await appendFile(fileOf(directory), `${added.join("\0")}\0`);
   } catch {
-    // An account without a writable home can still record jobs. `repro` refuses its edits.
+    // Ignore the error, so that an account without a writable home directory can still record jobs.
+    // `weir repro` will then refuse to upload edits to their code.
   }
 }
 

@@ -5,7 +5,10 @@ import type { Job } from "../../../rpc/protocol/namespace.ts";
 import { pythonImports, pythonModule } from "./imports.ts";
 import { isEnvironment, isScript, kindAt } from "./local-files.ts";
 
-/** Installed software, which workers must provide and which may not work from a copy. */
+/**
+ * Matches paths of installed software. Such files are not uploaded with a job, because a copy may
+ * not work; workers must have their own installation.
+ */
 const installedPath =
   /^\/(usr(?!\/src\/)|s?bin|lib\w*|etc|nix|snap)\/|\/(node_modules|site-packages|shims)\//;
 
@@ -16,13 +19,14 @@ async function isInstalled(path: string): Promise<boolean> {
 }
 
 /**
- * Returns the scripts that a command names, and the other files that it names by a relative path,
- * which would otherwise be missing from its working directory `startsIn`.
+ * Returns the local files to upload for a command: the scripts in its arguments, and any other file
+ * given by a relative path. The job would not otherwise find them in its working directory,
+ * `startsIn`.
  */
 export async function namedFiles(job: Job, startsIn: string): Promise<string[]> {
   const found: string[] = [];
   const [program = "", ...rest] = job.argv;
-  // A program without a slash is looked up in PATH.
+  // Skip a program name without a slash: it is looked up in PATH, not in the working directory.
   const args = job.shell === true || program.includes("/") ? job.argv : rest;
   for (const word of new Set(args.flatMap(candidatesIn))) {
     const path = resolve(startsIn, word);
@@ -39,7 +43,10 @@ export async function namedFiles(job: Job, startsIn: string): Promise<string[]> 
   return [...found, ...(await pythonImports(inline, startsIn, roots))];
 }
 
-/** Returns an argument, its quoted strings and its words, except the targets of redirections. */
+/**
+ * Returns the parts of a command argument that may be file names: the whole argument, its quoted
+ * strings and its words. Targets of `>` redirections are left out.
+ */
 function candidatesIn(argument: string): string[] {
   const text = argument.replace(/>\s*\S+/g, "");
   const quoted = [...text.matchAll(/(["'])(.*?)\1/g)].map((match) => match[2]!);

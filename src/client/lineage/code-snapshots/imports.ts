@@ -1,6 +1,7 @@
 /**
- * Finds the local files that a script loads, by reading its text. A miss is safe: the job sees only
- * its snapshot, so its first run fails, and the user declares the file.
+ * Finds the local files that a script imports, by scanning its source. Overlooking one is safe: a
+ * job sees only the uploaded files, so its first run fails and the user can add the file
+ * explicitly.
  */
 import { dirname, isAbsolute, join, resolve } from "node:path";
 import { pathWord } from "../../../rpc/protocol/lineage/job-code.ts";
@@ -29,7 +30,9 @@ export async function importedFiles(
   return existing(words.flatMap((word) => directories.map((each) => resolve(each, word))));
 }
 
-/** Returns the files that Python source in `directory` imports from there or from `roots`. */
+/**
+ * Returns the files that a Python script imports. Searches the script's `directory` and `roots`.
+ */
 export async function pythonImports(
   source: string,
   directory: string,

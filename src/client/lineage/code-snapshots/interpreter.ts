@@ -1,13 +1,14 @@
-/** Binds a job to a virtual or conda environment. */
+/** Makes a job run in the user's Python virtual environment or conda environment. */
 import { dirname, join, resolve } from "node:path";
 import { defaultJobPath } from "../../../rpc/protocol/lineage/job-validation.ts";
 import type { Job } from "../../../rpc/protocol/namespace.ts";
 import { isEnvironment, kindAt } from "./local-files.ts";
 
 /**
- * Activates the environment that contains the job's program, or else the one that is active in
- * `env`. A program from it gets an absolute path, so that a worker without the environment fails
- * instead of running another interpreter. The job's own variables take precedence.
+ * Returns the job set up to run in a Python environment: the one that contains the job's program,
+ * or else the one active in `env`. A program in that environment is given by absolute path, so that
+ * a worker without the environment fails instead of running another interpreter. The job's own
+ * environment variables take precedence.
  */
 export async function withInterpreter(
   job: Job,

@@ -51,8 +51,8 @@ export async function withLocalCode(job: Job, options: LocalCodeOptions): Promis
 /**
  * Returns a recorded job with the code that is on this machine now. A file that is absent here
  * keeps its recorded version, unless it was removed from a declared directory.
- * @throws WeirError as `withLocalCode`; `NotPermitted` if a file differs that this account has
- *   never used as code in the job's working directory
+ * @throws WeirError as `withLocalCode`; `NotPermitted` if a changed file is not on this account's
+ *   allowlist for the job's working directory (see approvals.ts)
  */
 export async function withCurrentCode(job: Job): Promise<Job> {
   if (job.code === undefined || job.code.files.length === 0) return job;
@@ -85,7 +85,8 @@ async function snapshot(job: Job, base: JobCode, allows: (use: Approval) => bool
     files.set(path, file);
     const problem = validateCode({ ...base, files: [...files.values()] });
     if (problem !== undefined) throw refusal(problem);
-    // Another client may have chosen the recorded files, so unchanged ones must not add to them.
+    // Do not follow the imports of an unchanged file. Another client may have recorded it, and
+    // could use its imports to make this client upload more local files.
     if (recorded.get(path)?.hash === file.hash) continue;
     for (const each of await importedFiles(path, content.toString(), roots)) {
       paths.add(each);
@@ -105,7 +106,10 @@ async function snapshot(job: Job, base: JobCode, allows: (use: Approval) => bool
   return { ...job, code: { ...base, files: sorted } };
 }
 
-/** Fails instead of ignoring an edit, which would report a stale job as up to date. */
+/**
+ * Throws if a local file differs from its recorded version. Silently ignoring the edit would report
+ * a stale job as up to date.
+ */
 async function requireUnchanged(path: string, recorded: CodeFile | undefined): Promise<CodeFile> {
   if (recorded && recorded.hash === codeFileOf(path, (await readCode(path)).content).hash)
     return recorded;

@@ -45,7 +45,10 @@ export function settingsOf({ name, job }: Pick<JobDefinition, "name" | "job">) {
   return { name, labels: { ...labels }, timeoutMs, attempts, checkpoint };
 }
 
-/** Returns everything else that defines a job except its code, with defaults filled in. */
+/**
+ * Returns the parameters that can affect a job's result, other than its code, with defaults filled
+ * in.
+ */
 function parametersOf({ inputs, outputs, job }: JobDefinition): Record<string, unknown> {
   const { argv, shell = false, environment, mount, code, deterministic = true, ...rest } = job;
   const settings = settingsOf({ job });
@@ -62,7 +65,10 @@ function parametersOf({ inputs, outputs, job }: JobDefinition): Record<string, u
   };
 }
 
-/** Leaves out a traced job's placeholders, which are refreshed for each version. */
+/**
+ * Returns the mount settings to compare between job versions. Omits a traced job's placeholders
+ * (names that it lists but does not read), because each version collects them again.
+ */
 function mountOf(mount: Job["mount"]): unknown {
   return mount && [mount.point, mount.directories, mount.trace?.listed, mount.trace?.made];
 }

@@ -16,10 +16,10 @@ import { survey, type SurveyContext, type SurveyedJob, type SurveyOptions } from
 import { type Submitted, Versions } from "./versions.ts";
 
 export interface JobSummary {
-  /** The newest version. Absent only for a definition that has not been recorded. */
+  /** The id of the job's newest version, or undefined if the job has not been recorded. */
   readonly id: LineageId | undefined;
   readonly name: string | undefined;
-  /** The first output. */
+  /** The path of the job's first output. */
   readonly path: string;
   readonly reasons: readonly StaleReason[];
 }
@@ -47,7 +47,9 @@ export interface ReproOptions extends SurveyOptions {
   readonly onStep?: ((step: ReproStep, total: number) => void) | undefined;
 }
 
-/** Jobs in progress at once. The leader queues those for which no worker has a slot. */
+/**
+ * Maximum number of jobs submitted at once. The leader queues them until a worker has a free slot.
+ */
 const concurrency = 128;
 
 export class Jobs {
@@ -58,7 +60,8 @@ export class Jobs {
   }
 
   /**
-   * Returns a lineage id as it is, or the newest version of the caller's job with this name.
+   * Converts a job's id or name to a lineage id. A name selects the newest version of the caller's
+   * job with that name.
    * @throws WeirError `NotFound` for an unknown name
    */
   async resolve(job: number | string): Promise<LineageId> {
@@ -100,7 +103,8 @@ export class Jobs {
       return { ...submitted, id: await versions.run(submitted.id, definition, options.signal) };
     } catch (error) {
       if (submitted.isReversible && !hasCode(error, "Cancelled", "DeadlineExceeded")) {
-        // The job may have succeeded although the call failed.
+        // Delete the new job version only if it has committed no outputs. The job may have
+        // succeeded even though this call failed.
         const record = await lineages.get(submitted.id).catch(() => undefined);
         if (record && record.committed !== true)
           await lineages.delete(record.id).catch(() => undefined);
@@ -132,8 +136,9 @@ export class Jobs {
   }
 
   /**
-   * Runs the stale jobs that `status` reports, except those whose inputs come out unchanged.
-   * Returns a step for every selected job. A failure stops only the jobs downstream of it.
+   * Runs the stale jobs that `status` reports. A job is skipped if it was stale only because of
+   * upstream jobs, and their new outputs turn out identical. Returns a step for every selected job.
+   * A failure stops only the jobs downstream of it.
    * @throws WeirError as `status`; the first failure, once the other jobs have finished
    */
   async repro(options: ReproOptions = {}): Promise<ReproStep[]> {
@@ -150,7 +155,8 @@ export class Jobs {
         const step = stale.has(job)
           ? await this.#refresh(job, options)
           : ({ ...summaryOf(job), result: "unchanged" } as const);
-        // A version that is being replaced keeps its settings, because recovery may rerun it.
+        // Update settings in place only if the job needed no new version. A replaced version keeps
+        // its old settings, because recovery may run it again.
         if (job.own && job.record && step.result === "unchanged" && step.id === job.record.id) {
           await this.#context.versions.configure(job.record, job.wanted);
         }
@@ -162,7 +168,8 @@ export class Jobs {
         return undefined;
       }
     };
-    // Jobs start in dependency order, so the parents of a waiting job have already started.
+    // The concurrency limit cannot cause a deadlock: jobs start in dependency order, so a job waits
+    // only for jobs that have already started.
     const results = await pMap(jobs, (job) => steps.set(job, visit(job)).get(job)!, {
       concurrency,
     });

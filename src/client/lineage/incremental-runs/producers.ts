@@ -38,7 +38,7 @@ export class Producers<T> {
     return [...above, ...below];
   }
 
-  /** Returns the jobs that may produce a file that one of these paths or globs selects. */
+  /** Returns the jobs that may produce a file matching one of these paths or globs. */
   of(inputs: readonly string[]): T[] {
     return [
       ...new Set(inputs.flatMap((each) => [...this.overlapping(each), ...this.#matching(each)])),
@@ -71,7 +71,7 @@ export class Producers<T> {
 
 /**
  * Sorts jobs so that each follows its parents, level by level (Kahn's algorithm). `blocked` lists
- * the jobs in or behind a dependency cycle.
+ * the jobs that are part of a dependency cycle or depend on one.
  */
 export function inDependencyOrder<T>(parents: ReadonlyMap<T, readonly T[]>): {
   ordered: T[];

@@ -1,4 +1,4 @@
-/** Selects the jobs that a goal depends on, and finds out which of them are stale. */
+/** Selects the requested jobs and their upstream jobs, and determines which of them are stale. */
 import pMap from "p-map";
 import { undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
@@ -14,14 +14,19 @@ export interface SurveyOptions {
   /** Selects the jobs that produce this file or directory, or files below it. */
   readonly path?: string | undefined;
   readonly job?: LineageId | undefined;
-  /** Definitions that override the recorded ones. Selected if there is no `path` or `job`. */
+  /**
+   * Job definitions that override the recorded ones. Without `path` or `job`, these jobs are
+   * selected.
+   */
   readonly definitions?: readonly JobDefinition[] | undefined;
-  /** Returns one of the caller's jobs with its current code. Default: the recorded code. */
+  /**
+   * Supplies the current code for one of the caller's jobs. Without it, the recorded code is used.
+   */
   readonly currentCode?: ((job: Job, id: LineageId) => Job | Promise<Job>) | undefined;
 }
 
 export interface SurveyedJob {
-  /** The newest version, unless the job has not been recorded. */
+  /** The job's newest recorded version, or undefined if it has not been recorded. */
   readonly record: LineageInfo | undefined;
   /**
    * Whether the caller owns the job. An admin sees other users' jobs, but must neither run their
@@ -58,8 +63,8 @@ export async function survey(
       job.wanted = { ...wanted, job: await options.currentCode(wanted.job, record.id) };
     }
     const { reasons, producers } = await context.versions.inspect(record, job.wanted);
-    // The leader knows the producers of existing files, also behind links. Declared paths add the
-    // producers of missing files.
+    // Find upstream jobs in two ways. The leader reports the jobs that produced existing inputs,
+    // even through links. For inputs that do not exist yet, match the jobs' declared output paths.
     const actual = producers.flatMap((id) => catalog.byId.get(id) ?? []);
     const parents = new Set([...actual, ...catalog.producers.of(wanted.inputs)]);
     confirmed.set(job, new Set(actual));
@@ -77,8 +82,9 @@ export async function survey(
 }
 
 /**
- * Returns the jobs in dependency order. Declared paths form a cycle if a job writes into a
- * directory that its parent reads. Cycles lose their unconfirmed edges, then those to newer jobs.
+ * Returns the jobs in dependency order. Dependencies inferred from paths form a cycle if a job
+ * writes into a directory that its upstream job reads. A cycle is broken by first dropping
+ * dependencies that the leader has not confirmed, then dependencies on newer jobs.
  */
 function sorted(
   found: ReadonlySet<SurveyedJob>,
@@ -133,7 +139,8 @@ async function catalogOf(
     const own = caller === undefined ? record.owner.isAdmin : ownsJob(caller, record.owner);
     const isTaken = (path: string) =>
       catalog.producers.overlapping(path).some((job) => job.own || !own);
-    // Skip a job if newer jobs took its paths after its outputs were deleted or moved.
+    // Skip a job whose output paths all belong to newer jobs. That happens when its own outputs
+    // were deleted or moved and the paths reused.
     if (!wanted.outputs.every(isTaken)) add(record, wanted, own);
   }
   return catalog;

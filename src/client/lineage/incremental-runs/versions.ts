@@ -51,7 +51,7 @@ export class Versions {
     const { lineage } = await this.#paths.read(masterApi.findLineage, { name, outputs });
     if (lineage === undefined) return undefined;
     const record = await this.#lineages.get(lineage).catch(undefinedOn("NotFound"));
-    // A concurrent update has just replaced it.
+    // A concurrent update has just replaced this job version, so look the job up again.
     if (record === undefined) return this.find(wanted);
     const dropped = record.outputs.filter(({ path }) => !outputs.includes(plainPath(path)));
     const isNamed = name !== undefined && name === record.name;
@@ -82,7 +82,10 @@ export class Versions {
     return { reasons: reasons.length > 0 ? reasons : [neverRan], producers: own.producers };
   }
 
-  /** Records `wanted` as the successor of `record`, unless its result would be the same. */
+  /**
+   * Records `wanted` as a new version of the job `record`, unless it would produce the same
+   * outputs.
+   */
   async update(record: LineageInfo | undefined, wanted: JobDefinition): Promise<Submitted> {
     if (record === undefined) return this.#record(undefined, wanted);
     if (await this.#isCurrent(record, wanted)) {
@@ -91,7 +94,9 @@ export class Versions {
     }
     const previous = await this.#published(record);
     if (previous !== undefined && (await this.#isCurrent(previous, wanted))) {
-      // The change was reverted before it ran. Other jobs may already depend on its new outputs.
+      // The user reverted an edit before the new version ran, so delete that version and use the
+      // previous one. The delete fails with `NotEmpty` if other jobs already depend on the new
+      // version's outputs.
       const removed = await this.#lineages.delete(record.id).catch(undefinedOn("NotEmpty"));
       if (removed !== undefined) {
         await this.configure(previous, wanted);
@@ -114,7 +119,10 @@ export class Versions {
     return true;
   }
 
-  /** Runs version `id`, or the identical version with which a concurrent caller replaced it. */
+  /**
+   * Runs job version `id`. If a concurrent caller has replaced it with an identical version, runs
+   * that version instead.
+   */
   async run(id: LineageId, wanted: JobDefinition, signal?: AbortSignal): Promise<LineageId> {
     try {
       return (await this.#lineages.run(id, signal)).id;
@@ -152,7 +160,10 @@ export class Versions {
     return isTwin ? found.id : undefined;
   }
 
-  /** Returns the version whose outputs stay in place until the pending `record` has run. */
+  /**
+   * If `record` is an update that has not run yet, returns the previous version, whose outputs are
+   * still in place.
+   */
   async #published({ committed, replaces }: LineageInfo): Promise<LineageInfo | undefined> {
     if (committed === true || replaces === undefined) return undefined;
     const previous = await this.#lineages.get(replaces).catch(undefinedOn("NotFound"));
@@ -168,7 +179,8 @@ export class Versions {
     const reasons = definitionChanges(record, wanted);
     const request = { lineage: record.id };
     try {
-      // The outputs of a pending update are not at their paths yet.
+      // Skip the output check for an update that has not run yet: its outputs are not at their
+      // paths.
       if (record.committed === true || record.replaces === undefined) {
         reasons.push(
           ...fileReasons("output", await this.#paths.read(masterApi.outputChanges, request)),
@@ -180,7 +192,8 @@ export class Versions {
         producers: inputs.producers,
       };
     } catch (error) {
-      // A job that has unusable inputs, or was just replaced, must not fail the whole survey.
+      // If this job's inputs are unusable or it was just replaced, the other jobs must still be
+      // checked.
       if (
         !hasCode(
           error,

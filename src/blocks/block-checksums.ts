@@ -57,7 +57,10 @@ export class GrowingBlocks {
     this.#blockSizeBytes = blockSizeBytes;
   }
 
-  /** Adds the bytes at `position`. `known` has the checksums of blocks that already existed. */
+  /**
+   * Updates the checksums with bytes appended at `position`. `known` has the checksums of existing
+   * blocks.
+   */
   add(
     position: number,
     chunk: Uint8Array,

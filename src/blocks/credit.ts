@@ -61,7 +61,7 @@ export class CreditPool {
     return this.#options.totalBytes - this.#options.streams * this.#options.floorBytes;
   }
 
-  /** Outstanding credit of all streams. */
+  /** Total flow control credit that all streams currently hold, in bytes. */
   get heldBytes(): number {
     return this.#held;
   }

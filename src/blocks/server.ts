@@ -47,7 +47,10 @@ const maxDownstream = 7;
 /** Memory budget for read buffers, divided evenly among the open streams. */
 const readBufferBytes = 128 * 1024 * 1024;
 
-/** Lengths are bounded because NATS disconnects a worker that replies to an overlong subject. */
+/**
+ * Matches the end of a stream's NATS subject. The ids are limited in length because the reply
+ * subject repeats them, and NATS disconnects a worker that publishes to an overlong subject.
+ */
 const streamSubject = /^\.(read|open|put|flow)\.([\w-]{1,32}\.\d{1,16})$/;
 
 /** Serves a worker's reads and writes until closed, across NATS reconnects. */

@@ -40,7 +40,7 @@ export interface BlockRead {
   readonly eager?: boolean | undefined;
   /** Whether to move the block to the worker's fastest tier. */
   readonly promote?: boolean | undefined;
-  /** Required unless the cluster is insecure. */
+  /** Authorizes the read. Required unless the cluster runs without security. */
   readonly token?: BlockToken | undefined;
 }
 

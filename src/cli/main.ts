@@ -51,8 +51,8 @@ const context: CliContext = {
     if (part === "master") await import("../master/main.ts");
     else if (part === "worker") await import("../worker/main.ts");
     else if (part === "fuse") await import("../fuse/main.ts");
-    // The others are bundled separately, because loading an HTTP framework or the Kubernetes client
-    // would slow down the start of every command.
+    // The remaining components are loaded from their own bundles. Including an HTTP framework or
+    // the Kubernetes client in this one would slow down the start of every command.
     else await import(process.argv[1]!.replace(/\.js$/, ".cjs"));
   },
   setExitCode: () => undefined,

@@ -60,7 +60,7 @@ export async function translateOperands(context: CliContext, command: Command): 
       // translating it would yield the working directory.
       else if (text !== "" && mounts.some(isWeirMount)) {
         const path = await attempt(["use", text], () => translate(operand));
-        // A final slash declares a job's output to be a directory.
+        // Keep a trailing slash, because it marks a job's output as a directory.
         set("out" in command.opts() && text.endsWith("/") ? path.replace(/\/?$/, "/") : path);
       }
     }

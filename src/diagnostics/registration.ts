@@ -1,7 +1,7 @@
 /**
- * Registers a gateway or mount with the masters, and answers the diagnostic calls that they relay.
- * It polls every configured master, so the process stays listed during an election and without a
- * quorum.
+ * Registers a gateway or FUSE mount with the masters, and answers the diagnostic calls that they
+ * forward. The process polls every configured master, not just the leader, so that it stays listed
+ * even without a quorum.
  */
 import { hostname } from "node:os";
 import { sleepOn, systemClock } from "../lib/clock.ts";

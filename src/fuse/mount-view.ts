@@ -136,7 +136,8 @@ export class MountView extends DerivedFiles {
   }
 
   /**
-   * Implements access(2) for the token's user, by the real owner and not the displayed one.
+   * Implements access(2) for the token's user. Uses the file's real owner, even if the `uid` or
+   * `gid` mount option displays another.
    * @throws WeirError `PermissionDenied`
    */
   async checkAccess(inode: InodeId, requested: number): Promise<void> {

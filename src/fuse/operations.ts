@@ -153,7 +153,9 @@ export class PosixOperations {
     }
   }
 
-  /** Returns undefined for a handle that is not open. */
+  /**
+   * Returns the state needed to restore a handle after a restart, or undefined if it is not open.
+   */
   stateOf(handle: number): HandleState | undefined {
     const open = this.#open.handles.get(handle);
     return open && (open.state ?? { isDirty: false, wrote: false });

@@ -31,8 +31,9 @@ import { masterApi } from "../rpc/protocol/master-api.ts";
 const operation = "Cannot run the mount";
 
 /**
- * By default V8 lets the heap reach four times its live size, which exceeds 1 GiB once the entries
- * of 300,000 files are cached. A small heap keeps the default, since collections slow down reads.
+ * Limits V8's heap growth once the heap is large. By default the heap may reach four times its live
+ * size, which exceeds 1 GiB with 300,000 files cached. A small heap keeps the default, because more
+ * frequent garbage collection slows down reads.
  */
 function limitGrowthOfLargeHeap(): void {
   const timer = setInterval(() => {
@@ -95,8 +96,9 @@ async function main(): Promise<void> {
   const sessionFile = new SessionFile(config.fuse.mountPoint);
   let connection: RunningMount["connection"] = undefined;
   onSession = (ticket) => {
-    // Save the handles' state before recording the new session. If this process crashed in between
-    // with the order reversed, the next one would not know that some handles had lost their locks.
+    // Save the handles' state before recording the new session. In the opposite order, a crash
+    // between the two steps would leave the next process unaware that some handles had lost their
+    // locks.
     connection?.save();
     const { session } = ticket;
     const clientName = session === inherited?.session ? inherited.clientName : name;

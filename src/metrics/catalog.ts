@@ -115,7 +115,7 @@ const gateway = {
   weir_http_responses_total: counter("Responses by HTTP status code.", "code"),
 };
 
-/** The metrics, by the processes that export them. */
+/** The metrics, grouped by the kind of process that exports them. */
 export const metricGroups: Readonly<Record<string, Readonly<Record<string, MetricDefinition>>>> = {
   "All processes": common,
   "Masters and workers": rpc,

@@ -4,7 +4,10 @@ import type { Metrics } from "./registry.ts";
 
 interface Call {
   readonly method: string;
-  /** On the `performance.now` clock. Undefined if the call is not to be timed. */
+  /**
+   * When the call arrived, on the `performance.now` clock. Undefined if its latency is not
+   * recorded.
+   */
   readonly receivedMs?: number | undefined;
   readonly result: unknown;
 }

@@ -1,6 +1,6 @@
 /**
- * Decides who may read /metrics. Scrapers use a static token and not a user's, because metrics must
- * stay available while no master can verify a token.
+ * Decides who may read /metrics. Scrapers use a static token instead of a user's token, because
+ * metrics must stay available while no master can verify a token.
  */
 import { createHash, timingSafeEqual } from "node:crypto";
 import { readFileSync } from "node:fs";

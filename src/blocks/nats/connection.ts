@@ -17,7 +17,7 @@ import { type NatsAccess, natsOptions } from "./access.ts";
 import { connectInBulk, publishInPlace } from "./transport.ts";
 
 export interface ConnectBlocksOptions extends NatsAccess {
-  /** Shown by the NATS server's monitoring. */
+  /** The client name shown in the NATS server's monitoring. */
   readonly name: string;
   readonly logger: Logger;
   /** Overrides the flow control limits for incoming data. */

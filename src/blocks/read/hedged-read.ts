@@ -26,9 +26,12 @@ export interface Replicas {
   inOrder(workers: readonly WorkerId[]): readonly WorkerId[];
   /** Records the start of a read from `worker`. */
   begin(worker: WorkerId): ReplicaRead;
-  /** Schedules `onLate` after the hedging delay. Returns a function that cancels it. */
+  /**
+   * Calls `onLate` once a read has waited long enough to try a second replica. Returns a function
+   * that cancels the timer.
+   */
   whenLate(onLate: () => void): () => void;
-  /** Takes one hedged read from the budget. Returns false if the budget is exhausted. */
+  /** Returns whether the rate limit allows another hedged read, and if so counts it. */
   tryHedge(): boolean;
 }
 

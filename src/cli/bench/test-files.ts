@@ -20,8 +20,8 @@ export function newPattern(): Buffer {
 }
 
 /**
- * Transfers one file at a time. The content is a random pattern with the file's id and the offset
- * in each page, which exposes misplaced data and defeats deduplication.
+ * Writes or verifies one benchmark file at a time. Each page holds a random pattern stamped with
+ * the file's id and the offset, which reveals misplaced data and prevents deduplication.
  */
 export class FileTester {
   readonly #pattern: Buffer;

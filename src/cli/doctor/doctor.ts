@@ -1,4 +1,4 @@
-/** Runs all checks of `weir doctor`. A failure of a check becomes a finding and is never thrown. */
+/** Runs all checks of `weir doctor`. If a check throws, its error is reported as a finding. */
 import { dirname, resolve } from "node:path";
 import { connectMasters } from "../../client/monitoring/cluster-view.ts";
 import { isRefusal } from "../../client/monitoring/process-list.ts";

@@ -23,7 +23,7 @@ export interface Finding extends Partial<Pick<Problem, "kind" | "examples">> {
   readonly check: CheckName;
   readonly severity: "error" | "warning";
   readonly message: string;
-  /** How to fix it. */
+  /** How to fix the problem. */
   readonly hint: string;
 }
 

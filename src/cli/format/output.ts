@@ -52,7 +52,7 @@ export function table(
   return `${[headings, ...cells].map(line).join("\n")}\n`;
 }
 
-/** Counts code points. */
+/** Returns the text's width for column alignment, counted in code points. */
 function widthOf(text: string): number {
   return Array.from(text).length;
 }

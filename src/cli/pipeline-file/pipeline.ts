@@ -124,7 +124,8 @@ export function parsePipeline(
   const producers = new Producers<PipelineJob>();
   errors.push(...validateJobs(jobs), ...addOutputs(jobs, producers));
   if (errors.length > 0) throw refuse(errors.map(withLine));
-  // A job may write into a directory that it reads, but not read its own output by name.
+  // A job may write into a directory that it reads, so that is not a dependency on itself. Naming
+  // its own output as an input is one, and is reported as a cycle.
   const parentsOf = (job: PipelineJob) =>
     producers
       .of(job.inputs)
@@ -136,7 +137,7 @@ export function parsePipeline(
   throw refuse([withLine({ place: ["jobs", blocked[0]!.key], message })]);
 }
 
-/** Substitutes the parameters and loops of a file, and checks the result against the schemas. */
+/** Expands a pipeline file's parameters and `foreach` loops, and validates the result. */
 function expand(
   content: unknown,
   overrides: Readonly<Record<string, string>>,

@@ -16,12 +16,15 @@ function isScope(value: unknown): value is Scope {
   return typeof value === "object" && value !== null;
 }
 
-/** Expands the parts of one file, and collects their errors. */
+/** Expands the parameter references and loops of one pipeline file, and collects the errors. */
 export class Template {
   readonly errors: ValidationError[] = [];
   readonly #params: Record<string, unknown>;
 
-  /** An override of a list is split at commas. */
+  /**
+   * `overrides` replace values in `params`. If the parameter is a list, the override is split at
+   * commas.
+   */
   constructor(params: Scope, overrides: Readonly<Record<string, string>>) {
     this.#params = { ...params };
     for (const [key, text] of Object.entries(overrides)) {
@@ -37,7 +40,8 @@ export class Template {
   /** Returns `value` with the references in all of its strings replaced. */
   fill(value: unknown, place: Place, loop: Scope = {}): unknown {
     if (typeof value === "string") return this.#fillText(value, place, loop);
-    // A reference to a list is spliced into the list that contains it.
+    // If a list element refers to a list parameter, the parameter's items take that element's
+    // place.
     if (Array.isArray(value))
       return value.flatMap((each, i) => this.fill(each, [...place, i], loop));
     if (!isScope(value)) return value;
@@ -70,7 +74,7 @@ export class Template {
     let whole: unknown;
     const filled = text.replace(reference, (found, path: string) => {
       const keys = path.split(".");
-      // Anything else, such as ${HOME}, is left for the shell.
+      // Leave references that are not pipeline variables, such as ${HOME}, for the shell to expand.
       if (path === "params" || !Object.hasOwn(scope, keys[0]!)) return found;
       const value = keys.reduce<unknown>(
         (at, key) => (isScope(at) && Object.hasOwn(at, key) ? at[key] : undefined),

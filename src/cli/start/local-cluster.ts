@@ -54,7 +54,7 @@ export interface LocalClusterOptions {
   readonly ports: "default" | "auto";
   readonly fuse: boolean;
   readonly gateway?: boolean;
-  /** Run without TLS and authentication. The next start does not remember this. */
+  /** Run without TLS and authentication. The setting is not saved for the next start. */
   readonly insecure?: boolean;
   /** Keep the cluster's state in a temporary directory, which is deleted when it stops. */
   readonly ephemeral: boolean;

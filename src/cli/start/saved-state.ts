@@ -1,4 +1,4 @@
-/** The state that an earlier `weir start` left, and whether the next start can use it. */
+/** Reads the state that an earlier `weir start` left, and checks that the next start can use it. */
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { hostname } from "node:os";
 import { dirname, join } from "node:path";

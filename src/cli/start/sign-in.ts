@@ -21,7 +21,10 @@ export function signInLink(url: string, token: string | undefined): string {
   return `${url.replace(/\/+$/, "")}/${token === undefined ? "" : `#token=${token}`}`;
 }
 
-/** Returns the admin user for sign-in links and unnamed S3 keys, adding it if needed. */
+/**
+ * Returns the admin user that owns sign-in links and S3 keys created without a user name. Creates
+ * that user if necessary.
+ */
 export async function ensureOwner(users: Users): Promise<Pick<UserInfo, "name" | "tokens">> {
   const owner = (await users.list()).find(({ name }) => name === userName);
   if (owner !== undefined) return owner;

@@ -328,7 +328,7 @@ export class Lineages {
 
   /**
    * Records and runs a new version of each job, one at a time. A job must finish before the jobs
-   * that read its outputs are recorded, because recording fixes their input versions.
+   * that read its outputs are recorded, so that they refer to the new outputs.
    */
   async #renew(records: readonly LineageInfo[]): Promise<LineageId[]> {
     const renewed: LineageId[] = [];

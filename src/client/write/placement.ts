@@ -11,7 +11,7 @@ export type Placement = "local" | "space" | "hash" | "round-robin";
 
 export interface Candidate {
   readonly worker: WorkerInfo;
-  /** This process reads the worker's storage directly. */
+  /** Whether this process can read the worker's storage directly. */
   readonly shared: boolean;
   /** A transfer to or from the worker failed recently. */
   readonly distrusted: boolean;

@@ -13,7 +13,9 @@ const minWaitMs = 5000;
 const firstPauseMs = 100;
 const maxPauseMs = 800;
 
-/** Paces the retries of an upload to full workers, for as long as space is being freed. */
+/**
+ * Spaces out the retries of an upload while workers are full, for as long as space is being freed.
+ */
 export class SpaceWait {
   readonly #inode: InodeId;
   readonly #targets: WriteTargets;

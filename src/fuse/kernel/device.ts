@@ -138,7 +138,7 @@ export class Device {
   }
 }
 
-/** Wraps the device as a socket that reads one request at a time into a supplied buffer. */
+/** Wraps /dev/fuse as a socket that reads one request at a time into a supplied buffer. */
 class DeviceStream extends Socket {
   readonly #onClosing: () => void;
 

@@ -174,7 +174,8 @@ async function mount(device: Device, options: KernelMountOptions): Promise<void>
     "rootmode=40000",
     "user_id=0",
     "group_id=0",
-    // The kernel would check the caller's own uid, which does not count with `all_squash`.
+    // With `all_squash`, turn off the kernel's permission checks. They would use the caller's own
+    // uid, but every call runs as the token's user.
     ...(allSquash ? [] : ["default_permissions"]),
     `max_read=${device.maxReadBytes()}`,
     "subtype=weir",

@@ -40,7 +40,9 @@ export class OpenDirectories {
     }
   }
 
-  /** Returns the new handle. `status` is undefined for a directory that is gone already. */
+  /**
+   * Opens a directory and returns its handle. `status` is undefined if it has already been removed.
+   */
   open(inode: InodeId, by: PosixOperations, status: FileStatus | undefined): number {
     const saved = { inode, caller: by.caller, status };
     this.#enter(this.#nextHandle, by, saved);

@@ -94,7 +94,7 @@ export class Passthrough {
     this.#join(backing, handle);
   }
 
-  /** Returns the kernel's id of the file that a handle reads by passthrough. */
+  /** Returns the kernel's id for the handle's backing file, if the handle uses passthrough. */
   backingOf(handle: number): number | undefined {
     return this.#byHandle.get(handle)?.id;
   }

@@ -76,8 +76,8 @@ export class Privileges {
   async #dropSetId(status: FileStatus): Promise<boolean> {
     const mode = withoutSetId(status);
     if (mode === status.mode) return false;
-    // A mount with a user's token may write to a file without being allowed to chmod it. The
-    // masters then clear the bits when they commit the write.
+    // Ignore `NotPermitted`. A mount that uses a user's token may be allowed to write a file but
+    // not to chmod it. The masters then clear setuid and setgid when they commit the write.
     await this.#own.setAttributes(status.inode, { mode }).catch(undefinedOn("NotPermitted"));
     return true;
   }

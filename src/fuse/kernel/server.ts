@@ -28,7 +28,7 @@ import { initFlag2, outHeader, protocol } from "./protocol/structures.ts";
 import { PendingRequests } from "./in-flight.ts";
 import { toText } from "../../client/path-names.ts";
 
-/** ENOSYS. The kernel falls back and does not send the opcode again. */
+/** ENOSYS, the reply to an unsupported request. The kernel then stops sending that opcode. */
 const notServed = -38;
 /** EINTR. Used only for interrupted lock waits and killed callers. */
 const interrupted = -4;

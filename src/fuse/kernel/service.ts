@@ -489,7 +489,8 @@ export class Service {
     // If the file is already open on this mount, allow the open even if the file is unlinked, as
     // when a program opens /proc/PID/fd/N.
     const isOpen = this.#pages.isOpen(node) || this.#passthrough?.isOpen(node) === true;
-    // A retried open has just looked the file up, so it may succeed even if it is now unlinked.
+    // If the kernel is retrying this open after ESTALE, it has just looked the name up again. Allow
+    // the open even if the file has been unlinked since.
     const wasNamed = this.#openRetries.isRetry(pid, node);
     try {
       // Open without O_APPEND and let each WRITE request say whether it appends. fcntl(2) can

@@ -29,7 +29,10 @@ import {
   type ToSupervisor,
 } from "./protocol.ts";
 
-/** The socket holds about four times as much saved state before it blocks the writer. */
+/**
+ * How much saved state the supervisor aims to read at once. The socket buffers about four times
+ * this much before the serving process would block.
+ */
 const wantedReadBytes = 10 * 1024;
 const maxAccumulateMs = 40;
 const neverNotified = new Int32Array(new SharedArrayBuffer(4));
@@ -278,9 +281,9 @@ function send({ process }: Server, message: ToServer): void {
 }
 
 /**
- * Returns a listener that blocks after each read of saved state, for longer when the reads are
- * small. Otherwise every open and close would wake this process. Unread lines are safe in the
- * socket, even if their writer crashes.
+ * Returns a listener that batches reads of saved state by sleeping after each one, and for longer
+ * if it was small. Otherwise every open and close on the mount would wake the supervisor. The delay
+ * is safe: unread lines stay in the socket even if the serving process crashes.
  */
 function letStateAccumulate(): (text: string) => void {
   let waitMs = 1;

@@ -15,7 +15,7 @@ import { parseDuration, spanText } from "../../format/units.ts";
 
 /** An insecure gateway accepts any key, but S3 clients insist on having one. */
 const placeholderKey = { accessKeyId: "anonymous", secretAccessKey: "anonymous" };
-/** Gateways accept any region. */
+/** The AWS region to print. S3 clients need one, but gateways accept any. */
 const region = "us-east-1";
 
 export function registerS3Key(userGroup: Command, context: CliContext): void {
@@ -55,7 +55,10 @@ eval "$(weir user s3-key)". List keys with weir token ls, and end one with weir 
     );
 }
 
-/** Quotes the value, because a gateway chooses its own URL and an admin's shell evaluates it. */
+/**
+ * Formats a shell `export` line. The value is quoted because it may be a URL reported by a gateway,
+ * which must not be able to inject commands into an admin's shell.
+ */
 function exportLine(name: string, value: string): string {
   return `export ${name}=${shellWord(value)}`;
 }

@@ -1,4 +1,7 @@
-/** Binds a job to this machine: its code, its working directory and the paths of the FUSE mount. */
+/**
+ * Prepares a command typed on this machine to run on a worker: records its code and working
+ * directory, and translates paths under the FUSE mount.
+ */
 import { join, resolve } from "node:path";
 import { inflateSync } from "node:zlib";
 import { withLocalCode } from "../../../client/lineage/code-snapshots/snapshot.ts";
@@ -30,7 +33,7 @@ interface Declared {
   readonly outputs: readonly string[];
 }
 
-/** Returns undefined unless the whole namespace is mounted at `point`. */
+/** Describes the FUSE mount at `point`. Returns undefined unless it mounts the whole namespace. */
 export async function localMount(
   cwd: string,
   fuse: Config["fuse"],
@@ -42,9 +45,10 @@ export async function localMount(
 }
 
 /**
- * Returns the job with its code snapshot. An argument that is the mount path of an input or output
- * becomes a placeholder, which works on every worker. A job that uses the mount in another way is
- * shown its files at the mount point.
+ * Returns the job with its code snapshot. An argument that names an input or output by its path
+ * under the FUSE mount is replaced by a placeholder such as `{in:0}`, which works on every worker.
+ * If the job depends on the mount in another way, the worker makes its files appear under the same
+ * mount point.
  * @throws WeirError as `withLocalCode`
  */
 export async function localJob(declared: Declared, setting: LocalSetting): Promise<Job> {
@@ -53,7 +57,8 @@ export async function localJob(declared: Declared, setting: LocalSetting): Promi
   const paths = [...declared.inputs, ...declared.outputs];
   const here = namespacePathOf(".", setting);
   if (declared.job.mount === undefined) {
-    // On the mount, any word could be a path, so replacing words could change the command.
+    // Insert no placeholders if the working directory is inside the mount. Any word could then be
+    // mistaken for a relative path, and replacing it could change the command's meaning.
     const argv = here === undefined ? withPlaceholders(declared, setting) : declared.job.argv;
     const words = argv.flatMap((each) => [each, ...(each.match(pathWord) ?? [])]);
     if (!words.some((word) => isDeclared(namespacePathOf(word, setting), paths))) {
@@ -66,7 +71,10 @@ export async function localJob(declared: Declared, setting: LocalSetting): Promi
   return withoutCodeAt(await withLocalCode(job, local), paths);
 }
 
-/** Removes the code files that are on the job's mount, at or below the given namespace paths. */
+/**
+ * Returns the job without the code files that lie in the FUSE mount at or below these namespace
+ * paths.
+ */
 export function withoutCodeAt(job: Job, paths: readonly string[]): Job {
   const files = job.code!.files.filter(({ path }) => {
     const below = pathBelow(job.mount!.point, path);
@@ -79,7 +87,10 @@ function textOf(path: string): string {
   return join(showPath(path), ".");
 }
 
-/** Returns whether `path` is at or below a declared path, or the directory of a declared glob. */
+/**
+ * Returns whether `path` is at or below one of the `declared` paths. A glob stands for its base
+ * directory.
+ */
 function isDeclared(path: string | undefined, declared: readonly string[]): boolean {
   const baseOf = (each: string) => textOf(each).replace(/\/[^/]*[*?[].*/, "") || "/";
   return path !== undefined && declared.some((each) => isWithin(path, baseOf(each)));
@@ -104,7 +115,10 @@ function withPlaceholders({ job, inputs, outputs }: Declared, setting: LocalSett
   });
 }
 
-/** Returns whether the job asks Weir for the paths of its files, instead of knowing them. */
+/**
+ * Returns whether the job gets its file paths from Weir, as with `{in}`, instead of hard-coding
+ * them.
+ */
 function usesPlaceholders({ job, inputs }: Declared): boolean {
   const sources = [...job.argv, ...job.code!.files.map(({ data }) => inflateSync(data!))];
   const uses = (side: string) =>

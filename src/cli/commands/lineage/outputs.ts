@@ -1,4 +1,7 @@
-/** `weir lineage files|accept`: inspect a job's output files, and accept a rerun that differed. */
+/**
+ * `weir lineage files|accept`: list a job's output files, and accept the result of a rerun that
+ * produced different content.
+ */
 import { createWriteStream } from "node:fs";
 import { mkdir } from "node:fs/promises";
 import { posix, resolve } from "node:path";
@@ -69,7 +72,8 @@ async function saveFile(
   { path, inode }: LineageOutput,
   directory: string,
 ): Promise<void> {
-  // The job's owner chose the path, so ".." in it must not lead out of the directory.
+  // Resolve ".." against "/" first. The job's owner chose this path, and must not be able to make
+  // this command write outside the target directory.
   const target = fromText(directory) + posix.resolve("/", path);
   await mkdir(Buffer.from(posix.dirname(target), "latin1"), { recursive: true });
   const file = await client.inodes.open(inode, { read: true, write: false });

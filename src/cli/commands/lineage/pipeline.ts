@@ -55,7 +55,8 @@ export function registerApply(command: AddCommand, context: CliContext): void {
           options.run === true
             ? await reproWithProgress(context, options, client, { definitions })
             : [];
-        // A job gets another version if running its upstream jobs has changed its inputs.
+        // Use the ids of the job versions that actually ran. A job gets a new version, and thus a
+        // new id, if its upstream jobs changed its inputs.
         const ran = new Map(
           steps.flatMap(({ name, id, result }) => (result === "ran" ? [[name, id] as const] : [])),
         );

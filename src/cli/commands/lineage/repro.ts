@@ -32,7 +32,8 @@ export function registerRepro(command: AddCommand, context: CliContext): void {
       path: path === undefined ? undefined : parsePath(path),
       job: job === undefined ? undefined : await client.jobs.resolve(job),
       definitions: file === undefined ? undefined : await loadPipeline(context, file, options),
-      // With --as, another user's job would choose which of the admin's local files are read.
+      // With --as, use only the recorded code. Otherwise another user's job could name any of the
+      // admin's local files and have them uploaded.
       currentCode: recordedCode === true || options.as !== undefined ? undefined : withCurrentCode,
     };
   };

@@ -50,9 +50,9 @@ export async function jobToTrace(
 }
 
 /**
- * Returns the job with the files that an earlier trace of the same command found, so that it can be
- * updated on a worker. Tracing again would overwrite its outputs in place. If they were removed,
- * deletes the earlier job, unless other jobs need it.
+ * If this command was traced before, returns the job with the inputs and outputs found then, so
+ * that it can rerun on a worker. Tracing it again would overwrite its outputs in place. If those
+ * outputs have been removed, deletes the earlier job instead, unless other jobs need it.
  */
 export async function tracedBefore(
   client: WeirClient,

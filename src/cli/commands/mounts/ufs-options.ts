@@ -64,7 +64,7 @@ function optionsOf(file: string): Record<string, string> {
     if (/^\s*(#|$)/.test(line)) continue;
     const pair = parsePair(line.trim());
     if (pair === undefined) {
-      // The line is not shown: it may be a secret.
+      // Leave the line's text out of the error, because it may contain a secret.
       throw new WeirError(
         "InvalidArgument",
         `Cannot use the options of "${file}": line ${index + 1} is not key=value`,

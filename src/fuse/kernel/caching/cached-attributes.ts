@@ -2,9 +2,10 @@
  * Lets the kernel cache the attributes of files in leased directories, which saves four or more
  * GETATTR requests for each file that a program reads.
  *
- * The cached copy can outlive the lease: this process may be paused before it replies, the machine
- * may be suspended, or the file may be renamed out of the directory. Each open therefore checks the
- * copy, so close-to-open consistency does not depend on the kernel's timeouts.
+ * The kernel's cached attributes can outlive the directory lease: this process may be paused before
+ * it replies, the machine may be suspended, or the file may be renamed out of the directory. Each
+ * open therefore checks that they are still current, so close-to-open consistency does not depend
+ * on the kernel's timeouts.
  */
 import type { Clock } from "../../../lib/clock.ts";
 import { lru } from "../../../lib/collections/lru.ts";
@@ -21,7 +22,8 @@ import type { SavedState } from "../../saved-state.ts";
 const maxFiles = 200_000;
 const setIdBits = 0o6000;
 /**
- * The expiry time saved for a restart is padded by up to twice this, so it rarely needs updating.
+ * Rounding step for the cache expiry time that is saved for a restart. The saved time is up to two
+ * steps later than the real one, so that it rarely needs updating.
  */
 const expiryStepMs = 100;
 

@@ -6,8 +6,8 @@
  * 1. An inode's pages hold one version (`#cached`) plus this mount's writes. Opening a later
  *    version from another client drops them, which gives close-to-open consistency.
  * 2. An open uses direct I/O while another handle still reads a different version.
- * 3. The sole, write-only handle of an empty file uses direct I/O to save a copy. So does any open
- *    while such a handle exists.
+ * 3. The sole, write-only handle of an empty file uses direct I/O to save a copy. While such a
+ *    handle exists, other opens of the file use direct I/O too.
  * 4. Dropping pages can race with a write (read-order.ts), so two kinds of open skip it: an open of
  *    a different version while another handle writes through the cache, and the first open of a
  *    file that was written only with direct I/O.
@@ -48,7 +48,7 @@ export class PageCache {
    */
   readonly #pageless = lru<InodeId, true>(maxFiles);
   readonly #files = new Map<number, OpenFile>();
-  /** Inode → its handles. */
+  /** The open handles of each inode. */
   readonly #open = new Map<InodeId, Set<number>>();
   readonly #isOwn: (inode: InodeId, from: number, to: number) => boolean;
   /**

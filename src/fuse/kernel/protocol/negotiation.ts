@@ -60,7 +60,8 @@ export function negotiate(
   const { maxBytes, areLocksShared, usesPassthrough } = options;
   const { major, minor } = offered;
   if (major !== protocol.major || minor < protocol.minMinor) return undefined;
-  // FUSE_POSIX_ACL implies the mount option `default_permissions`.
+  // To turn off the kernel's permission checks, FUSE_POSIX_ACL must be off too, because it implies
+  // the mount option `default_permissions`.
   const unwanted = options.skipsPermissions === true ? initFlag.posixAcl : 0;
   return {
     minor: Math.min(minor, protocol.minor),

@@ -136,7 +136,7 @@ export function lockReply(lock: FileLock | undefined): Buffer {
   reply.writeUInt32LE(lockTypes.indexOf(type), at(output.lock.type));
   if (lock === undefined) return reply;
   writeU64(reply, at(output.lock.start), lock.from);
-  // A lock to the end of the file ends at 2^63 - 1 for the kernel. That value needs a BigInt.
+  // The kernel represents "to the end of the file" as the offset 2^63 - 1, which needs a BigInt.
   if (lock.to === endless) reply.writeBigInt64LE(2n ** 63n - 1n, at(output.lock.end));
   else writeU64(reply, at(output.lock.end), lock.to - 1);
   reply.writeUInt32LE(lock.process, at(output.lock.process));
@@ -166,7 +166,7 @@ export class DirectoryReply {
 
   /** Passing `lifetimes` selects READDIRPLUS, which includes attributes. */
   constructor(size: number, lifetimes: Lifetimes | undefined) {
-    // The kernel offers far more space than most replies use, so `add` zeroes only its entry.
+    // Do not zero the whole buffer, since most replies fill little of it. `add` zeroes each entry.
     this.#reply = Buffer.allocUnsafe(outHeader.bytes + size);
     this.#lifetimes = lifetimes;
   }
@@ -235,7 +235,7 @@ export function initReply(major: number, response: InitResponse): Buffer {
 
 /** Allocates a zero-filled reply with `size` bytes of payload. */
 function allocateReply(size: number): Buffer {
-  // Unlike `Buffer.alloc`, this takes small buffers from a pool.
+  // `Buffer.allocUnsafe` is faster than `Buffer.alloc`, because it takes small buffers from a pool.
   return Buffer.allocUnsafe(outHeader.bytes + size).fill(0);
 }
 

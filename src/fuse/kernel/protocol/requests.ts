@@ -147,7 +147,7 @@ export type Body =
   | WriteBody
   | LockBody
   | { readonly kind: "releasedir" | "fsync"; readonly handle: number }
-  /** Releases the byte-range locks of `owner`. */
+  /** Sent on each close(2). Also releases the byte-range locks of `owner`. */
   | { readonly kind: "flush"; readonly handle: number; readonly owner: string }
   /** `flockOwner` is set if the handle holds a flock(2) lock. */
   | {

@@ -61,7 +61,9 @@ const leader = {
   weir_cluster_directory_leases: gauge("Directory leases that clients hold."),
   weir_cluster_lease_waiting_requests: gauge("Requests that wait for a recalled directory lease."),
   weir_cluster_lease_recalls_total: counter("Directory leases recalled in this leader's term."),
-  weir_cluster_lease_revocations_total: counter("Recalls in this leader's term that timed out."),
+  weir_cluster_lease_revocations_total: counter(
+    "Directory lease recalls that timed out in this leader's term.",
+  ),
   weir_cluster_writeback_operations: gauge("Operations that wait for write-back to a UFS."),
   weir_raft_member_up: gauge("1 if the master responds to the leader.", "member"),
   weir_raft_member_lag_entries: gauge("Log entries that the master has yet to store.", "member"),
@@ -74,7 +76,9 @@ const traffic = {
   weir_cluster_written_bytes_total: counter("Bytes that clients wrote."),
   weir_cluster_ufs_read_bytes_total: counter("Bytes read from a UFS, including by load jobs."),
   weir_cluster_ufs_written_bytes_total: counter("Bytes written to a UFS."),
-  weir_cluster_metadata_operations_total: counter("Namespace queries and commands of clients."),
+  weir_cluster_metadata_operations_total: counter(
+    "Metadata reads and changes requested by clients.",
+  ),
 };
 
 const worker = {
@@ -99,8 +103,8 @@ const worker = {
 };
 
 const mount = {
-  weir_fuse_duration_seconds: histogram("Time to answer a request of the kernel.", "operation"),
-  weir_fuse_errors_total: counter("Requests of the kernel that failed.", "errno"),
+  weir_fuse_duration_seconds: histogram("Time to answer a FUSE request.", "operation"),
+  weir_fuse_errors_total: counter("FUSE requests that failed.", "errno"),
   weir_fuse_read_bytes_total: counter("Bytes read, except from the page cache or by passthrough."),
   weir_fuse_written_bytes_total: counter("Bytes written through the mount."),
   weir_fuse_open_files: gauge("Open file handles."),

@@ -85,7 +85,10 @@ export class Reservations {
     const { masters, clock, operationTimeoutMs: deadlineMs } = this.#options;
     const held = this.#held.get(writeId);
     if (held === undefined) {
-      throw new WeirError("SessionExpired", "Cannot store a new file: its reservation has ended");
+      throw new WeirError(
+        "SessionExpired",
+        "Cannot store a new file: the reservation of its inode id has expired",
+      );
     }
     const askedMs = clock.monotonicMs();
     if (held.token === undefined || askedMs - held.token.askedMs > tokenAgeMs) {

@@ -48,7 +48,7 @@ export async function atDeepPlace<T>(
         deniedIn = parent;
       }
       if (attempt++ === maxAttempts) {
-        const message = `Cannot write "${path}": its directories keep changing`;
+        const message = `Cannot write "${path}": its parent directories keep being removed or replaced`;
         throw new WeirError("Busy", message, { cause: error });
       }
       depth = hasCode(error, "NotFound") ? Math.max(minDepth, depth - 1) : names.length - 1;

@@ -59,7 +59,8 @@ export class ContainerTier {
       const tier = await directory.stat();
       if ((tier.mode & 0o022) !== 0) throw refused("other users can write to the directory");
       this.#trustText = await readAndClose(await openBelow(directory, [trustFileName], tier));
-      if (!this.isTrusted) throw refused("it has another cluster name or other CAs");
+      if (!this.isTrusted)
+        throw refused("its worker uses a different cluster name or different CAs");
       return await openBelow(directory, names, tier);
     } finally {
       await directory.close();

@@ -58,7 +58,7 @@ export function registerBackup(program: Command, context: CliContext): void {
     .option("--force", "Overwrite an existing file")
     .option(
       "--keep <count>",
-      "Then delete all but this many of the cluster's timestamped backups in the directory",
+      "Number of this cluster's timestamped backups to keep in the directory; older ones are deleted",
       integerUpTo(10_000),
     )
     .action(async (target: string, options: CreateOptions) => {

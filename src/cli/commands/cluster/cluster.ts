@@ -80,8 +80,8 @@ export function registerCluster(program: Command, context: CliContext): void {
       ],
     ),
   )
-    .option("--learner", "Add it as a non-voting learner, to be promoted later")
-    .option("--wait", "Wait until it is a voter (with --learner: until it has caught up)")
+    .option("--learner", "Add the master as a non-voting learner, to be promoted later")
+    .option("--wait", "Wait until the master is a voter (with --learner: until it has caught up)")
     .action((name: string, options: AddOptions) =>
       withLeader(context, options, async (connection, output) => {
         const address = addressOf(configOf(context, options), name, options);

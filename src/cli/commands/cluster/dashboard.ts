@@ -52,7 +52,7 @@ token for the admin user "weir-owner", and only the latest ${maxLinks} such link
       if (own !== undefined && options.ttl !== undefined) {
         throw new WeirError(
           "InvalidArgument",
-          "Cannot use --ttl: the link has your own token, whose lifetime cannot be changed",
+          "Cannot use --ttl: the link contains your own token, whose lifetime cannot be changed",
         );
       }
       const token = config.security.insecure

@@ -28,7 +28,7 @@ export function registerS3Key(userGroup: Command, context: CliContext): void {
       "after",
       `
 Without a name, the key belongs to the admin user "weir-owner". To use it in this shell, run
-eval "$(weir user s3-key)". List keys with weir token ls, and end one with weir token revoke.`,
+eval "$(weir user s3-key)". List keys with weir token ls, and revoke one with weir token revoke.`,
     )
     .action((name: string | undefined, options: CommonOptions & { ttl?: number }) =>
       withClient(context, options, async ({ users, masters }, output) => {

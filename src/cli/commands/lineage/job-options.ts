@@ -36,7 +36,7 @@ export function withJobOptions(command: Command): Command {
     .option("--out <path>", "Output file, or directory if it ends in / (repeatable)", collect)
     .option(
       "--code <file>",
-      "Local file or directory to record with the scripts that the command names (repeatable)",
+      "Extra local file or directory to upload as code, besides the scripts in the command (repeatable)",
       collect,
     )
     .option("--name <name>", "Name by which other commands can refer to the job")
@@ -50,7 +50,7 @@ export function withJobOptions(command: Command): Command {
     )
     .option(
       "--mount-point <dir>",
-      "Show the job its inputs and outputs at their Weir paths under this directory; must equal the workers' fuse.mountPoint",
+      "Make the job's inputs and outputs appear under this directory, as in a FUSE mount; must equal the workers' fuse.mountPoint",
     )
     .option("--label <key=value>", "Label for filtering jobs (repeatable)", collectPairs)
     .option(

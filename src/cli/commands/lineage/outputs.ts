@@ -26,7 +26,7 @@ export function registerOutputs(command: AddCommand, context: CliContext): void 
     "files 1",
     "files split --diverged --save ./rerun",
   ])
-    .option("--diverged", "List the result of a rerun that differed from the recorded outputs")
+    .option("--diverged", "List the files of a rerun whose result differed from the original")
     .option("--save <dir>", "Also copy the files into this local directory")
     .action((job: string, options: FilesOptions) =>
       withClient(context, options, async (client, output) => {

@@ -41,7 +41,7 @@ export function registerRepro(command: AddCommand, context: CliContext): void {
   withGoalOptions(
     command(
       "status [path]",
-      "Show which jobs are stale and why; with a path, only those that it depends on",
+      "Show which jobs are stale and why; with a path, only the jobs needed to produce it",
       ["status", "status --file pipeline.yaml --param top=5"],
     ),
   ).action((path: string | undefined, options: GoalOptions) =>
@@ -58,7 +58,7 @@ export function registerRepro(command: AddCommand, context: CliContext): void {
   );
 
   withGoalOptions(
-    command("repro [path]", "Run the stale jobs, stopping where an output comes out unchanged", [
+    command("repro [path]", "Run the stale jobs; an unchanged output triggers no downstream jobs", [
       "repro /summary",
       "repro --file pipeline.yaml",
     ]),
@@ -83,9 +83,9 @@ export function registerRepro(command: AddCommand, context: CliContext): void {
 function withGoalOptions(command: Command): Command {
   return withParams(
     command
-      .option("--job <job>", "Select this job, by id or name, and those that it depends on")
+      .option("--job <job>", "Select this job, by id or name, and its upstream jobs")
       .option("--recorded-code", "Ignore local edits to the scripts of recorded jobs")
-      .option("--file <file>", "Select the jobs of a pipeline file, as it defines them now"),
+      .option("--file <file>", "Use the current job definitions in this pipeline file"),
   );
 }
 

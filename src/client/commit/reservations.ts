@@ -87,7 +87,7 @@ export class Reservations {
     if (held === undefined) {
       throw new WeirError(
         "SessionExpired",
-        "Cannot store a new file: the reservation of its inode id has expired",
+        "Cannot store a new file: the reservation of its inode id has ended",
       );
     }
     const askedMs = clock.monotonicMs();

@@ -22,7 +22,7 @@ import type { SavedState } from "../../saved-state.ts";
 const maxFiles = 200_000;
 const setIdBits = 0o6000;
 /**
- * Rounding step for the cache expiry time that is saved for a restart. The saved time is up to two
+ * Padding step for the cache expiry time that is saved for a restart. The saved time is up to two
  * steps later than the real one, so that it rarely needs updating.
  */
 const expiryStepMs = 100;

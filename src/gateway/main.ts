@@ -7,12 +7,12 @@ import { startGateway } from "./server.ts";
 
 const operation = "Cannot run the gateway";
 const dieAsGateway = (thrown: unknown) => die(thrown, operation);
-/** Leaves other text as it is, for the configuration's error message. */
+/** Parses a numeric option. Other text is returned unchanged, so that validation can report it. */
 const asNumber = (text?: string) => (/^\d+$/.test(text ?? "") ? Number(text) : text);
 
 async function main(): Promise<void> {
-  // Network buffers count against the heap limit. V8 would keep that limit close to the small live
-  // heap, and run a full collection for about every 50 MiB uploaded.
+  // Network buffers count against the heap limit. By default, V8 would keep that limit close to the
+  // small live heap, and run a full collection for about every 50 MiB uploaded.
   setFlagsFromString("--heap-growing-percent=300");
   const { values } = parseArgs({
     options: {

@@ -6,13 +6,16 @@ import type { ServerResponse } from "node:http";
 import type { FileHandle, ReadRange } from "../client/file-system.ts";
 import { untilFree } from "../lib/os/guarded-file.ts";
 
-/** Every chunk from a disk tier costs a round trip to the thread pool. */
+/** Chunks are large, because each read from a disk tier costs a round trip to the thread pool. */
 const largeChunkBytes = 2 * 1024 * 1024;
 /** Responses beyond the first `maxLargeResponses` use smaller buffers, which bounds memory. */
 const smallChunkBytes = 128 * 1024;
 const maxLargeResponses = 6;
 let largeResponses = 0;
-/** Buffers of finished responses. New ones cost page faults and trigger garbage collections. */
+/**
+ * Buffers of finished responses, kept for reuse. Allocating new ones costs page faults and triggers
+ * garbage collections.
+ */
 const spareBuffers: Buffer[] = [];
 
 /**
@@ -69,7 +72,7 @@ async function sendChunks(
     [, chunk] = await Promise.all([write(response, chunk), read(index)]);
   }
   response.end();
-  // An interrupted write may still refer to its buffer.
+  // Do not reuse the buffers after a disconnect: an interrupted write may still refer to one.
   if (response.req.socket.destroyed) return;
   for (const buffer of buffers) {
     const isWanted =
@@ -78,7 +81,10 @@ async function sendChunks(
   }
 }
 
-/** A small chunk takes no spare buffer, which a large response would then have to replace. */
+/**
+ * Returns a buffer for a chunk. Spare buffers are reserved for large chunks, for which a new
+ * allocation costs the most.
+ */
 function allocate(size: number): Buffer {
   return (size > smallChunkBytes ? spareBuffers.pop() : undefined) ?? Buffer.allocUnsafeSlow(size);
 }

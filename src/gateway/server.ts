@@ -58,7 +58,8 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
     quorum.state === "lost" || !quorum.hasSeenLeader ? "no leader answers" : undefined;
   const tokens = new TokenVerifier(masters, quorum, config);
   const buffers = {
-    // The other half is left for the buffers of responses, which also read ahead.
+    // Clients get half of the read-ahead memory. The other half is for the buffers of HTTP
+    // responses, which also read ahead.
     reads: new ReadBudget(config.client.readAheadBytes / 2),
     writes: new WriteMemory(writeLimits),
   };

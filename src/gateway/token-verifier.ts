@@ -66,8 +66,8 @@ export class TokenVerifier {
       user = await verifyClaims(token, await this.#publicKey(), this.#clusterName);
       this.#accepted.set(token, user);
     }
-    // Other requests may be served from the gateway's cache, in which case the masters would never
-    // see the token.
+    // Skip the revocation check only if the leader will see the token anyway, or has already
+    // rejected it. A request served from the gateway's cache never reaches the masters.
     const needsCheck = !(asksLeader && isRecent) && !this.#revoked.has(token);
     if (needsCheck && this.#quorum.state === "present") await this.#checkRevocation(token);
     const refusal = this.#revoked.get(token);
@@ -76,8 +76,8 @@ export class TokenVerifier {
   }
 
   /**
-   * Concurrent requests share a check, but never one that was sent before they arrived: its answer
-   * could predate a revocation.
+   * Asks the masters whether a token was revoked. Concurrent requests share a check, but never one
+   * that was sent before they arrived: its answer could predate a revocation.
    */
   #checkRevocation(token: string): Promise<void> {
     const check = this.#checks.get(token);

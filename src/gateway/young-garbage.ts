@@ -15,7 +15,8 @@ export function countGarbage(bytes: number): void {
   if (pendingBytes < intervalBytes) return;
   pendingBytes = 0;
   if (collect === undefined) {
-    // The flag affects only contexts that are created afterwards.
+    // The flag exposes `gc` only in contexts that are created afterwards, so take it from a new
+    // one.
     setFlagsFromString("--expose-gc");
     collect = runInNewContext("gc") as NodeJS.GCFunction;
   }

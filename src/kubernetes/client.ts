@@ -56,7 +56,8 @@ export function connectKubernetes(config = loadKubeConfig()): Kubernetes {
     authMethods: {
       default: {
         getName: () => config.getName(),
-        // Unlike middleware, this hook cannot be replaced by the options of a single call.
+        // Set the timeout in the authentication hook. Middleware would not be reliable, because the
+        // options of a single call can replace it.
         applySecurityAuthentication: (request) => {
           request.setSignal(timeoutSignal(requestTimeoutMs));
           return config.applySecurityAuthentication(request);

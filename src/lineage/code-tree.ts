@@ -19,12 +19,15 @@ type Place = Pick<JobAttempt, "job" | "root" | "directory">;
 /** Bytecode caches would be undeclared outputs, and random hashing changes the order of sets. */
 const pythonDefaults = { PYTHONDONTWRITEBYTECODE: "1", PYTHONHASHSEED: "0" };
 
-/** Returns the snapshot, unless nothing in the original working directory can matter to the job. */
+/**
+ * Returns the job's code snapshot. Returns undefined if the job has neither code files nor a mount,
+ * because its original working directory then need not be recreated.
+ */
 function codeOf({ code, mount }: Job): Job["code"] {
   return code?.files.length === 0 && mount === undefined ? undefined : code;
 }
 
-/** Returns where the job sees an original path. */
+/** Converts a path on the machine that recorded the job to the path that the running job sees. */
 function copyOf({ job: { mount }, directory }: Place, path: string): string {
   const isOnMount = mount !== undefined && pathBelow(mount.point, path) !== undefined;
   return isOnMount ? path : join(directory, "code", path, ".");
@@ -117,8 +120,8 @@ export async function stageCode(
 }
 
 /**
- * Maps the link by which the job's working directory reaches the mount to `point`. Paths are
- * latin1, as in a trace.
+ * Returns the `aliases` for parsing a job's strace log. They map the symbolic link from the code
+ * directory to the mount (see `stageCode`) to `point`. Paths are latin1, as in the log.
  */
 export async function mountAliases(
   { job, directory }: Place,

@@ -28,7 +28,8 @@ export function trustFileText(credentials: Credentials): string {
 export function isTrustedBy(text: string, { clusterName, caHistory }: TrustHistory): boolean {
   if (!text.startsWith(`${clusterName}\n`)) return false;
   const known = new Set(text.match(certificatePattern));
-  // Look for leftovers instead of parsing, because OpenSSL accepts other PEM labels too.
+  // Remove the known certificates and check that no PEM block is left. Comparing parsed
+  // certificates would miss blocks with other PEM labels, which OpenSSL also accepts.
   const unknownIn = (ca: string) =>
     ca.replace(certificatePattern, (block) => (known.has(block) ? "" : block));
   return [...caHistory].every((ca) => !unknownIn(ca).includes("-----"));

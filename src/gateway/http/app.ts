@@ -55,7 +55,7 @@ export async function buildApp(gateway: Gateway, server: Server): Promise<Fastif
     frameworkErrors: onError,
     exposeHeadRoutes: false,
     routerOptions: {
-      // Job names appear in paths.
+      // Raise the default limit, because a URL path parameter can be a long job name.
       maxParamLength: 4096,
       querystringParser: (query) =>
         parse(query, "&", "=", { decodeURIComponent: decodeQueryValue }),

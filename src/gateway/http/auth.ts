@@ -68,7 +68,8 @@ async function admit(
     );
   } else {
     request.token = token;
-    // A follower may not have applied a revocation yet.
+    // The route's own call detects a revoked token only if it goes to the leader. A follower may
+    // not have applied the revocation yet.
     const asksLeader =
       request.routeOptions.config.asksMasters === true && config.client.reads === "leader";
     request.user = await tokens.verify(token, { asksLeader }).catch((error: unknown) => {

@@ -37,8 +37,8 @@ export function describeCode(code: JobCode | undefined) {
 }
 
 /**
- * Returns a function that applies to a job's snapshot the edits that concern that job. Its cost
- * depends on the size of the job, however many edits there are.
+ * Returns a function that updates one job's code snapshot with the request's uploads and removals.
+ * They are indexed once, so each call visits only those that concern its job.
  * @throws WeirError `InvalidArgument` from that function if the job would have too many files
  */
 export function withEdits({ code, removedCode }: ReproRequest): (job: Job, id: number) => Job {
@@ -64,7 +64,8 @@ export function withEdits({ code, removedCode }: ReproRequest): (job: Job, id: n
     };
     for (const { path } of kept) apply(path);
     for (const path of added.get(id) ?? []) apply(path);
-    // `next` never moves back, so nested and repeated directories cost nothing.
+    // Add the uploads below the job's declared code directories. `next` never moves back, so each
+    // upload is visited once even if those directories are nested or repeated.
     let next = 0;
     for (const prefix of job.code.declared.map((root) => `${root}/`).sort()) {
       const first = bisect(sorted.length, (index) => sorted[index]! < prefix);

@@ -23,7 +23,7 @@ import { readXml } from "./xml.ts";
 const regionXattr = "user.s3.region";
 const regionPattern = /^[\w.:-]{0,64}$/;
 const maxBuckets = 10_000;
-/** The most directories that DeleteBucket removes. */
+/** The maximum number of leftover directories that DeleteBucket removes along with a bucket. */
 const maxLeftovers = 10_000;
 
 const configuration = z
@@ -109,7 +109,10 @@ async function mayRead(client: WeirClient, path: string, status: FileStatus): Pr
   return (await found.catch(undefinedOn("PermissionDenied", "NotFound"))) !== undefined;
 }
 
-/** Creates a private directory. As in S3's first region, its owner may repeat the request. */
+/**
+ * Creates a bucket as a private directory. As in S3's region us-east-1, the request also succeeds
+ * if the caller already owns the bucket.
+ */
 async function createBucket(request: S3Request): Promise<S3Reply> {
   const { client, bucket } = request;
   const path = bucketPath(bucket);
@@ -135,7 +138,7 @@ async function createBucket(request: S3Request): Promise<S3Reply> {
   throw new S3Error("BucketAlreadyExists", `Cannot create the bucket "${bucket}": ${reason}`);
 }
 
-/** Source: S3 user guide, "General purpose bucket naming rules". */
+/** Validates a new bucket's name. Source: S3 user guide, "General purpose bucket naming rules". */
 function checkName(bucket: string): void {
   const isHostName = /^[a-z\d][a-z\d.-]{1,61}[a-z\d]$/.test(bucket) && !/\.[.-]|-\./.test(bucket);
   if (isHostName && !/^(\d+\.){3}\d+$/.test(bucket)) return;
@@ -156,8 +159,9 @@ async function regionOf(request: S3Request): Promise<string> {
 }
 
 /**
- * Deleting every object leaves the directories that were made by mkdir, so those are removed too.
- * Only rmdir is used, which cannot delete an object that arrives meanwhile.
+ * Deletes a bucket that has no objects. Directories made by mkdir remain after their objects are
+ * deleted, so they are removed here. Only rmdir is used, so an object that is written concurrently
+ * cannot be lost.
  */
 async function deleteBucket(request: S3Request): Promise<S3Reply> {
   const { client, bucket } = request;
@@ -190,7 +194,10 @@ async function deleteBucket(request: S3Request): Promise<S3Reply> {
   return { status: 204 };
 }
 
-/** No request can reach the uploads of a deleted bucket, and their parts would occupy the cache. */
+/**
+ * Aborts the multipart uploads of a deleted bucket. No request can reach them any more, and their
+ * parts would keep occupying the cache.
+ */
 async function abortUploads({ multipart }: WeirClient, bucket: InodeId): Promise<void> {
   for (;;) {
     const page = multipart.list(bucket, { key: "", id: 0 });

@@ -14,9 +14,9 @@ import type { S3Operation, S3Reply, S3Request } from "./request.ts";
 import { readXml, type XmlDocument } from "./xml.ts";
 
 const maxAttempts = 20;
-/** The deletions of a batch that run together, and so can share a log entry. */
+/** How many keys of a batch are deleted concurrently, which lets them share a Raft log entry. */
 const concurrency = 64;
-/** Objects cannot be locked, so there is never a retention to bypass. */
+/** This header is accepted and ignored: Weir has no Object Lock, so there is nothing to bypass. */
 const bypassHeader = "x-amz-bypass-governance-retention";
 
 const optionalText = z.string().optional();
@@ -69,7 +69,8 @@ async function deleteObjects(request: S3Request): Promise<S3Reply> {
   const tryDelete = (object: Deletion) =>
     deleteKey(request, object).catch((thrown: unknown) => {
       const { code, message } = toS3Error(thrown);
-      // Clients retry a failed request, but not the failed keys of a successful one.
+      // Fail the whole request on a transient error. Clients retry a failed request, but not the
+      // keys that a successful response lists as failed.
       if (code === "SlowDown" || code === "InternalError") throw thrown;
       errors.set(object, { ...identifierOf(object), Code: code, Message: message });
     });
@@ -89,7 +90,10 @@ function identifierOf({ Key, VersionId }: Deletion): XmlDocument {
   return { Key, VersionId };
 }
 
-/** Returns whether the object existed. Its conditions hold at the moment of the deletion. */
+/**
+ * Deletes an object and returns whether it existed. Any preconditions in `object` are checked
+ * atomically with the deletion.
+ */
 async function deleteKey(request: S3Request, object: Deletion): Promise<boolean> {
   if ((object.VersionId || "null") !== "null") {
     throw new S3Error("NotImplemented", "Cannot delete a version: buckets are not versioned");
@@ -100,7 +104,8 @@ async function deleteKey(request: S3Request, object: Deletion): Promise<boolean>
     } catch (error) {
       // The key is gone, or something that is not an object is in its place.
       if (hasCode(error, "NotFound", "NotDirectory", "IsDirectory", "NotEmpty")) return false;
-      // Access to a directory that has just been removed is denied, so look again.
+      // `PermissionDenied` can also mean that the parent directory has just been removed. Retry
+      // once to tell the two cases apart.
       const mayBeRemoved = attempt === 1 && hasCode(error, "PermissionDenied");
       if (!mayBeRemoved && !hasCode(error, "VersionConflict")) throw error;
     }
@@ -127,7 +132,8 @@ async function deleteCurrent({ client, bucket }: S3Request, object: Deletion): P
     ifUnchanged: (ETag ?? LastModifiedTime ?? Size) !== undefined,
     whenEmpty: isMarker,
   });
-  // A marker's directory remains while it has entries.
+  // If the marker's directory has entries, it was not removed. Remove its attributes instead, so
+  // that it is no longer listed as an object.
   if (isMarker && (await client.exists(path))) {
     for (const { name } of xattrs) {
       await client.inodes.removeXattr(status.inode, name).catch(undefinedOn("NoData"));

@@ -41,7 +41,7 @@ const statusOf = {
   NoSuchUpload: 404,
   NotImplemented: 501,
   OperationAborted: 409,
-  /** Weir's own code: a key needs a file where a directory is, or the reverse. */
+  /** Not a standard S3 code. The key needs a file at a path that is a directory, or vice versa. */
   PathConflict: 409,
   PreconditionFailed: 412,
   QuotaExceeded: 403,
@@ -68,7 +68,7 @@ export class S3Error extends Error {
   }
 }
 
-/** Clients retry `SlowDown`, so it stands for every transient failure. */
+/** Maps Weir's codes to S3's. Transient failures become `SlowDown`, because clients retry it. */
 const s3CodeOf: Readonly<Record<ErrorCode, S3ErrorCode>> = {
   NotFound: "NoSuchKey",
   AlreadyExists: "PathConflict",

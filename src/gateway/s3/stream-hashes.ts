@@ -6,7 +6,10 @@ import { createHash } from "node:crypto";
 import { availableParallelism } from "node:os";
 import { Worker } from "node:worker_threads";
 
-/** A stream's chunks are collected up to one of these limits. Shorter streams need no thread. */
+/**
+ * A stream's chunks are sent to a thread in batches, limited in bytes and in number of chunks. A
+ * stream that ends before its first batch is full is hashed on the main thread.
+ */
 const batchBytes = 384 * 1024;
 const batchChunks = 256;
 /** Data reaches a thread through a fixed number of slots in shared memory. */
@@ -14,7 +17,10 @@ const slotBytes = 512 * 1024;
 const slotCount = 8;
 const maxThreads = Math.min(4, availableParallelism());
 
-/** Answers each message in order. A message without a range ends its stream. */
+/**
+ * The code of a hashing thread. It answers messages in order. A message without a byte range ends
+ * its stream.
+ */
 const program = `
   const { createHash } = require("node:crypto");
   const { parentPort, workerData: memory } = require("node:worker_threads");

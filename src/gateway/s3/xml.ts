@@ -23,7 +23,10 @@ export const xmlDeclaration = '<?xml version="1.0" encoding="UTF-8"?>\n';
 const namespace = ' xmlns="http://s3.amazonaws.com/doc/2006-03-01/"';
 /** Room for 10,000 parts with checksums, or for 1,000 keys of the greatest length. */
 const maxDocumentBytes = 4 * 1024 * 1024;
-/** The parser blocks all other requests, and needs far more memory for markup than for text. */
+/**
+ * Limits the tags in a document. Parsing blocks all other requests, and needs far more memory for
+ * markup than for text.
+ */
 const maxTags = 200_000;
 /** Matches the start of a tag that is very long or does not end. */
 const overlongTag = /<(?!(?:[^<>"']|"[^<"]{0,256}"|'[^<']{0,256}'){0,256}>)/;

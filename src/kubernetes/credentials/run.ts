@@ -93,7 +93,9 @@ export async function ensureSecrets(
   settings: ReleaseSettings,
 ): Promise<SecretRole[]> {
   try {
-    // Read these before the CA, or the work of a concurrent first run could look like a lost CA.
+    // Read the other Secrets before the CA's. In the opposite order, a concurrent first run could
+    // create all of them between the reads, and certificates without a CA would look like a lost
+    // CA.
     const existing = new Map<SecretRole, Files>();
     for (const role of secretRoles) {
       const secret = await read(api, `${settings.release}-${role}`).catch(undefinedIfNotFound);

@@ -25,11 +25,12 @@ export async function isServing(directory: string): Promise<boolean> {
 }
 
 /**
- * Shows the Weir mount at `source` at `target` too, on top of any mount that is there.
+ * Bind-mounts the Weir mount at `source` onto `target`, on top of any mount that is there.
  *
- * A direct bind would put all targets into one peer group; see mount_namespaces(7). Once a new
- * mount covered a dead one, unmounting it for one pod would unmount it for all. The detour through
- * a private mount gives each target a peer group of its own.
+ * A direct bind would put all targets into one peer group, whose members share mount and unmount
+ * events; see mount_namespaces(7). After a new mount had been stacked on a dead one, unmounting it
+ * for one pod would unmount it for all. Binding through a temporary private mount gives each target
+ * its own peer group.
  */
 export async function bind({ source, target }: { source: string; target: string }): Promise<void> {
   const detour = mkdtempSync(join(tmpdir(), "bind-"));
@@ -43,7 +44,8 @@ export async function bind({ source, target }: { source: string; target: string 
       source,
       detour,
     );
-    // If the mount has just ended, this is the node's directory under it. Writes would be lost.
+    // If the FUSE mount has just ended, the bind captured the node's plain directory beneath it.
+    // The pod's writes to that directory would never reach Weir.
     if (!isWeirMount(mountAt(detour))) {
       throw new WeirError("Unavailable", "Cannot mount the volume: its mount pod has stopped");
     }
@@ -70,7 +72,10 @@ export async function removeMountPoint(directory: string): Promise<void> {
   }
 }
 
-/** Uses a signal because `timeout` waits for the exit, which a FUSE request can block forever. */
+/**
+ * Runs a program with a time limit. Uses an abort signal, because execFile's `timeout` option waits
+ * for the process to exit, and a process that is stuck in a FUSE request may never exit.
+ */
 async function run(program: string, ...args: string[]): Promise<void> {
   const signal = timeoutSignal(timeoutMs);
   await promisify(execFile)(program, args, { signal, killSignal: "SIGKILL" });

@@ -15,7 +15,7 @@ import { serveDriver } from "./server.ts";
 
 const operation = "Cannot run the CSI driver";
 const rebindEveryMs = 2000;
-/** Longer, because every node asks the API server. */
+/** Repairs run less often than rebinds, because each repair on each node queries the API server. */
 const repairEveryMs = 20_000;
 
 const optionNames = [

@@ -11,9 +11,14 @@ import type { Volume } from "./volume.ts";
 
 const driverLabel = "weir.io/csi-driver";
 const pollMs = 500;
-/** kubelet abandons a call after two minutes, and would then not show the reason for a failure. */
+/**
+ * How long to wait for a mount pod. This must be below kubelet's own timeout of two minutes, or the
+ * pod's events would not show why the mount failed.
+ */
 const startTimeoutMs = 90_000;
-/** Exceeds the time for which a stopping mount tries to commit its writes. */
+/**
+ * A mount pod's grace period. It exceeds the time that a stopping mount spends committing writes.
+ */
 const stopSeconds = 150;
 
 export interface MountPodOptions {

@@ -63,15 +63,18 @@ export class MountState {
     return JSON.parse(this.#read("volume.json")) as Volume;
   }
 
-  /** Returns whether another pod may share this mount. It must have the current credentials. */
+  /**
+   * Returns whether another pod may share this mount. The pod's volume must have the same `key`,
+   * and the token and CA that the mount currently uses.
+   */
   serves({ token, ca }: Volume, key: string): boolean {
     if (!this.isUsed() || this.#read("key") !== key) return false;
     return this.#read("config/token") === token && this.#read("config/ca.crt") === `${ca}\n`;
   }
 
   /**
-   * Takes new credentials, if they are for the same cluster and user. With any others, the mount
-   * would lose its session and the writes to its open files.
+   * Gives the running mount new credentials, if they are for the same cluster and user. With those
+   * of another cluster or user, the mount would lose its session and the writes to its open files.
    * @throws WeirError `AlreadyExists` for a change that a running mount cannot follow
    */
   renew(volume: Volume): void {
@@ -101,7 +104,7 @@ export class MountState {
     return entries.some((entry) => entry.isFile() && entry.name.endsWith(".session"));
   }
 
-  /** Replaces the files, which the running mount reads again. */
+  /** Replaces the token and CA files. The running mount rereads them without a restart. */
   #setCredentials({ token, ca }: Pick<Volume, "token" | "ca">): void {
     this.#write("config/ca.crt", `${ca}\n`);
     this.#write("config/token", token);

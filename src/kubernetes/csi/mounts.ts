@@ -76,7 +76,10 @@ export class Mounts {
     else await this.#change(mount, () => this.#release(mount, target));
   }
 
-  /** Covers dead mounts in pods with the new mount of a restarted mount pod, in the background. */
+  /**
+   * Restores pods' access after a mount pod has restarted, by binding its new FUSE mount on top of
+   * the dead one at each target. Runs in the background.
+   */
   rebind(): void {
     const mounts = MountState.list(this.#options.stateDir);
     if (mounts.length === 0) return;
@@ -115,8 +118,9 @@ export class Mounts {
     const { stateDir, pods } = this.#options;
     const running = MountState.list(stateDir).find((each) => each.serves(volume, key));
     if (running !== undefined) return running;
-    // A mount that started with this token may have a newer one by now. The holder of the old
-    // token, which may be revoked, must not get that mount.
+    // Find an unused name. The name derives from the token, but a mount that started with this
+    // token may have been given a newer one since. The old token may be revoked, so its holder must
+    // not share that mount.
     for (let attempt = 0; ; attempt++) {
       const mount = new MountState(stateDir, `${pods.nameOf(volume)}-${attempt}`);
       if (!mount.isUsed()) return mount;
@@ -127,7 +131,10 @@ export class Mounts {
     return MountState.list(this.#options.stateDir).find((each) => each.targets().includes(target));
   }
 
-  /** Mount pods count against no tenant's quota, so one tenant could otherwise fill a node. */
+  /**
+   * Limits the mounts per namespace. Mount pods count against no tenant's quota, so one tenant
+   * could otherwise fill a node.
+   */
   #checkLimit({ namespace, path }: Volume): void {
     const { stateDir, maxMountsPerNamespace } = this.#options;
     const { length } = MountState.list(stateDir).filter(

@@ -103,7 +103,8 @@ function targetHandlers({ kubeletDir, logger }: DriverOptions) {
         (thrown: unknown) => {
           const { code, message } = kubernetesError(thrown, operation);
           logger.warn({ target, error: message }, "a call failed");
-          // kubelet takes most statuses to mean that nothing is mounted, and may never unpublish.
+          // Report UNAVAILABLE while the target is mounted. kubelet takes most other statuses to
+          // mean that nothing is mounted, and might never ask for the unmount.
           const specific = mountAt(target) === undefined ? statusOf[code] : undefined;
           respond({ code: specific ?? status.UNAVAILABLE, details: shortened(message) });
         },

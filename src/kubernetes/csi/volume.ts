@@ -35,7 +35,7 @@ export function parseVolume(request: PublishRequest): Volume {
   const { mount, accessMode } = request.volumeCapability ?? {};
   if (!mount) throw invalid("only file system volumes are supported");
   const { path, mountOptions = "", ...others } = request.volumeContext;
-  // Kubernetes adds attributes of its own, and their names have a prefix.
+  // Ignore names with a "/" in them. Those are the attributes that Kubernetes adds itself.
   const unknown = Object.keys(others).find((name) => !name.includes("/"));
   if (unknown !== undefined) {
     throw invalid(`the attribute "${unknown}" is unknown; expected "path" or "mountOptions"`);

@@ -115,8 +115,8 @@ async function runPass<Spec, Status>(
 }
 
 /**
- * Runs the finalizer. A namespace that is being deleted takes the operator's rights in it away, and
- * keeping the resource would then only block the deletion.
+ * Runs the finalizer, and ignores its errors if the namespace is being deleted. The operator loses
+ * its permissions in such a namespace, so retrying would only block the deletion.
  */
 async function finalize<Spec, Status>(
   controller: Controller<Spec, Status>,

@@ -20,7 +20,7 @@ const hints: Partial<Record<ErrorCode, string>> = {
 };
 
 /**
- * Runs `call` with a client. `temporary` is an error that is worth a retry for this call.
+ * Runs `call` with a client. An error with the code `temporary` is reported as retryable.
  * @throws WeirError `ConfigInvalid` for a rejected request or certificate; otherwise `Unavailable`
  */
 export async function callApi<T>(

@@ -78,7 +78,8 @@ export class Kubernetes implements Engine {
     await callApi(
       this.#settings,
       ({ batch, namespace }) => batch.createNamespacedJob({ namespace, ...request }),
-      // This is also the answer to a full quota, which must not keep a worker from starting.
+      // Treat a denial as temporary. Kubernetes also denies a Job when a resource quota is full,
+      // which must not keep a worker from starting.
       "PermissionDenied",
     );
   }
@@ -154,7 +155,8 @@ function manifestOf(job: EngineJob, settings: KubernetesSettings, owner: EngineO
     enableServiceLinks: false,
     securityContext: {
       supplementalGroups: [...(user.groups ?? [])],
-      // OpenShift adds an fsGroup. Each pod would then change the modes of all jobs' files.
+      // OpenShift gives every pod an fsGroup. Under the default policy, each pod start would then
+      // change the modes of all jobs' files on the shared volume.
       fsGroupChangePolicy: "OnRootMismatch",
     },
     // Kill the pod quickly. By the time it is deleted, the job has already been told to stop and

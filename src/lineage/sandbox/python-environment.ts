@@ -27,7 +27,8 @@ export async function environmentsOf(
   );
   const host = { ...view, paths: ["/"], hidden: [...hidden, "/proc"] };
   const python = await lookUp(join(prefix, "bin/python"), user, host);
-  // Show the environment even if this link dangles, or the job would learn whether it does.
+  // Mount the environment even if bin/python is a dangling link. Otherwise a job could use that
+  // link to test whether a host path exists.
   const base = python === undefined ? [] : [dirname(dirname(python.realPath))];
   // Creating a mount point below another mount could follow a link that the user controls.
   const mounted = [...view.paths, "/proc", root, ...(job.mount ? [job.mount.point] : [])];

@@ -20,8 +20,8 @@ export interface Namespace {
 }
 
 /**
- * A store such as zarr is read by key, without a listing. This many files show that the program
- * wants the whole directory.
+ * Formats such as Zarr are read by file name, without listing the directory. A program that reads
+ * at least this many files that way is assumed to want the whole directory.
  */
 const minUnlistedFiles = 16;
 
@@ -53,11 +53,17 @@ interface Rule {
   readonly suffix: string;
   /** Whether a directory may be declared, or be part of a declared one. */
   readonly mayContain: (directory: string) => boolean | Promise<boolean>;
-  /** `children` are the entries that lead to the `files` used files. Directories end in "/". */
+  /**
+   * Whether the program used the directory as a unit. `files` counts the used files below it, and
+   * `children` are its entries that are or contain such files. Directories end in "/".
+   */
   readonly isWhole: (directory: string, files: number, children: ReadonlySet<string>) => boolean;
 }
 
-/** Recognizes "results" in results/cube.zarr, but not "table" in table/year=2024. */
+/**
+ * Returns whether a directory merely contains one subdirectory, like "results" in
+ * results/cube.zarr. A partition does not count: in table/year=2024, "table" is the data set.
+ */
 function isOnlyParent(children: ReadonlySet<string>): boolean {
   const [child = ""] = children;
   return children.size === 1 && child.endsWith("/") && !basename(child).includes("=");

@@ -45,7 +45,7 @@ import { reservedId, reservedInodeCommands } from "./reserved-inodes.ts";
  */
 const expectedFile = appended(struct({ inode, version: unsigned() }));
 
-/** Also removes the implicit directories that become empty; see `create`. */
+/** Also removes ancestor directories that become empty, if they were created with `implicit`. */
 const prune = appended(boolean);
 
 /** Maximum number of reads in one `touchAtimes`. */
@@ -94,7 +94,10 @@ export const clientCommands = {
     seenAt: appended(timestamp),
     /** Also asks for an exclusive lease on a new directory; see `acquireDirectories`. */
     leaseDirectory: appended(boolean),
-    /** Lets `prune` remove the new directory together with its last entry. */
+    /**
+     * Marks a new directory as implicit: like an S3 prefix, it exists only to hold its entries. A
+     * removal with `prune` deletes it together with its last entry.
+     */
     implicit: appended(boolean),
   },
   /**
@@ -128,7 +131,10 @@ export const clientCommands = {
    * then kept until the client sends `release`.
    */
   unlink: { parent: inode, name, held: boolean, expected: expectedFile, prune },
-  /** With `whenEmpty`, a directory that has entries becomes implicit and the command succeeds. */
+  /**
+   * With `whenEmpty`, the command also succeeds for a directory that has entries. The directory is
+   * then marked `implicit` (see `create`), so that it can be pruned with its last entry.
+   */
   rmdir: { parent: inode, name, prune, whenEmpty: appended(boolean) },
   /**
    * Moves a subtree to the trash, where it is deleted in the background. If the caller's

@@ -68,7 +68,7 @@ const uploadInfo = struct({
   attributes: text,
   /** Present once the upload is complete. */
   result: optional(text),
-  /** Room for further parts, if a quota limits it. */
+  /** The bytes still available for further parts, if a quota applies. */
   freeBytes: optional(unsigned()),
 });
 export type UploadInfo = Infer<typeof uploadInfo>;

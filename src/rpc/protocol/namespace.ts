@@ -677,7 +677,10 @@ export const lineageInput = struct({
   version: unsigned(),
   /** Absent for a file. A glob that matches a directory selects all files below it. */
   kind: appended(word("directory", "glob")),
-  /** The job that produces the directory `inode`, which its first run replaces. Set by masters. */
+  /**
+   * The job whose output is the directory `inode`. That job's first run replaces the directory. Set
+   * by the masters.
+   */
   producer: appended(lineageId),
 });
 export type LineageInput = Infer<typeof lineageInput>;
@@ -709,10 +712,15 @@ export type StagedResult = Infer<typeof stagedResult>;
 export const lineageVersionFields = {
   /** Unique among the owner's jobs. */
   name: appended(text),
-  /** The previous and the next version. The next one may be pending, and either may be gone. */
+  /**
+   * The ids of the job's previous and next versions. The next version may not have run yet, and
+   * either record may have been deleted.
+   */
   replaces: appended(lineageId),
   replacedBy: appended(lineageId),
-  /** Another version has taken over. The record remains only while files depend on it. */
+  /**
+   * Another version of the job is now current. This record remains only while files depend on it.
+   */
   isSuperseded: appended(boolean),
   /** The outputs of the last rerun that differed from the recorded ones. */
   diverged: appended(stagedResult),

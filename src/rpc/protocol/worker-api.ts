@@ -49,7 +49,10 @@ export const workerApi = {
     struct({}),
     struct({
       directories: list(text),
-      /** With `worker.containerReads`, the worker's `ownMountNamespace`. */
+      /**
+       * Identifies the worker's mount namespace (`ownMountNamespace`). Set with
+       * `worker.containerReads`.
+       */
       mountNamespace: appended(text),
     }),
   ),

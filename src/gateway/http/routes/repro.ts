@@ -54,7 +54,8 @@ export function reproRoutes(api: Api): void {
         .repro({
           ...options,
           signal: waiting.signal,
-          // If checking the jobs counted too, repeated requests might never get to run one.
+          // Start the `waitMs` timer only when the first job runs. If it included the search for
+          // stale jobs, every retry of the request could time out before running a job.
           onRun: () => void (timer ??= setTimeout(() => waiting.abort(), query.waitMs)),
           onStep: (step) => void soFar.push(step),
         })

@@ -132,7 +132,10 @@ async function prefetched<T>(source: AsyncGenerator<T>): Promise<AsyncGenerator<
   })();
 }
 
-/** Joins chunks, so that a small append is one write and never interleaves with another. */
+/**
+ * Joins the body's chunks, so that a small append is a single write and cannot interleave with a
+ * concurrent append.
+ */
 async function* coalesced(source: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
   const chunks: Uint8Array[] = [];
   let size = 0;

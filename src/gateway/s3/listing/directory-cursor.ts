@@ -26,7 +26,10 @@ export interface Directories {
   find(path: string): Promise<Omit<Entry, "name"> | undefined>;
 }
 
-/** Does not occur in UTF-8, so `text + lastByte` follows every key that starts with `text`. */
+/**
+ * A byte that never occurs in UTF-8, so `text + lastByte` sorts after every key that starts with
+ * `text`.
+ */
 export const lastByte = "\xff";
 /** The page size after skipping a common prefix, when another such skip is likely. */
 const limitAfterSkip = 16;
@@ -45,7 +48,10 @@ export class DirectoryCursor {
   readonly #directories: Directories;
   #status: FileStatus;
   readonly #namePrefix: string;
-  /** Subdirectories that are held back. Each name is a prefix of the next, and sorts after it. */
+  /**
+   * Subdirectories that were read but whose turn in key order has not come. This is a stack in
+   * which each name is a prefix of the next: ["a", "a-1"] is returned as "a-1/", then "a/".
+   */
   #held: Entry[] | undefined;
   #after: string | undefined;
   #limit = Infinity;
@@ -91,12 +97,14 @@ export class DirectoryCursor {
     try {
       return await this.#directories.page(this.#status, this.#after, limit);
     } catch (error) {
-      // The masters deny access to a removed directory until it is garbage-collected.
+      // Either error may mean that the directory was removed, because the masters deny access to a
+      // removed directory until it is garbage-collected. Look up its path again to find out.
       if (!hasCode(error, "NotFound", "PermissionDenied")) throw error;
       const current = await this.#directories.find(this.base.slice(0, -1));
       if (current?.status.inode === this.#status.inode) throw error;
       if (current?.status.kind !== "directory") return undefined;
-      // A job replaces its output directory in one step, so the keys never ceased to exist.
+      // Another directory now has this path, so continue the listing there. A job replaces its
+      // output directory atomically, and keys that exist in both versions must not be missed.
       this.#status = current.status;
       return this.#read(limit);
     }
@@ -112,7 +120,10 @@ export class DirectoryCursor {
     this.#after = before;
   }
 
-  /** Finds the subdirectories whose names precede `bound`, but whose keys may not. */
+  /**
+   * Finds the subdirectories that a seek to `bound` would wrongly skip. For example, the name "a"
+   * sorts before the bound "a.txt", but its keys ("a/…") sort after that bound.
+   */
   async #subdirectoriesAcross(bound: string): Promise<Entry[]> {
     if (this.#status.loaded && this.#status.nlink === 2) return [];
     const names: string[] = [];
@@ -126,7 +137,10 @@ export class DirectoryCursor {
   }
 }
 
-/** Returns the part of a relative key that decides its order among file names. */
+/**
+ * Returns a relative key's first component, with its slash if it has one. The rest of the key does
+ * not affect how it sorts among the directory's entries.
+ */
 function firstName(key: string): string {
   return key.slice(0, Math.min(key.indexOf("/") + 1 || Infinity, maxNameBytes + 1));
 }

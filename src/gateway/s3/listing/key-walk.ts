@@ -76,7 +76,8 @@ class KeyWalk {
     const namePrefix = this.#query.prefix.slice(base.length);
     const cursor = new DirectoryCursor(this.#directories, entry.status, { base, namePrefix });
     const first = cursor.next(this.#from, this.#missing);
-    // An error matters only if the walk gets as far as this directory.
+    // Avoid an unhandled rejection. A failed prefetch matters only if the walk reaches this
+    // directory.
     first.catch(() => undefined);
     return { entry, cursor, first };
   }

@@ -17,7 +17,8 @@ import {
 } from "./parameters.ts";
 
 const parameters = ["prefix", "delimiter", "max-keys", "encoding-type"];
-// The only optional attribute is the restore status, which exists only for archived objects.
+// The header for optional attributes is accepted and ignored. It can request only the restore
+// status of archived objects, and Weir has none.
 const listing = {
   method: "GET",
   target: "bucket",
@@ -49,8 +50,8 @@ async function listObjects(request: S3Request): Promise<S3Reply> {
   const { summary, objects, prefixes, next } = await readPage(request, marker, true);
   const ListBucketResult = {
     ...summary,
-    // boto3 does not decode this element, so encode only what decoding in other clients would
-    // change.
+    // boto3 does not URL-decode this element, but other clients do. As a compromise, encode only
+    // "%" and "+", the characters that decoding would alter.
     Prefix: (query.get("prefix") ?? "").replace(/[%+]/g, encode),
     Marker: encode(marker ?? ""),
     NextMarker: next && encode(next),

@@ -19,7 +19,10 @@ export function keyEncoderOf({ query }: S3Request): (key: string) => string {
   throw new S3Error("InvalidArgument", `Cannot use "${type}" as encoding-type: expected "url"`);
 }
 
-/** A token is only the last name of its page, so any gateway can continue the listing. */
+/**
+ * Builds a continuation token. It holds only the page's last name and refers to no server state, so
+ * any gateway can continue the listing.
+ */
 export function continuationToken(last: string): string {
   return Buffer.from(`>${last}`).toString("base64url");
 }
@@ -34,7 +37,10 @@ export function continuedAfter({ query }: S3Request): string | undefined {
   throw new S3Error("InvalidArgument", message);
 }
 
-/** An owner's ID is the uid. The gateway knows the name only of the user who sent the request. */
+/**
+ * Builds an `Owner` element, whose ID is the uid. The gateway can supply a name only for the user
+ * who sent the request.
+ */
 export function ownerElement({ user }: S3Request, uid = user.uid): XmlDocument {
   return { ID: uid, DisplayName: uid === user.uid ? user.name : uid };
 }

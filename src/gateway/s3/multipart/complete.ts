@@ -40,7 +40,8 @@ export async function completeUpload(request: S3Request): Promise<S3Reply> {
   const listed = inOrder((await readXml(request, document, ["Part"])).CompleteMultipartUpload.Part);
   const etag = multipartEtag(listed.map(({ ETag }) => ETag));
   const completed = assemble(request, listed, etag).catch(async (error: unknown) => {
-    // An earlier attempt may have succeeded, and so have caused this failure.
+    // This attempt may have failed because an earlier one already completed the upload. If that one
+    // had the same parts, return its result.
     const result = await resultOf(request);
     if (result === undefined) throw error;
     if (result.etag !== etag) throw noSuchUpload();

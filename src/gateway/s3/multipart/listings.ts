@@ -65,7 +65,9 @@ export async function listUploads(request: S3Request): Promise<S3Reply> {
   return { xml: { ListMultipartUploadsResult } };
 }
 
-/** An upload, or without one a common prefix. The key is latin1. */
+/**
+ * An entry of the listing: an upload or, if it has no `upload`, a common prefix. `key` is latin1.
+ */
 interface Entry {
   readonly key: string;
   readonly upload?: UploadSummary;

@@ -62,13 +62,19 @@ export async function requireOpenUpload(request: S3Request, page?: PartPage) {
   };
 }
 
-/** Returns the result of a completed upload, or undefined if it is open. Throws as above. */
+/**
+ * Returns the result of a completed upload, or undefined if it is open. Throws like
+ * `requireOpenUpload`.
+ */
 export async function resultOf(request: S3Request): Promise<Digest | undefined> {
   const { result } = await requireUpload(request);
   return result === undefined ? undefined : digest.parse(JSON.parse(result));
 }
 
-/** Returns an open or completed upload without parsing its attributes. Throws as above. */
+/**
+ * Returns an open or completed upload without parsing its attributes. Throws like
+ * `requireOpenUpload`.
+ */
 export async function requireUpload(request: S3Request, page?: PartPage) {
   const id = parseUploadId(request.query.get("uploadId")!);
   const [bucket, upload] = await Promise.all([

@@ -17,7 +17,8 @@ import {
   tagsXattr,
 } from "./record.ts";
 
-// Query engines repeat small reads of footers and columns, which would otherwise stay uncached.
+// `cachesEagerly` is for query engines. They repeat small reads of file footers and columns, which
+// would otherwise stay uncached.
 const forReading = { read: true, write: false, snapshot: true, cachesEagerly: true };
 
 export type ObjectAddress = Pick<S3Request, "client" | "bucket" | "key">;
@@ -59,7 +60,8 @@ export async function findObject(
 export async function requireObject(at: ObjectAddress, options?: FindOptions): Promise<S3Object> {
   const find = () => findObject(at.client, objectPath(at), options);
   let object = await find();
-  // A job's output is an empty placeholder until it is computed, which opening it waits for.
+  // A job's output is an empty placeholder until the job has run. Opening the file waits for the
+  // job, so open it and then fetch its status again.
   if (
     object?.status.kind === "file" &&
     object.size === 0 &&

@@ -98,13 +98,18 @@ function isReplace({ headers }: S3Request, name: `x-amz-${string}`): boolean {
   throw new S3Error("InvalidArgument", message);
 }
 
-/** Keeps a change of metadata from undoing a concurrent write. */
+/**
+ * Checks that an object that is copied onto itself, to change its metadata, is still the version
+ * that was read. Otherwise the copy would undo a concurrent write.
+ */
 function requireSame(source: FileStatus, current: FileStatus | undefined): true {
   if (current?.inode === source.inode && current.version === source.version) return true;
   throw new S3Error("SlowDown", "Cannot copy the object to itself: it has changed meanwhile");
 }
 
-/** Passes `source` on. Call `digest` after the last chunk. */
+/**
+ * Wraps `source` so that its chunks are hashed as they are read. Call `digest` after the last one.
+ */
 export function hashed(
   source: AsyncIterable<Uint8Array>,
   algorithm: ChecksumAlgorithm | undefined,

@@ -2,8 +2,9 @@
  * Stores the properties of an object in extended attributes of its file. Anyone who may write the
  * file can set these attributes, so a malformed one counts as absent.
  *
- * Invariant: the digest names an inode and its version. The digest, headers and parts are ignored
- * once the content changes, and in a copy of the file. Tags stay with the file.
+ * Invariant: the digest attribute (ETag and checksum) records the inode and version that it
+ * describes. The digest, headers and parts are therefore ignored once the content changes, and in a
+ * copy of the file. Tags stay with the file.
  */
 import {
   decode,
@@ -71,7 +72,10 @@ export function encodeTextMap(map: TextMap): Buffer | undefined {
   return Object.keys(map).length === 0 ? undefined : encode(textMap, map);
 }
 
-/** The sizes of 10,000 parts fit in one attribute. Their checksums are kept if they fit too. */
+/**
+ * Encodes an object's parts as one extended attribute. The sizes always fit, even for 10,000 parts.
+ * The checksums are omitted if they do not fit or if a part has none.
+ */
 function encodeParts(parts: readonly ObjectPart[]): Buffer {
   const sizes = parts.map(({ size }) => size);
   const checksums = parts.flatMap(({ checksum }) => checksum ?? []);

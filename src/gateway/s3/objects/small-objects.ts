@@ -13,7 +13,8 @@ const entryOverheadBytes = 512;
 const contents = new LRUCache<string, { readonly version: string; readonly bytes: Buffer }>({
   maxSize: 32 * 1024 * 1024,
   sizeCalculation: ({ bytes }, name) => bytes.length + name.length + entryOverheadBytes,
-  // An occasional real read keeps a popular object cached on the workers, and its atime recent.
+  // Entries expire so that a popular object is still read from the workers now and then. That keeps
+  // it in their caches and keeps its atime recent.
   ttl: 60_000,
 });
 

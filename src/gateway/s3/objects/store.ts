@@ -77,7 +77,10 @@ async function storeMarker(
   return status;
 }
 
-/** Returns a newer ETag if the file was replaced meanwhile. Publishing then checks again. */
+/**
+ * Fetches the ETag of `file`. If the file was replaced meanwhile, returns its replacement's ETag.
+ * That is safe, because publishing detects the replacement and checks the conditions again.
+ */
 async function currentEtag(request: S3Request, file: FileStatus): Promise<string> {
   const found = await request.client
     .resolve(objectPath(request), { noSymlinks: true, xattrs: [digestXattr] })

@@ -56,7 +56,7 @@ export class ChunkDecoder {
   end(): Map<string, string> {
     if (this.#nextLine !== "trailer") throw malformed("the final chunk is missing");
     const trailers = new Map<string, string>();
-    // Clients differ in where they put empty lines.
+    // Skip empty lines anywhere among the trailers, because clients differ in where they put them.
     for (const line of [...this.#trailerLines, this.#line]) {
       const [name, value] = splitAt(line.trim(), ":");
       if (name !== "") trailers.set(name.toLowerCase(), value.trim());

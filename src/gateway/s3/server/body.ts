@@ -43,7 +43,8 @@ export function payloadOf(headers: Headers): Payload {
     throw new S3Error("InvalidArgument", `Cannot use "${mode}" as x-amz-content-sha256`);
   }
   const chunks = modes.get(mode);
-  // Check a decoded length in every mode, so that chunk framing is never stored as content.
+  // Honor x-amz-decoded-content-length even if the body is not declared as chunked. A mislabeled
+  // chunked body then fails the length check instead of being stored with its framing.
   const size =
     headers["x-amz-decoded-content-length"] ?? (chunks ? undefined : headers["content-length"]);
   if (size !== undefined && !/^\d{1,15}$/.test(size)) {

@@ -72,7 +72,7 @@ function decode(text: string): string {
   try {
     if (/^[!-~]*$/.test(text)) return decodeURIComponent(text);
   } catch {
-    // Reported below.
+    // Invalid percent-encoding gets the same error as invalid characters, below.
   }
   throw new S3Error("InvalidURI", "Cannot parse the URL: expected percent-encoded UTF-8");
 }
@@ -96,7 +96,8 @@ function effectiveHeaders(
 ): S3Request["headers"] {
   const headers = { ...sent };
   for (const [name, text] of query) {
-    // By default, the JavaScript SDK presigns every upload with the checksum of an empty body.
+    // Ignore the CRC-32 of an empty body. By default, the AWS SDK for JavaScript puts it in every
+    // presigned upload URL, whatever is uploaded later.
     const isPlaceholder = name === "x-amz-checksum-crc32" && text === "AAAAAA==";
     if (!isHeaderParameter(name) || isPlaceholder) continue;
     const value = fromText(text);

@@ -35,13 +35,15 @@ export class Responder {
   fail({ code, message, status, headers }: S3Error): void {
     const response = this.#response;
     if (!response.headersSent) {
-      // Headers of the object, such as Content-Encoding, would make the error unreadable.
+      // Remove headers that were set for the object. Content-Encoding, for example, would make the
+      // error unreadable.
       for (const name of response.getHeaderNames()) {
         if (name !== "x-amz-request-id") response.removeHeader(name);
       }
       if (status === 503) response.setHeader("retry-after", "1");
     } else if (!this.#isKeptAlive) {
-      // Only a broken connection tells the client that the body is incomplete.
+      // The status has already been sent, so breaking the connection is the only way to tell the
+      // client that the body is incomplete.
       if (!response.writableEnded) response.destroy();
       return;
     }

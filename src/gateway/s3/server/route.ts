@@ -8,7 +8,7 @@ import type { S3Operation } from "../request.ts";
 import { isHeaderParameter, type ParsedRequest } from "./parse.ts";
 import { signatureV2Parameters } from "./signature-v2.ts";
 
-/** Headers that the server itself handles, or that ask for nothing. */
+/** Headers that every operation accepts, because the server handles them or they have no effect. */
 const commonHeaders = new Set([
   "x-amz-algorithm",
   "x-amz-credential",

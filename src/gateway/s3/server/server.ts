@@ -88,7 +88,8 @@ export class S3Server {
       const allowedHosts = [...gateway.allowedHosts, ...this.#domains];
       const host = headers.host ?? "";
       refuseForeignPages({ headers, host, hostname }, { ...gateway, allowedHosts });
-      // Without signatures, a script in an HTML object could call the API.
+      // Block scripts in HTML objects. Requests need no signature in this mode, so such a script
+      // could call the API.
       response.setHeader("content-security-policy", securityHeaders["content-security-policy"]);
       return { key: insecureKey, verifyChunk: undefined };
     }
@@ -135,7 +136,8 @@ function bodyReader({ parsed, operation, caller, response }: Exchange): S3Reques
   return (required) => {
     const { headers } = parsed;
     const hasBody = "content-length" in headers || "transfer-encoding" in headers;
-    // HTTP treats such a body as empty, which would replace the object with an empty one.
+    // Without either header, HTTP treats the body as empty. Reject the request instead of replacing
+    // the object with an empty one.
     if (!hasBody && operation.method === "PUT" && operation.target === "object") {
       throw new S3Error("MissingContentLength", "Cannot read the body: expected Content-Length");
     }

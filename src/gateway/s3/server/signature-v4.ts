@@ -12,7 +12,7 @@ const algorithm = "AWS4-HMAC-SHA256";
 const emptySha256 = hash("sha256", "");
 const maxSkewMs = 15 * 60_000;
 const maxLifetimeSeconds = 7 * 24 * 3600;
-/** Deriving a key costs more than the rest of the verification. */
+/** Signing keys are cached, because deriving one costs more than the rest of the verification. */
 const signingKeys = new LRUCache<string, Buffer>({ max: 1024 });
 
 interface Fields {
@@ -28,7 +28,8 @@ interface Fields {
 /** @throws S3Error if the signature is missing, malformed or expired, or covers too little */
 export function parseSignatureV4(request: ParsedRequest, nowMs: number): Signature {
   const fields = parseFields(request, nowMs);
-  // An added x-amz-copy-source, for example, would let an upload URL read the signer's files.
+  // Reject unsigned `x-amz-` headers. Otherwise the holder of a presigned upload URL could, for
+  // example, add x-amz-copy-source to read the signer's files.
   const unsigned = Object.keys(request.rawHeaders)
     .filter((name) => name.startsWith("x-amz-") && name !== "x-amz-content-sha256")
     .concat("host")
@@ -81,7 +82,8 @@ function parseFields(request: ParsedRequest, nowMs: number): Fields {
       `Cannot authenticate: expected the credential KEY/${day}/REGION/s3/aws4_request`,
     );
   }
-  // Repeating the name of a long header must not multiply the text to hash.
+  // Remove duplicates. An attacker could otherwise list a long header many times, and make the
+  // gateway hash a huge text.
   const signedHeaders = [...new Set(field("SignedHeaders").split(";"))];
   return { accessKeyId, scope, timestamp, signedHeaders, signature: field("Signature") };
 }

@@ -13,9 +13,10 @@ export function asAdmin<T>(pass: ClusterPass, use: (admin: Admin) => Promise<T>)
 }
 
 /**
- * Admits the running masters that the leader does not hear from. The operator need not know whether
- * a volume is empty: the leader asks the master, and changes nothing if it still has its identity.
- * Failures are returned, not thrown, so that they cannot block a spec that corrects them.
+ * Adds running masters that the leader does not hear from to the Raft cluster, such as new ones and
+ * those that lost their volume. This is safe for a master that still has its data: the leader
+ * checks its identity and changes nothing. Failures are returned, not thrown, so that the pass can
+ * still apply a spec that corrects them.
  */
 export async function admitMasters(
   pass: ClusterPass,
@@ -47,7 +48,10 @@ export async function admitMasters(
   return failure;
 }
 
-/** Drains the leaving workers, forgets those that are gone, and takes back those that may stay. */
+/**
+ * Drains the workers that a scale-down removes, and forgets them once they have stopped. Cancels
+ * the drain of a worker that the spec includes again.
+ */
 export async function drainWorkers(
   pass: ClusterPass,
   { weir }: ClusterState,

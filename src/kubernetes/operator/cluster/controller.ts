@@ -53,7 +53,8 @@ export class ClusterController implements Controller<ClusterSpec, ClusterStatus>
       pass.condition("Ready", false, "Paused", `Remove the annotation ${pauseAnnotation}`);
       return idlePollMs;
     }
-    // This comes first, so that an invalid spec does not prevent the repair.
+    // Admit masters before rendering the spec, so that an invalid spec cannot keep a master from
+    // rejoining.
     const admission = await admitMasters(pass, state);
 
     const applied = this.#applied.get(uid);

@@ -103,7 +103,8 @@ export async function observeWeir(
     if (pod === undefined) return [];
     return { id, pod, ordinal: Number(ordinal), isLive: state === "live", isDraining: !!draining };
   });
-  // Counted after the list was read, so the count of a draining worker cannot rise any more.
+  // Count unpersisted data only after reading the list. A worker that was listed as draining
+  // already accepted no new writes, so its count cannot rise afterwards.
   const withCount = async (worker: WorkerState) =>
     counts(worker)
       ? { ...worker, unpersisted: await client.replicas.unpersistedOn(worker.id) }

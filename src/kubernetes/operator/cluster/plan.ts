@@ -103,7 +103,8 @@ export function planRollout(state: ClusterState): RolloutStep {
 
 /**
  * Returns the outdated pods that are down anyway. Replacing them lets a corrected spec repair a
- * failed upgrade. They stay while a new pod cannot run, since the new template may be the fault.
+ * failed upgrade. Returns none while an updated pod is not running, since the new template may
+ * itself be broken.
  */
 function stuckPods({ pods, replicas }: Workload): PodState[] {
   const isBusy = pods.some((pod) => pod.isTerminating || (pod.isCurrent && !pod.isRunning));
@@ -115,8 +116,9 @@ function stuckPods({ pods, replicas }: Workload): PodState[] {
 }
 
 /**
- * A memory tier outlives a crashed container but not its pod. A running worker saves the tier when
- * it stops, but one in a crash loop may exit before it gets that far.
+ * Returns whether deleting a pod could lose data in a worker's memory tier. The tier survives a
+ * container crash, but not the deletion of the pod. A running worker saves the tier when it stops,
+ * but one in a crash loop may exit before it gets that far.
  */
 function mayHaveDataInMemory(state: ClusterState, pod: PodState): boolean {
   if ((pod.isRunning && !pod.hasRestarted) || !pod.hasStarted) return false;
@@ -164,14 +166,14 @@ export function checkMasterCount(state: ClusterState, wanted: number): void {
 export interface Scaling {
   /** The size that the workers' StatefulSet must have now. */
   readonly replicas: number;
-  /** The registered workers that the spec has no place for. */
+  /** The registered workers whose pods are beyond the spec's worker count. */
   readonly leaving: readonly WorkerState[];
   /** The leaving workers that are drained and stopped. */
   readonly gone: readonly WorkerState[];
 }
 
 /**
- * Plans the way to `wanted` workers. A worker that lost its pod too early, for example through
+ * Plans scaling to `wanted` workers. A worker that lost its pod too early, for example through
  * `kubectl scale`, gets the pod back until it is drained.
  */
 export function planScaling(state: ClusterState, wanted: number): Scaling {
@@ -190,7 +192,11 @@ export function planScaling(state: ClusterState, wanted: number): Scaling {
   };
 }
 
-/** A live worker can hand over all of its data. For a lost one, other replicas have to suffice. */
+/**
+ * Returns whether a worker's pod must stay because of unpersisted data. A live worker stays until
+ * it has handed over all such data. A lost worker cannot do that, so it stays only if it holds the
+ * sole replica of some data.
+ */
 function isNeeded({ isLive, unpersisted }: WorkerState): boolean {
   if (unpersisted === undefined || unpersisted.more) return true;
   return (isLive ? unpersisted.blockFiles : unpersisted.soleReplicas) > 0;

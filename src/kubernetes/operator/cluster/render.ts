@@ -49,7 +49,7 @@ export const managedKinds: Readonly<Record<string, string>> = {
 const invalid = (reason: string) =>
   new WeirError("ConfigInvalid", `Cannot use the spec: ${reason}`);
 
-/** Helm runs once at a time, which bounds memory when the operator starts with many clusters. */
+/** Serializes the runs of Helm, which bounds memory when the operator starts with many clusters. */
 let lastRun: Promise<unknown> = Promise.resolve();
 
 /** Returns a cluster's objects in the order of creation. @throws WeirError `ConfigInvalid` */
@@ -109,7 +109,7 @@ export function checkConfined({ name, namespace }: ClusterName, manifest: Manife
 }
 
 function helm(args: readonly string[], input: string): Promise<string> {
-  // Without the pod's variables, Helm cannot find the API server.
+  // Withhold the pod's environment variables, so that Helm cannot find and contact the API server.
   const env = { PATH: process.env["PATH"], HOME: tmpdir() };
   const options = { env, timeout: 60_000, maxBuffer: 4 * 2 ** 20 };
   return new Promise((resolve, reject) => {

@@ -50,7 +50,10 @@ export function cacheSummary({
   };
 }
 
-/** Takes the nodes from the worker pods, so that a cluster cannot claim nodes that it is not on. */
+/**
+ * Sums the cached bytes per node. Node names come from the worker pods in Kubernetes, not from
+ * Weir, so that a tenant's cluster cannot get nodes labeled on which it does not run.
+ */
 async function bytesByNode(
   { context, resource }: DatasetPass,
   client: WeirClient,

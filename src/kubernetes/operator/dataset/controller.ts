@@ -74,7 +74,8 @@ async function reconcile(pass: DatasetPass, admin: Admin, settings: Settings): P
 async function finalize(pass: DatasetPass, settings: Settings): Promise<boolean> {
   const name = pass.resource.metadata.namespace;
   const { status } = await pass.context.kubernetes.core.readNamespace({ name });
-  // A deleted namespace takes the cluster with it, and the operator's rights there too.
+  // Skip the cleanup inside a namespace that is being deleted. The Weir cluster is deleted with it,
+  // and so are the operator's permissions there.
   if (status?.phase !== "Terminating" && !(await finalizeInNamespace(pass))) return false;
   if (settings.hasLocality) await labelNodes(pass, new Map());
   await removeVolume(pass);

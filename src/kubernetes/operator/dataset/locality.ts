@@ -20,8 +20,9 @@ export function nodeLabelOf({
 }
 
 /**
- * Rates a node `high` if it caches at least half as much as the best node. A fixed share of the
- * Dataset would not work, because each of a hundred workers has only one percent.
+ * Rates a node `high` if it caches at least half as much as the best node. A threshold relative to
+ * the Dataset's size would fail in large clusters: with a hundred workers, each caches only about
+ * one percent.
  */
 export function levelsOf(bytesByNode: ReadonlyMap<string, number>): Map<string, Level> {
   const maxBytes = Math.max(...bytesByNode.values());

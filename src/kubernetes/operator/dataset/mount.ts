@@ -14,7 +14,10 @@ import { type Dataset, type DatasetPass, datasetsDirectory, pathOf, warn } from 
  */
 const secretType = "weir.io/ufs-credentials";
 
-/** The options that masters do not list. An update must name them in order to remove them. */
+/**
+ * Mount options that the masters never report. The operator cannot see whether they are set, so an
+ * update must explicitly unset those that are no longer wanted.
+ */
 export const hiddenOptions = [
   ...["accessKey", "secretKey", "sessionToken", "accountKey", "sasToken"],
   ...["user", "password", "token", "delegation", "maxHoleBytes"],
@@ -46,7 +49,8 @@ export async function ensureMount(pass: DatasetPass, admin: Admin): Promise<void
   if (mount === undefined) {
     requireAllowedUri(uri, allowedUris);
     await client.mkdir(datasetsDirectory, { parents: true });
-    // Only a private mount takes an owner. It keeps that owner when it is shared below.
+    // Create the mount as private, because only a private mount accepts an owner. It keeps that
+    // owner if the update below makes it shared.
     await client.mounts.add(path, uri, { readOnly, options, shared: false, owner });
     await pass.event("Normal", "Mounted", `Mounted ${uri} at ${path}`);
     delete status.preload;
@@ -55,7 +59,8 @@ export async function ensureMount(pass: DatasetPass, admin: Admin): Promise<void
   const revision = `${resource.metadata.generation}/${version}`;
   const [trouble] = mount.unhealthy ?? [];
   const isCurrent = status.mount?.id === mount.id && status.mount.revision === revision;
-  // A failing mount may have outdated credentials, for example from a restored backup.
+  // Also update an unhealthy mount, because its credentials may be outdated, for example after a
+  // backup was restored.
   if (!isCurrent || trouble !== undefined || mount.shared !== shared) {
     const unset = [...hiddenOptions, ...Object.keys(mount.options)].filter(
       (key) => !(key in options),
@@ -101,7 +106,10 @@ async function readCredentials({ context, resource }: DatasetPass) {
   return { credentials: Object.fromEntries(entries), version: secret.metadata!.resourceVersion! };
 }
 
-/** Sets the condition `WritebackHealthy` from the oldest operations, where stuck ones collect. */
+/**
+ * Sets the condition `WritebackHealthy`. Checks only the oldest write-back operations, because
+ * stuck ones end up at the front of the queue.
+ */
 export async function reportWriteback(pass: DatasetPass, client: WeirClient): Promise<void> {
   const mount = await findMount(client, pass.resource);
   if (mount === undefined || mount.readOnly) return;

@@ -56,7 +56,8 @@ async function startLoad({ resource }: DatasetPass, client: WeirClient): Promise
   const path = pathOf(resource);
   const { pattern: glob, bytesPerSecond } = resource.spec.preload ?? {};
   const pattern = glob === undefined ? undefined : Buffer.from(glob).toString("latin1");
-  // The operator may have stopped before it could record the job.
+  // Look for a running job first. The operator may have started one and stopped before recording
+  // it.
   const started = (await runningJobs(client, path, "load")).find(
     (each) => each.pattern === pattern && each.bytesPerSecond === bytesPerSecond,
   );

@@ -17,7 +17,10 @@ import { type Dataset, type DatasetPass, pathOf } from "./resource.ts";
 const datasetLabel = "weir.io/dataset";
 const tokenIdAnnotation = "weir.io/token-id";
 const tokenTtlMs = 30 * dayMs;
-/** Tokens are renewed this long before they expire, so the operator may be down for as long. */
+/**
+ * Tokens are renewed this long before they expire, so pods survive an operator outage of that
+ * length.
+ */
 const renewBeforeMs = 20 * dayMs;
 /** Kubernetes requires a size, which nothing enforces. It counts against storage quotas. */
 const capacity = { storage: "1Gi" };
@@ -94,8 +97,8 @@ export async function ensureToken(
   try {
     await (secret ? core.replaceNamespacedSecret(request) : core.createNamespacedSecret(request));
   } catch (thrown) {
-    // Retries would otherwise exhaust the user's tokens. If the write did succeed, the next pass
-    // finds the token revoked and replaces it.
+    // Revoke the new token, or retries would reach the user's token limit. If the Secret was
+    // written despite the error, the next pass finds the token revoked and replaces it.
     if (id !== oldId) await client.users.revokeToken(id);
     throw thrown;
   }

@@ -42,7 +42,8 @@ export async function runWebhook(context: OperatorContext, name: string): Promis
     requestTimeout: requestTimeoutMs,
     forceCloseConnections: true,
   });
-  // With Fastify's body limit of 1 MiB, this bounds the memory that other pods can make it use.
+  // Together with Fastify's body limit of 1 MiB, this bounds the memory that requests from other
+  // pods can consume in the operator.
   server.server.maxConnections = 64;
   server.post<{ Body: AdmissionReview }>("/pods", ({ body }) => answer(body, known));
   // Listen on both IP families, unless the node has no IPv6.
@@ -70,7 +71,10 @@ function answer({ request }: AdmissionReview, known: ReadonlySet<string>): objec
   return { apiVersion: "admission.k8s.io/v1", kind: "AdmissionReview", response };
 }
 
-/** Sets the CA unless it is there. Deployment tools may replace the configuration at any time. */
+/**
+ * Writes the CA into the webhook's configuration unless it is already there. This is repeated,
+ * because deployment tools may replace the configuration at any time.
+ */
 async function publishAuthority(
   { kubernetes: { objects } }: OperatorContext,
   name: string,

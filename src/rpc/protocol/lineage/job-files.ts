@@ -31,7 +31,10 @@ export type OutputEntry = Infer<typeof outputEntry>;
 const outputPage = {
   /** The index of the declared output. */
   output: unsigned(),
-  /** This is a rerun, and the output as a whole differs from the recorded one. */
+  /**
+   * Whether the attempt is a rerun and this output, taken as a whole, differs from the recorded
+   * one.
+   */
   differs: boolean,
   /** The index of the first entry among all entries of the output, which are sorted by path. */
   from: unsigned(),

@@ -68,7 +68,7 @@ export const lossImpact = struct({
 });
 export type LossImpact = Infer<typeof lossImpact>;
 
-/** The files that a job produced and that are no longer at their paths as it left them. */
+/** A job's output files that were removed or modified after the job produced them. */
 export const outputChanges = struct({
   /** The first differences. */
   changes: list(struct({ path: name, change: word("removed", "modified") })),

@@ -37,7 +37,10 @@ export const lineageMethods = {
     struct({ lineage: unsigned<LineageId>(), caller: optionalCaller }),
     inputChanges,
   ),
-  /** Lists the files of a job that were removed or modified. Lost files are not among them. */
+  /**
+   * Lists a job's output files that were removed or modified. Files whose data was lost do not
+   * count.
+   */
   outputChanges: method(
     "outputChanges",
     struct({ lineage: unsigned<LineageId>(), caller: optionalCaller }),

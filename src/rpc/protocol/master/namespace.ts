@@ -41,7 +41,9 @@ export const namespaceMethods = {
       forReading: appended(boolean),
       /** With `forReading`, the leader adds the file's complete layout if that is short. */
       withLayout: appended(boolean),
-      /** Follows no symbolic link. One before the last component fails with `NotDirectory`. */
+      /**
+       * Disables following symbolic links. A link before the last component causes `NotDirectory`.
+       */
       noSymlinks: appended(boolean),
       /** Names of extended attributes to read together with the status. */
       xattrs: appended(list(name)),
@@ -123,7 +125,10 @@ export const namespaceMethods = {
       lease: appended(leaseMode),
       /** An extended attribute to return with each entry, if it is readable and at most 1 KiB. */
       xattr: appended(name),
-      /** A listing starts at `after`, so the directory is synced with the UFS if that is due. */
+      /**
+       * Marks the first page of a listing even though `after` is set. The directory is then synced
+       * with the UFS if a sync is due.
+       */
       isFirstPage: appended(boolean),
     }),
     struct({

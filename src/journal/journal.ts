@@ -290,7 +290,7 @@ class FileJournal implements Journal {
 
   /**
    * Schedules an empty frame after the last synced write, so that recovery can tell corruption of
-   * that write from a torn tail (invariant 4).
+   * that write from a torn tail.
    */
   #attestLater(delayMs: number): void {
     this.#cancelAttestation ??= this.#clock.after(delayMs, () => {

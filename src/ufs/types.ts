@@ -247,7 +247,10 @@ export interface UnderFileSystem {
    * key, so they may appear out of order.
    */
   list(path: string, options: ListOptions): Promise<UfsPage>;
-  /** `listedAs` is the kind that a listing showed. A bucket tries it first, to save requests. */
+  /**
+   * Returns a path's status, or undefined if it is missing. `listedAs` is the kind that a listing
+   * showed. An object store looks for that kind first, to save requests.
+   */
   stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined>;
   /** Returns the properties of a file, for a `write` to another UFS; undefined if it is missing. */
   propertiesOf?(path: string): Promise<PortableProperties | undefined>;

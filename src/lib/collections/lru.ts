@@ -10,7 +10,8 @@ export function lru<K extends Key, V extends Value>(
   capacity: number,
   onEvict?: (value: V, key: K) => void,
 ): Lru<K, V> {
-  // Unlike `max`, `maxSize` does not allocate the whole capacity in advance.
+  // Limit the cache with `maxSize`, because lru-cache's `max` option would allocate the whole
+  // capacity in advance.
   const limit = { maxSize: capacity, sizeCalculation: () => 1 };
   const disposeAfter = (value: V, key: K, reason: LRUCache.DisposeReason) => {
     if (reason === "evict") onEvict?.(value, key);

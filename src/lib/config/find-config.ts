@@ -28,7 +28,8 @@ export function findConfig(place: ConfigPlace, flag: string | undefined): string
   const candidates = existsSync(saved) && !listsMasters(own) ? [saved] : [own, saved];
   const found = [...running, ...candidates].find((file) => existsSync(file));
   if (found !== undefined) return found;
-  // The directory exists, but this user cannot enter it.
+  // Detect a state directory that exists but that this user cannot enter: "DIR/." resolves only
+  // with search permission.
   if (existsSync(state) && !existsSync(`${state}/.`)) {
     throw new WeirError(
       "ConfigInvalid",

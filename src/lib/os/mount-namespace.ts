@@ -9,7 +9,8 @@ export async function ownMountNamespace(): Promise<string> {
 
 /**
  * Returns `/proc/PID/root` for the first process in a mount namespace, or undefined if this process
- * cannot inspect any. The process id can be reused at any time.
+ * cannot inspect any. The result can go stale at any time, if that process exits and its pid is
+ * reused.
  */
 export async function rootOfMountNamespace(id: string): Promise<string | undefined> {
   const [bootId, namespace] = id.split(" ");

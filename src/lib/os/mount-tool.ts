@@ -1,8 +1,9 @@
 /**
  * Runs a program that may block on a mount, with a timeout and without inheriting /dev/fuse.
  *
- * libfuse leaks the device to children, which keeps the connection open. If this process were
- * killed, a child waiting on the mount would hang forever, along with all other users of the mount.
+ * Child processes would inherit libfuse's descriptor for that device, and so keep the FUSE
+ * connection open. If this process were killed, a child waiting on the mount would hang forever,
+ * along with all other users of the mount.
  */
 import { spawn, type StdioOptions } from "node:child_process";
 import { readdirSync, readlinkSync } from "node:fs";

@@ -9,8 +9,9 @@ import type { StateMachineHost } from "./node-options.ts";
 const maxEntriesPerCall = 128;
 const maxBytesPerCall = 16 * 1024;
 /**
- * Until `bytes` have been applied, use smaller batches. A starting master often has a backlog, and
- * before the JIT has warmed up a full batch would block the event loop for too long.
+ * Batches are limited to `cold.maxBytesPerCall` until the first `cold.bytes` have been applied. A
+ * starting master often has a backlog, and before the JIT has warmed up a full batch would block
+ * the event loop for too long.
  */
 const cold = { bytes: 4 * 1024 * 1024, maxBytesPerCall: 2 * 1024 };
 

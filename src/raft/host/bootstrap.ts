@@ -163,7 +163,7 @@ export class Bootstrapper {
       return true;
     }
     // Hand out node ids only if every peer is reachable and none has started voting. Otherwise a
-    // master that lost its journal could regain its old id and vote twice (invariant 1).
+    // master that lost its journal could regain its old id and vote twice.
     const mayOffer = all.every(
       (view) => view.kind === "accepted" && (view.stage === "empty" || isBound(view)),
     );

@@ -79,7 +79,8 @@ export class WebHdfs {
       return (response as { FileStatus: FileStatus }).FileStatus;
     } catch (thrown) {
       if (hasCode(thrown, "NotFound", "NotDirectory")) return undefined;
-      // For ordinary users, the namenode reports a path below a file as a denied access.
+      // If an ancestor of the path is a file, the namenode tells ordinary users "access denied"
+      // instead of "not found". The denial is genuine only if the parent is a directory.
       const { parent } = splitPath(path);
       if (!hasCode(thrown, "PermissionDenied") || parent === "") throw thrown;
       if ((await this.status(parent, operation))?.type === "DIRECTORY") throw thrown;
@@ -127,7 +128,8 @@ export class WebHdfs {
   ): Promise<void> {
     const url = this.#urlOf(path, { op: "CREATE", overwrite: "true" });
     const response = await this.#http.sendWithRetries({ method: "PUT", url, signal }, operation);
-    // Here a plain IOException, which has the status 403, means that no datanode is available.
+    // In response to CREATE, a plain IOException means that no datanode is available. Its HTTP
+    // status is 403, but it is not a permission error.
     const codes = { ...codeOfException, IOException: "Unavailable" } as const;
     discard(await requireSuccess(response, operation, codes));
     const datanode = redirectOf(response, url);

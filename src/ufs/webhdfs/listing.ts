@@ -1,7 +1,8 @@
 /**
  * Lists an HDFS directory in byte order. The namenode compares names as signed bytes, so "é" comes
- * before "a" there, and a page cannot simply start at the previous page's last name. The scan
- * starts at the beginning instead, and skips the ranges that come too early in both orders.
+ * before "a" there, and a page cannot simply start at the previous page's last name. Each scan
+ * therefore starts at the beginning of the directory, and jumps over ranges of names that precede
+ * the requested page in both the signed and the unsigned order.
  */
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { latin1Of, textOf } from "../paths.ts";
@@ -25,14 +26,19 @@ export async function entriesAfter<Status extends { readonly pathSuffix: string 
     found = [...found, ...wanted].sort((a, b) => (a.name < b.name ? -1 : 1)).slice(0, count);
     const last = batch.at(-1)?.name;
     if (last === undefined || left === 0) break;
-    // All remaining names are greater than the ASCII prefix of the last one.
+    // Stop once the page is full and no unread name can belong in it. In byte order, every unread
+    // name sorts after the leading ASCII characters of `last`.
     if (found.length === count && found.at(-1)!.name <= asciiPrefix(last)) break;
     from = skipTowards(last, asciiPrefix(after));
   }
   return found.map(({ status }) => status);
 }
 
-/** Returns the shortest prefix of `target` that exceeds `name` in one byte, or else `name`. */
+/**
+ * Returns where the scan can continue after `name` without missing a name that follows `target`. If
+ * `target` has the higher byte where the two first differ, that is `target` up to and including
+ * this byte. Otherwise it is `name`.
+ */
 function skipTowards(name: string, target: string): string {
   let i = 0;
   while (i < name.length && name[i] === target[i]) i++;

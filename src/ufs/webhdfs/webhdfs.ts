@@ -446,7 +446,8 @@ class WebHdfsFileSystem implements UnderFileSystem {
 
   #sweep(directory: string, status: FileStatus, operation: string): void {
     const { pathSuffix, modificationTime, accessTime = 0 } = status;
-    // A running write may already have given its file an old mtime.
+    // Check the atime too, which HDFS sets on creation. The mtime is not enough, because a running
+    // write may already have backdated it to that of the Weir file.
     const isOld = Date.now() - Math.max(modificationTime, accessTime) > abandonedMs;
     if (!this.#sweeps || !isOld || !pathSuffix.startsWith(writePrefix)) return;
     this.#hdfs.remove(`${directory}/${pathSuffix}`, operation).catch(() => undefined);
@@ -514,7 +515,9 @@ async function* counted(
   assertLength(given, size, operation);
 }
 
-/** A container can run with a uid that has no passwd entry. */
+/**
+ * Returns this process's user name. Throws if its uid has no passwd entry, as in some containers.
+ */
 function ownUserName(refuse: (reason: string) => Error): string {
   try {
     return userInfo().username;

@@ -125,8 +125,9 @@ export class PinnedRanges {
   }
 
   /**
-   * Returns a prefetched range's rows merged with later changes, whose values `newest` supplies.
-   * The cost depends on the number of rows returned, not the number prefetched.
+   * Returns a prefetched range's rows, merged with the changes made since they were read. `newest`
+   * returns the current value of a changed key. The cost depends on the number of rows returned,
+   * not the number prefetched.
    */
   scan(
     range: ScanRange,

@@ -6,7 +6,9 @@ import { hashRow, type RowHash } from "./state-hash.ts";
 
 const checksumBytes = 4;
 const scratch = Buffer.allocUnsafeSlow(1024);
-/** Cached views of the scratch buffer, indexed by length. */
+/**
+ * Views of the scratch buffer, indexed by length. They are reused to avoid an allocation per row.
+ */
 const views: Buffer[] = [];
 
 /** Returns the value with its checksum appended. The buffer is valid until the next call. */

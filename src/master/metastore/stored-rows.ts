@@ -65,7 +65,9 @@ export function bytesOf(key: string): Buffer {
 }
 
 const keyScratch = Buffer.allocUnsafeSlow(1024);
-/** Cached views of the scratch buffer, indexed by length. */
+/**
+ * Views of the scratch buffer, indexed by length. They are reused to avoid an allocation per key.
+ */
 const keyViews: Buffer[] = [];
 
 /** Encodes a key into a buffer that is valid until the next call. */

@@ -30,8 +30,8 @@ export interface ScanRange extends ReachingRange {
   /** Maximum number of rows, counted from `from`. */
   readonly limit?: number | undefined;
   /**
-   * A hint for `load`: if this key exists, it is the only one in the range at that moment. A point
-   * read then replaces the much more expensive LevelDB scan.
+   * A hint for `load`: the caller guarantees that if this key exists, the range contains no other
+   * key. `load` can then use a point read instead of a much more expensive LevelDB scan.
    */
   readonly soleKey?: string | undefined;
 }

@@ -5,7 +5,7 @@
  * Invariants
  * 1. A registration belongs to one connection and ends with it. Only that connection can answer its
  *    calls.
- * 2. A certificate registers only a process of its own role.
+ * 2. A process can register only in the role that its certificate names.
  */
 import { createHash } from "node:crypto";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
@@ -74,7 +74,7 @@ export class Relay {
       process.poll = new AbortController();
       await sleepOn(this.#clock, relayPollMs, process.poll.signal);
     }
-    // Send one call at a time, so that the results always fit in a message.
+    // Send one call per poll, so that the results in the process's next poll fit in one message.
     const [next] = process.unsent;
     if (next === undefined) return [];
     process.unsent.delete(next);

@@ -1,6 +1,6 @@
 /**
  * Collects the traffic reports of all processes on the leader. A follower forwards the reports that
- * it receives, and keeps a copy of the leader's history for the next failover.
+ * it receives, and keeps a copy of the leader's history so that the history survives a failover.
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { rootInodeId } from "../../lib/ids.ts";
@@ -127,8 +127,8 @@ export class Statistics {
     const { clock } = this.#parts;
     const nowMs = clock.monotonicMs();
     if (nowMs - this.#awakeAtMs > stallMs) this.#resumedAtMs = nowMs;
-    // Leave reports out of the history just after a stall of this process. They have queued up and
-    // arrive together, which would show as a false traffic spike.
+    // Just after this process has stalled, leave reports out of the history. The reports that
+    // queued up during the stall arrive together, and would show as a false traffic spike.
     if (nowMs - this.#resumedAtMs > backlogMs) {
       this.#history.add(report, clock.wallMs(), this.unpersistedBytes);
     }

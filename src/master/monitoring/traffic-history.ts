@@ -3,18 +3,21 @@
  *
  * Invariants
  * 1. Processes report increments, never totals, so a restart or a failover cannot distort a rate.
- * 2. A report is spread over the time that it covers, so a delayed one causes no spike.
+ * 2. A report is spread over the time that it covers, so a delayed report causes no spike.
  */
 import { trafficOf, type TrafficReport, type TrafficSample } from "../../rpc/protocol/traffic.ts";
 
 const secondMs = 1000;
 const historyMs = 300_000;
-/** How long after its end a one-second sample becomes readable. This lets all reports arrive. */
+/**
+ * A one-second sample is withheld for this long after its second ends, so that all reports for that
+ * second can arrive first.
+ */
 const settleMs = 1200;
 /**
- * A report should cover whole seconds, but network latency shifts it slightly into the next one. An
- * overlap smaller than this fraction of the report's largest overlap is ignored, so that counts
- * from the same second stay in one sample.
+ * A report should cover whole seconds, but network latency shifts it slightly into the next second.
+ * If a second's share of a report is less than this fraction of the largest share, that second gets
+ * nothing. Counts from the same second thus stay in one sample.
  */
 const minOverlap = 1 / 4;
 

@@ -30,7 +30,10 @@ interface MasterChecksOptions {
 export class MasterChecks {
   readonly #options: MasterChecksOptions;
   readonly #peers: MasterConnection;
-  /** The running statfs call. It is shared, so that a hung disk blocks only one thread. */
+  /**
+   * The statfs call in flight. Concurrent checks share it, so that a hung disk blocks only one
+   * thread of the I/O pool.
+   */
   #measuring: Promise<void> | undefined;
   #measured: Problem[] = [];
 

@@ -15,7 +15,10 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 const healthyIntervalMs = 30_000;
 const failingIntervalMs = 2000;
 const workersPerRound = 2;
-/** How long a request for the problem list waits for UFS tests. Slower results appear next time. */
+/**
+ * How long a request for the problem list waits for UFS tests. The result of a slower test is
+ * reported to the next request.
+ */
 const waitMs = 500;
 
 export interface UfsFailure {
@@ -85,8 +88,9 @@ export class UfsChecks {
   }
 
   /**
-   * Selects the workers to test now. Those that failed are retested often. Of the rest, the least
-   * recently tested few are chosen once per `healthyIntervalMs`.
+   * Selects the workers to test now. Workers whose last test failed are retested often. Of the
+   * healthy workers, only the few that were tested longest ago are selected, once per
+   * `healthyIntervalMs`.
    */
   #due(tests: readonly WorkerTest[]): WorkerTest[] {
     const nowMs = this.#options.clock.monotonicMs();

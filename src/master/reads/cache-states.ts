@@ -44,7 +44,10 @@ export async function cacheStatesOf(
   return states;
 }
 
-/** Implements `masterApi.cacheUsage`. A page ends early once it has used up its extents. */
+/**
+ * Sums the total and cached bytes of the files in one page of a directory, for
+ * `masterApi.cacheUsage`. The page ends early once `extentsPerRequest` extents have been examined.
+ */
 export async function cacheUsageOf(
   reader: StateReader,
   layouts: Layouts,

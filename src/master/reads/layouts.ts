@@ -78,7 +78,8 @@ export class Layouts {
     const to = last !== undefined && stored.length === max ? endOf(last) : reach;
     const extents = withSource(stored, visibleSource(file), { from, to, blockSizeBytes });
     if (!isSameContent(inodeOf(this.#reader, inode), file)) {
-      // The file changed during the read. Retry with a smaller page, which is read faster.
+      // The file changed while its extents were read. Retry with a smaller page, which is read
+      // faster and so is less likely to race with another change.
       const fewer = max === undefined ? undefined : Math.max(Math.ceil(max / 2), minPageExtents);
       return this.layoutOf(inode, offset, length, fewer);
     }
@@ -113,8 +114,8 @@ export class Layouts {
 
   /**
    * Returns the layout of the previous version of a job's input file. After the file is modified,
-   * that version stays readable in the UFS until write-back replaces it. Returns undefined if it is
-   * gone or has more than `max` blocks.
+   * that version stays readable in the UFS until write-back replaces it. Returns undefined if that
+   * version is gone or has more than `max` blocks.
    */
   formerLayoutOf(
     inode: InodeId,
@@ -143,14 +144,16 @@ export class Layouts {
 
   /**
    * Returns the first page of the layout of the file that a queued upload must write, or undefined
-   * if the file is gone. The upload's UFS path is still valid, because later renames wait for it.
+   * if the file is gone. The upload's UFS path is still valid, because renames queued later wait
+   * for the upload to finish.
    * @throws WeirError `Lost` if some data is not readable anywhere
    */
   async layoutToPersist({ action, arrival }: WritebackOp): Promise<FileLayout | undefined> {
     if (action.kind !== "persist") return undefined;
     if (inodeOf(this.#reader, action.inode)?.kind !== "file") return undefined;
     // Choose the UFS path that supplies the file's unmodified bytes. That is normally the object
-    // being replaced. A new hard link has no object yet, so `action.reads` names one.
+    // being replaced. A new hard link has no object yet, so the bytes come from the path in
+    // `action.reads`.
     const reads = arrival === undefined ? action.path : action.reads;
     const layout = await this.#layoutToCopy(action.inode, reads);
     const isDerived = inodeOf(this.#reader, action.inode)?.lineageId !== undefined;
@@ -277,7 +280,10 @@ export class Layouts {
     return extents;
   }
 
-  /** Returns the file's UFS object. Its path is the old one if a rename is not written back yet. */
+  /**
+   * Returns the file's UFS object. If the file was renamed and the rename is not written back yet,
+   * the object still has its old path.
+   */
   objectOf(file: Inode): UfsObject | undefined {
     if (file.source === undefined) return undefined;
     const path = this.#locationInUfs(file);

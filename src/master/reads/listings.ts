@@ -294,8 +294,8 @@ export async function heldBlockFilesPage(
 const maxDuties = 100_000;
 
 /**
- * Returns the number and size of a worker's dirty block files that are still in use. `soleReplicas`
- * counts those that no other live worker holds.
+ * Returns the count and total size of the dirty block files on a worker that are still in use.
+ * `soleReplicas` counts the block files that no other live worker holds.
  */
 export async function unpersistedOn(
   reader: StateReader,
@@ -508,8 +508,8 @@ export async function countWritebackOpsAt(reader: StateReader, inode: Inode): Pr
 const maxFailedScanned = 20_000;
 
 /**
- * Returns whether any queued write-back operation can still succeed. Assumes so if there are too
- * many failed operations to scan.
+ * Returns whether any queued write-back operation can still succeed. Also returns true if there are
+ * too many failed operations to scan.
  */
 export async function isAnyWritebackOpAlive(reader: StateReader): Promise<boolean> {
   let left = maxFailedScanned;

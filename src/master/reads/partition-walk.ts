@@ -1,7 +1,8 @@
 /**
- * Finds the other partitions of a data set from a few that were read: the files at the same depth
- * below their common ancestor. A zarr array may have a directory for each chunk, so the siblings of
- * a file are not enough.
+ * Given a few files of a partitioned data set that a client has read, finds the remaining
+ * partitions. These are taken to be all files at the same depth below the common ancestor of the
+ * files read. A zarr array may have a directory for each chunk, so looking only in a file's own
+ * directory would miss partitions.
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/posix/access.ts";
@@ -12,9 +13,12 @@ import { inodeOf, may, primaryLinkOf } from "../state/core/queries.ts";
 import { namesBelow } from "./listings.ts";
 
 const maxDepth = 5;
-/** Names that one walk may visit. */
+/** Maximum number of directory entries that one walk visits. */
 const maxNames = 256;
-/** Names per page. The directories of a page are loaded concurrently. */
+/**
+ * Directory entries read per page. The subdirectories in a page are loaded from the UFS
+ * concurrently.
+ */
 const pageNames = 16;
 
 export interface PartitionWalk {
@@ -26,8 +30,9 @@ export interface PartitionWalk {
 }
 
 /**
- * Yields the partitions that follow `after` in path order, and then those before it. Yields nothing
- * if `after` and the samples are unrelated. Never leaves their mount.
+ * Yields the partitions that follow the file `after` in path order, then wraps around to those
+ * before it. Yields nothing unless `after` and `samples` are at the same depth below a common
+ * ancestor. The walk never crosses a mount point.
  */
 export async function* partitionsAfter(
   { reader, caller, load }: PartitionWalk,
@@ -68,7 +73,11 @@ export async function* partitionsAfter(
   }
 }
 
-/** Returns the ancestor that is equally far above all files, and the first one's links up to it. */
+/**
+ * Finds the nearest directory (`root`) that is the same number of levels above all the files.
+ * `path` lists the directory entries from the first file up to `root`. Returns undefined if their
+ * mount has no such directory.
+ */
 function commonAncestorOf(reader: StateReader, files: readonly InodeId[]) {
   const path = [];
   for (let level = files; path.length < maxDepth; ) {

@@ -1,7 +1,7 @@
 /**
  * Post-op attributes, as in NFSv3: the status of the inodes that a request touched, returned with
- * its results to save a round trip. A command's own result omits the parent directory, and later
- * commands in the same log entry may have made it stale.
+ * its results to save a round trip. The command results are not enough: a result omits the parent
+ * directory, and later commands in the same log entry may have made it stale.
  */
 import type { InodeId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -28,7 +28,8 @@ export function postOpAttributesOf(
     const result = results[index];
     if (result?.ok !== true) continue;
     if (commands.length > maxCommands) {
-      // A mount needs the directory's status for its next create.
+      // Even for a bulk request, return the parent directory's status, because a FUSE mount needs
+      // it to create the next file.
       if (command.kind === "createFile") touched.add(command.parent);
       continue;
     }

@@ -6,7 +6,7 @@
  * 1. A worker is recorded as a holder, which must retain unpersisted data, only once its replica is
  *    complete. Until then, `isBeingCopied` keeps the leader from allowing the replica's eviction.
  * 2. Failed copies are retried with backoff.
- * 3. Every copy has a timeout, so a live worker with a hung disk cannot block others forever.
+ * 3. Every copy has a timeout, so a live worker with a hung disk cannot block other copies forever.
  */
 import { backoffMs } from "../../lib/backoff.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";

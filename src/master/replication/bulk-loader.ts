@@ -3,9 +3,10 @@
  * costs one UFS request: an S3 GET also returns the attributes that a listing omits.
  *
  * Invariants
- * 1. Loading is best effort. A file that is skipped or fails is left to the ordinary path, which
- *    retries and reports errors.
- * 2. A worker runs at most `tasksAtOnce` batches per mount, which leaves room for demand reads.
+ * 1. Loading is best effort. A file that is skipped or fails is left to the ordinary file-by-file
+ *    load, which retries and reports errors.
+ * 2. A worker runs at most `tasksAtOnce` batches per mount, which leaves room for reads that
+ *    clients are waiting for.
  */
 import { timeoutSignal } from "../../lib/clock.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
@@ -135,8 +136,9 @@ export class BulkLoader {
   ): Promise<Inode[]> {
     const { reader, locations, layouts, dispatcher, propose, loadAttributes } = this.#options;
     signal.throwIfAborted();
-    // Load the parent directories' attributes from the UFS first, since they must be known before a
-    // file's are stored. For an ordinary user, also load those of the files, to check permissions.
+    // Load the parent directories' attributes from the UFS first, because a file's attributes can
+    // be stored only once its parent's are known. For an ordinary user, also load the files'
+    // attributes, to check read permission.
     const parents = new Set(inodes.flatMap((id) => primaryLinkOf(reader, id)?.parent ?? []));
     await loadAttributes(caller === undefined ? [...parents] : inodes, signal);
     const objects = this.#uncached(inodes, maxFileBytes).flatMap((file) => {

@@ -12,9 +12,9 @@ export function hasDiskTier(reader: PointReader, worker: WorkerId): boolean {
 }
 
 /**
- * Decides whether a new replica of the block files `writeIds` must be stored on disk. It must if
- * the data may be on disk now and none of the workers that keep their replicas (`remaining`) has a
- * disk tier. Returns undefined for a memory-only or deleted file.
+ * Decides whether a new replica of the block files `writeIds` must be stored on disk. Disk is
+ * required if the data may be on disk now and none of the workers that keep their replicas
+ * (`remaining`) has a disk tier. Returns undefined for a memory-only or deleted file.
  */
 export function diskNeed(
   reader: PointReader,

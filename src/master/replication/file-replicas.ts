@@ -84,7 +84,7 @@ export async function copyFile(
         }),
       );
       // All copies succeeded. Do not count the replicas again, because the workers may not have
-      // reported the new ones yet.
+      // reported the new replicas yet.
       return;
     } catch (thrown) {
       signal.throwIfAborted();

@@ -1,13 +1,13 @@
 /**
  * Detects running workers that have lost dirty replicas that they must retain (as their "holders"),
  * for example through corruption or a reboot that emptied a tmpfs. Compares the metadata with block
- * reports and repairs replicas from other workers. If that is impossible, it journals the loss with
- * `holderGone`. Runs for one leader term.
+ * reports and repairs replicas from other workers. If a repair is impossible, records the loss in
+ * the Raft log with `holderGone`. Runs for one leader term.
  *
  * Invariants
  * 1. A missing replica is at first only a suspect. It counts as lost once a complete block report
- *    created later also lacks it. Workers receive data before it is committed, so that report would
- *    have listed the replica.
+ *    created later also lacks it. Workers receive data before it is committed, so the later report
+ *    would list the replica if the worker still had it.
  * 2. Only finished writes are checked, because their data is never sent again.
  * 3. A damaged replica is retained unless a reachable holder has a complete one or lineage can
  *    recompute it. Two damaged replicas may together contain all the data.
@@ -126,7 +126,8 @@ export class HolderCheck {
     const gone: BlockFileName[] = [];
     for (const [name, { inode, writeId, decidedBy }] of check.suspects) {
       if (gone.length === maxHolderBatch || this.#time.isSpent) {
-        // Submit the losses found so far before sleeping, since they may be outdated afterwards.
+        // Propose the losses found so far before sleeping, because the findings may be outdated
+        // after the sleep.
         await this.#proposeGone(worker, gone.splice(0));
         await this.#time.rest(leaderTerm.signal);
       }
@@ -161,8 +162,8 @@ export class HolderCheck {
     const { reader, locations, registry } = this.#options;
     const usage = blockFileOf(reader, inode, writeId)!;
     const { blockSizeBytes } = clusterOf(reader)!;
-    // Rely on another worker's replica only if that worker has sent a heartbeat recently. Otherwise
-    // its replica may be damaged too.
+    // Rely on another worker's replica only if that worker has sent a heartbeat recently. A silent
+    // worker's replica may have been damaged too without the leader knowing.
     const isWholeAt = (holder: WorkerId) =>
       registry.silentMs(holder) <= silentMs &&
       locations.holds(holder, { inode, writeId }, usage.size, blockSizeBytes);

@@ -6,7 +6,8 @@
  *
  * Invariants
  * 1. Only cached replicas are dropped, never dirty ones.
- * 2. Only a pin loads directories from the UFS. A minimum replica count applies to known files.
+ * 2. Directories are loaded from the UFS only if they are pinned. A minimum replica count applies
+ *    only to files whose metadata is already loaded.
  */
 import { sleepOn, timeoutSignal } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
@@ -61,7 +62,10 @@ export interface ReplicatorOptions extends CopierOptions {
   /** Loads a directory's entries from the UFS. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   readonly wallTime: () => Timestamp;
-  /** Whether all reachable workers have reported their replicas. Until then, counts are too low. */
+  /**
+   * Whether all reachable workers have sent their block reports. Until they have, the leader
+   * undercounts replicas.
+   */
   readonly isInformed: () => boolean;
 }
 

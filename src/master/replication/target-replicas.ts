@@ -80,7 +80,8 @@ export function surplusReplicas(
   const retained = wholeReplicas(reader, locations, { inode: inode.id, writeId, size })
     .filter((worker) => acceptsNewReplicas(reader, worker))
     .slice(0, stored);
-  // Without enough complete replicas, partial ones are needed too: together they may hold the file.
+  // If there are too few complete replicas, keep the partial replicas too, because together they
+  // may hold the whole file.
   const isNeeded = (worker: WorkerId) => retained.length < stored || retained.includes(worker);
   return replicas.filter((each) => each.writeId !== writeId || !isNeeded(each.worker));
 }

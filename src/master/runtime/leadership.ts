@@ -162,7 +162,10 @@ export class Leadership {
     }
   }
 
-  /** True if this master is a member and no leader is known, so it may win the election. */
+  /**
+   * True if this master is a member of the Raft group and knows of no leader, so that it may still
+   * win the election.
+   */
   get #mayBecomeLeader(): boolean {
     const status = this.#status;
     return (

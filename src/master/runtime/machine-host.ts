@@ -66,7 +66,7 @@ export class MachineHost implements StateMachineHost {
     for (const entry of entries) {
       if (entry.kind !== "command") {
         if (entry.kind === "configuration") {
-          // Membership is stored so that snapshots include it.
+          // Store the Raft membership in the metastore, so that snapshots include it.
           const stored = { index: entry.index, payload: new Uint8Array(entry.payload) };
           this.#metastore.write(storedConfiguration, configurationKey, stored);
         }

@@ -29,7 +29,8 @@ export class PauseMonitor {
   readonly #clock: Clock;
   readonly #waits: CpuWaits;
   /**
-   * The recent measurement intervals, oldest first. A pause counts towards the one where it began.
+   * The recent measurement windows, oldest first. A pause counts towards the window in which it
+   * began.
    */
   readonly #windows: Window[] = [];
   #askedMs = Number.NEGATIVE_INFINITY;

@@ -41,7 +41,8 @@ export class HeldFiles {
     if (this.#isClosed) return;
     this.#cancel ??= this.#clock.after(scanDelayMs, () => {
       this.#scanning = this.#scan()
-        // Ignore failures such as running out of descriptors: this is only an optimization.
+        // Ignore failures such as running out of descriptors, because holding the files open is
+        // only an optimization.
         .catch(() => false)
         .then((hasChanged) => {
           this.#cancel = undefined;

@@ -75,9 +75,9 @@ function typeAt(log: Buffer, at: number): number | undefined {
 }
 
 /**
- * Returns whether another log entry starts after `offset`. Each entry is synced before the next is
- * written, so damage before it cannot be a torn write. Later fragments of the same entry do not
- * count, because the disk may write them out of order.
+ * Returns whether another log entry starts after `offset`. If one does, the damage at `offset`
+ * cannot be a torn write, because each entry is synced before the next is written. Later fragments
+ * of the same entry do not count, because the disk may write them out of order.
  */
 function hasAppendAfter(log: Buffer, offset: number): boolean {
   for (let at = offset + 1; at + headerBytes <= log.length; at++) {

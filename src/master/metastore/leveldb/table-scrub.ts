@@ -3,7 +3,8 @@
  * verified here need no check at the next start. They are still rechecked periodically, because
  * corruption can hide a row and expose an older value.
  *
- * Invariant: corruption is reported only for tables in the manifest. Others may be partly written.
+ * Invariant: corruption is reported only for tables in the manifest. Any other table may be only
+ * partly written.
  */
 import { open, readdir, stat } from "node:fs/promises";
 import { join } from "node:path";
@@ -43,7 +44,8 @@ export class TableScrub {
     this.#options = options;
     this.#ended = this.#run().catch((thrown: unknown) => {
       if (this.#stopping.signal.aborted) return;
-      // A failed scrub does not imply corruption. The next start verifies the remaining tables.
+      // An error during the scrub does not mean that a table is corrupt. The remaining tables are
+      // verified when the master next starts.
       options.logger.warn({ error: String(thrown) }, "cannot scrub the metastore tables");
     });
   }
@@ -128,7 +130,7 @@ export class TableScrub {
     const { directory, onDamage } = this.#options;
     const live = await liveTables(directory);
     if (live?.has(Number.parseInt(name, 10)) !== true) return;
-    // Read it again: the table may still have been incomplete the first time.
+    // Read the table again, because LevelDB may still have been writing it during the first read.
     const table = await this.#bytesOf(name).catch(() => undefined);
     const damaged = table === undefined ? undefined : await findTableCorruption(table);
     if (damaged !== undefined) onDamage(at(name, offset));

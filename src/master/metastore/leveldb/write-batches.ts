@@ -2,8 +2,8 @@
  * A pool of reusable LevelDB write batches.
  *
  * The binding frees a batch's native memory only at garbage collection, and V8 cannot see that
- * memory, so it piles up. The public `write` closes a batch permanently, so this pool uses
- * abstract-level's "Private API For Implementors" (see its README).
+ * memory, so unused batches pile up. The public `write` closes a batch permanently, so this pool
+ * uses abstract-level's "Private API For Implementors" (see its README).
  *
  * Invariant: a batch is handed out empty and has one user at a time.
  */

@@ -98,7 +98,7 @@ export class Checkpoint {
   }
 
   async #take(betweenWrites: (work: () => Promise<void>) => Promise<void>): Promise<void> {
-    // Open most files in advance to keep the write pause short.
+    // Open most files now, so that little remains to be done while writes are paused below.
     await this.#openAll();
     let growing: HeldFile[] = [];
     await betweenWrites(async () => {

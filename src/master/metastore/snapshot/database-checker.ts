@@ -1,6 +1,7 @@
 /**
  * Worker thread that verifies the block checksums and state hash of a received database (see
- * replacement.ts). Opening it here also replays LevelDB's logs, so the master opens it quickly.
+ * replacement.ts). Opening the database on this thread also replays LevelDB's logs, so the main
+ * thread can open it quickly afterwards.
  */
 import { parentPort, workerData } from "node:worker_threads";
 import { toWeirError } from "../../../lib/errors.ts";

@@ -5,7 +5,8 @@
  * Invariants
  * 1. A request gets the results of the entry applied at the (index, term) where it was proposed, or
  *    an error that states whether it may still be applied.
- * 2. An entry that another term has overwritten was not applied.
+ * 2. If an entry from another term replaces a proposed entry, the proposed requests were not
+ *    applied.
  * 3. The cluster time of proposed entries never decreases.
  * 4. Requests that touch the extents of the same file go into different entries.
  * 5. A request that a directory lease blocks is proposed again, but only in the same leader term.
@@ -207,8 +208,9 @@ export class Proposer {
       waiting.reject(this.#leadership.error());
       return;
     }
-    // `omitsChanged` promises that a UFS listing excludes the names that write-back has changed
-    // since it was read. Clear it, because write-back may have changed more names during the wait.
+    // `omitsChanged` promises that a UFS listing leaves out every name that write-back changed
+    // after the listing was taken. Clear the flag, because write-back may have changed more names
+    // while this request waited for lease recalls.
     const commands = waiting.request.commands.map((command) =>
       command.kind === "loadPage" ? { ...command, omitsChanged: undefined } : command,
     );
@@ -314,14 +316,16 @@ export class Proposer {
       }
       const { index, term } = this.#options.propose(payload);
       this.#lastClusterTimeMs = clusterTimeMs;
-      // A reused index means the log was truncated, so the earlier entry was never committed.
+      // If an earlier proposal had this same index, the log has been truncated since, so that
+      // proposal was never committed.
       for (const lost of this.#undecided.get(index)?.requests ?? []) {
         lost.reject(this.#leadership.error());
       }
       this.#undecided.set(index, { term, requests: group, proposedMs: this.#clock.monotonicMs() });
     } catch (thrown) {
       const error = toWeirError(thrown, "Cannot propose");
-      // The entry is too large or cannot be encoded. Split it, so that only a bad request fails.
+      // The entry is too large or cannot be encoded. Split its requests into smaller groups, so
+      // that only the request at fault fails.
       if (error.code === "InvalidArgument" && group.length > 1) {
         const middle = group.length >>> 1;
         this.#proposeGroup(group.slice(0, middle));

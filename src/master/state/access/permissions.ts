@@ -5,8 +5,9 @@
  * Invariants
  * 1. Checks run while the command is applied, so they see every earlier commit.
  * 2. A context without a caller belongs to the superuser or the leader and skips the checks.
- * 3. Commands address inodes by id, like NFS file handles. A trusted mount has checked search
- *    permission on the ancestors. For ordinary users, see visibility.ts.
+ * 3. Commands address inodes by id, like NFS file handles. For a trusted FUSE mount, the client's
+ *    kernel has already checked search permission on the ancestors. For ordinary users, see
+ *    visibility.ts.
  */
 import {
   chmodMode,
@@ -126,8 +127,8 @@ interface NewOwnership {
 
 /**
  * Checks that the caller may create an inode with this owner and group, and returns its mode.
- * `inherits` means that the group comes from the parent. An executable loses its setgid bit if the
- * caller is not in the group.
+ * `inherits` means that the new inode takes its group from the parent directory. An executable
+ * loses its setgid bit if the caller is not in the group.
  */
 export function checkedCreateMode(
   context: Context,

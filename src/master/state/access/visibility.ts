@@ -1,7 +1,7 @@
 /**
  * Decides which inodes an ordinary user may address by id. Ids are easy to guess, so without this
- * check a private directory would not protect its contents. Trusted mounts are exempt, because
- * their kernel has checked the path.
+ * check a private directory would not protect its contents. Trusted FUSE mounts are exempt, because
+ * the client's kernel has already checked the permissions along the path.
  */
 import { type InodeId, rootInodeId, type SessionId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/posix/access.ts";
@@ -45,7 +45,7 @@ export function mayTraverse(reader: PointReader, user: Caller, directory: InodeI
 /**
  * Returns whether the user can reach the inode by a path, or is known to have it open. The masters
  * are not told of every open, so a deleted file also stays visible to its owner and to anyone who
- * can enter its last directory.
+ * can enter the directory that last contained it.
  */
 export function isVisible(reader: PointReader, user: Caller, inode: Inode): boolean {
   const { id, lastParent, lease, draft } = inode;
@@ -64,7 +64,10 @@ export function isVisible(reader: PointReader, user: Caller, inode: Inode): bool
   return inode.holds > 0 && readingsOf(reader, id).some(isOwn);
 }
 
-/** Returns whether the file is part of a differing result of one of the user's jobs. */
+/**
+ * Returns whether the file belongs to a diverged output of one of the user's jobs: an output of a
+ * rerun that differs from the recorded one, and stays hidden until the user accepts it.
+ */
 function isDivergedOutputOf(reader: PointReader, user: Caller, file: Inode): boolean {
   const record = file.lineageId && lineageOf(reader, file.lineageId);
   if (file.kind !== "file" || record?.diverged === undefined) return false;

@@ -101,7 +101,8 @@ export function removeXattr(context: Context, command: CommandOf<"removeXattr">)
   const inode = requireChangeable(context, command);
   const { name } = command;
   if (xattrOf(context.state, inode.id, name) === undefined) {
-    // Removing a missing ACL succeeds, because the mode is an implicit ACL.
+    // Removing an ACL that is not stored succeeds, because an inode without one still has the
+    // minimal ACL that its mode bits define.
     if (name.startsWith("system.")) return statusResult(context, inode.id);
     refuse("NoData", `it has no attribute "${name}"`);
   }

@@ -5,7 +5,7 @@
  * 1. An inode records `xattrCount` and `xattrBytes`, limited by `maxXattrs` and `maxXattrBytes`. An
  *    inode without attributes needs no extra read, and deleting an inode is bounded work.
  * 2. The `acl` flags show which ACLs exist. An access ACL equivalent to the mode is not stored.
- * 3. The mode equals `modeOfAcl` of the access ACL.
+ * 3. The mode's permission bits always agree with the access ACL (see `modeOfAcl`).
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import {

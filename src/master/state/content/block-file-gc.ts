@@ -4,10 +4,12 @@
  * segment cleaning in LFS (Rosenblum and Ousterhout, 1992, section 3.3).
  *
  * Invariants
- * 1. `sparse/<inode>` exists if and only if the inode is flagged for GC, so any leader finds it.
+ * 1. `sparse/<inode>` exists if and only if the inode is flagged for GC, so a new leader can find
+ *    the files that need GC.
  * 2. Block file bytes are immutable. An extent that still references the copied bytes can be
  *    redirected despite concurrent writes, so no fencing is needed.
- * 3. A move adds no extents. It increases `placement`, which makes readers refetch the layout.
+ * 3. Moving data does not add extents. It increases the inode's `placement`, which makes readers
+ *    refetch the layout.
  */
 import type { WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -49,7 +51,10 @@ export function blockFileGcAfter(
   return { deadBytes, isWanted, running: known?.running };
 }
 
-/** Returns whether a file has enough dead bytes to justify scanning its extents. */
+/**
+ * Returns whether a file's block files have enough unreferenced bytes to justify scanning its
+ * extents for garbage collection.
+ */
 export function exceedsGcThreshold(
   { blockSizeBytes }: { readonly blockSizeBytes: number },
   deadBytes: number,

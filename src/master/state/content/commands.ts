@@ -150,8 +150,9 @@ function preserveReportedTime(
 }
 
 /**
- * Records that a large commit was only partly applied, and returns `Busy`. That step changed the
- * file's version, so without this record the retry would fail with a version conflict.
+ * Records that a large commit was only partly applied, and returns `Busy`. The part already applied
+ * has changed the file's version, so without this record the retry would fail with a version
+ * conflict.
  */
 function recordPartialCommit(
   context: Context,
@@ -172,7 +173,10 @@ export function dropSetId(context: Context, inode: Inode): void {
   queueAttributes(context, changed, { mode, uid: undefined, gid: undefined, mtime: undefined });
 }
 
-/** Returns a file that the caller may change. The lease holder skips the permission check. */
+/**
+ * Returns the file after checking that the caller may change it. The permission check is skipped if
+ * the caller holds the write lease.
+ */
 function requireModifiableFile(context: Context, id: Inode["id"]): Inode {
   const inode = requireInode(context, id);
   requireFile(inode);
@@ -187,7 +191,7 @@ export function truncate(context: Context, command: CommandOf<"truncate">): Comm
   const inode = requireModifiableFile(context, command.inode);
   const { size } = command;
   // A file may be waiting for its content to be computed by a job or restored from the UFS.
-  // Truncating it to 0 cancels that, even if its size is already 0.
+  // Truncating it to 0 cancels the wait, even if its size is already 0.
   const isReplaced =
     size === 0 && (isUncomputed(context.state, inode) || inode.pendingRestore !== undefined);
   const isDraft = command.draft === true && size === 0;

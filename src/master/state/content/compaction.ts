@@ -160,8 +160,8 @@ export function compactContent(
 }
 
 /**
- * With a write id, cancels that compaction. Without one, marks the file as no longer needing
- * compaction. Idempotent.
+ * If the command has a write id, cancels the compaction with that id. Otherwise marks the file as
+ * no longer needing compaction. Idempotent.
  */
 export function endCompaction(
   context: Context,
@@ -183,7 +183,7 @@ export function endCompaction(
     refuse("Stale", `it has version ${version}, expected ${command.version}`);
   }
   context.state.delete(compactKey(id));
-  // Do not try again until the number of extents has doubled.
+  // Do not compact this file again until its number of extents has doubled.
   const above = Math.max(compactionThreshold, 2 * extentCount);
   patchInternal(context, id, { compaction: { ...compaction, isWanted: false, above } });
   return { ok: true };

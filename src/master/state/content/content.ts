@@ -49,8 +49,8 @@ import { blockFileOf, holesOf, referencedSourceId, visibleSource } from "../core
 import { requireStorableSize } from "../writeback/ufs-limits.ts";
 
 /**
- * The first this many extents replaced by each written range do not count towards `replaceLimit`,
- * the maximum number of extents that one command may replace.
+ * Each written range may replace this many extents for free. Only further extents count towards
+ * `replaceLimit`, the maximum that one command may replace.
  */
 const rowsPerRange = 3;
 
@@ -62,7 +62,7 @@ function storedExtents(context: Context, inode: Inode): Extent[] {
 
 interface Affected {
   readonly extents: readonly Extent[];
-  /** The change truncates more extents than one command can delete. */
+  /** True if the change truncates more extents than one command can delete. */
   readonly isTailLong: boolean;
   /**
    * Set if the change replaces too many extents for one command: the file offset at which to stop.
@@ -178,8 +178,9 @@ export function keepForJobs(
 }
 
 /**
- * Returns the inode fields that detach a file from the job that produced it. Job outputs are
- * MUST_CACHE only because they can be recomputed, so the write type is reset to the default.
+ * Returns the inode fields that detach a file from the job that produced it. The write type is
+ * reset to the default: the file was MUST_CACHE only because the job could recompute it, which is
+ * no longer true.
  */
 export function withoutLineage(file: Inode): Pick<Inode, "lineageId" | "part" | "writeType"> {
   const writeType = file.lineageId === undefined ? file.writeType : undefined;

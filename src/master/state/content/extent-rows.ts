@@ -17,7 +17,7 @@ import { type ByteRange, coveredBy } from "./extents.ts";
 import { type ExtentOwner, extentKey, extentRange, offsetOfExtent } from "../core/keys.ts";
 import { type Inode, storedExtent } from "../core/model.ts";
 
-/** Maximum number of extents that one command deletes by truncation. */
+/** Maximum number of truncated extents that one command deletes. */
 export const clearStepLimit = 250;
 
 /** Maximum number of stored extents that one command overwrites. */
@@ -43,8 +43,8 @@ export function extentsFrom(
 }
 
 /**
- * Returns the key range to scan for the extents that start in [from, to), and for the one just
- * before, which may extend into those bytes.
+ * Returns the key range to scan for the extents that start in [from, to). The scan also returns the
+ * preceding extent, which may extend into those bytes.
  */
 function reaching(owner: ExtentOwner, { from, to }: ByteRange, blockSizeBytes: number): ScanRange {
   const since = extentKey(owner, Math.max(0, from - blockSizeBytes));

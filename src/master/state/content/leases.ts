@@ -73,8 +73,8 @@ function recall(context: Context, id: InodeId): void {
 
 /**
  * Revokes a lease whose holder was asked to release it and did not do so in time. Does nothing if
- * the lease has changed since. Also does nothing if the current log entry has reached its work
- * limit; the leader then sends the command again.
+ * the lease has changed since. Also does nothing if the current log entry has already queued too
+ * many write-back operations; the leader then sends the command again.
  */
 export function fenceLease(context: Context, command: CommandOf<"fenceLease">): CommandResult {
   if (isEntryFull(context)) return { ok: true };
@@ -87,7 +87,7 @@ export function fenceLease(context: Context, command: CommandOf<"fenceLease">): 
 
 /**
  * Ends a file's write lease. Uncommitted data is discarded. Committed data is queued for write-back
- * if the file's write type calls for that and `continues` is not set.
+ * as the file's write type requires, unless `continues` says that the writer has more to write.
  */
 export function endLease(
   context: Context,

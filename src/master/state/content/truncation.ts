@@ -5,7 +5,8 @@
  * Invariants
  * 1. `clearing/<inode>/<generation>` exists exactly while extents await deletion, so any leader can
  *    continue. The inode counts these keys and is not reclaimed until they are gone.
- * 2. No extent is added past `tailFrom` until the tail is deleted, so no step deletes live data.
+ * 2. No extent is added past the truncation offset (`tailFrom`) until the old extents there are
+ *    deleted, so no step deletes live data.
  * 3. Extents awaiting deletion still count as references to their block files.
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";

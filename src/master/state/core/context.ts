@@ -2,7 +2,8 @@
  * The context in which a command is applied, and helpers for changing records. Commands reread a
  * record before each change, so that they do not overwrite their own earlier updates.
  *
- * Invariant: the executor rolls back the writes and change notes of a rejected command.
+ * Invariant: when a command is rejected, the state machine rolls back its writes, along with the
+ * events and change notifications that it recorded.
  */
 import type { ErrorCode } from "../../../lib/errors.ts";
 import type {
@@ -182,7 +183,7 @@ export class ChangeNotes {
   }
 }
 
-/** Thrown to reject a command. The executor turns it into `{ ok: false, code, detail }`. */
+/** Thrown to reject a command. The state machine turns it into `{ ok: false, code, detail }`. */
 export class Refusal extends Error {
   readonly code: string;
   readonly detail: string;
@@ -267,7 +268,7 @@ export function patchKnown(context: Context, current: Inode, patch: Partial<Inod
   return changed;
 }
 
-/** Updates inode fields that clients do not cache, and so sends them no change notification. */
+/** Updates inode fields that clients do not cache. No change notification is sent. */
 export function patchInternal(
   context: Context,
   id: InodeId,

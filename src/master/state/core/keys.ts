@@ -46,7 +46,10 @@ export function firstIdOf(key: string): number {
   return idAt(key, key.indexOf("/") + 1);
 }
 
-/** A prime, because most ids are log positions and thus multiples of 1,024. */
+/**
+ * Number of slots in the cache of `idKeys`. It is prime because most ids are log positions, which
+ * tend to be multiples of 1,024 and would collide in a table whose size is a power of two.
+ */
 const slots = 4093;
 
 /**
@@ -136,7 +139,10 @@ export function isInodeKey(key: string): boolean {
 
 const edgePrefixLength = "edge/".length + idLength + 1;
 const edgePrefix = idKeys((parent) => `edge/${id(parent)}/`);
-/** Caches the last key, because a command usually needs it several times. */
+/**
+ * The most recently built directory entry key. It is cached because a command usually needs the
+ * same key several times.
+ */
 const lastEdge = { parent: 0 as InodeId, name: "", key: "" };
 export function edgeKey(parent: InodeId, name: string): string {
   if (lastEdge.parent !== parent || lastEdge.name !== name) {
@@ -371,7 +377,8 @@ export function isFirstOfRow(sequence: number): boolean {
   return sequence % sequencesPerRow === 0;
 }
 /**
- * Returns the first request sequence number whose cached response is stored in the following row.
+ * Returns the sequence number at which the next row of cached responses begins, after the row that
+ * holds `sequence`.
  */
 export function nextResponsesRow(sequence: number): number {
   return (Math.floor(sequence / sequencesPerRow) + 1) * sequencesPerRow;
@@ -465,11 +472,17 @@ export function workerUuidKey(uuid: string): string {
   return `uuid/${Buffer.from(uuid, "utf8").toString("latin1")}`;
 }
 
-/** Key of a page of a job's input manifest. Pages are numbered from 1. */
+/**
+ * Key of a page of a job's input manifest, the list of files that its directory and glob inputs
+ * select. Pages are numbered from 1.
+ */
 export function inputPageKey(manifest: number, page: number): string {
   return `inputpage/${id(manifest)}/${id(page)}`;
 }
-/** Key of the number of pages that remain of an unused input manifest. */
+/**
+ * Key that marks an unused input manifest for deletion. The value is the number of pages left to
+ * delete.
+ */
 export function inputGarbageKey(manifest: number): string {
   return `inputgc/${id(manifest)}`;
 }
@@ -490,11 +503,17 @@ export function lineageRange(after: LineageId | undefined): KeyRange {
 export function jobVersionsKey(origin: LineageId): string {
   return `jobVersions/${id(origin)}`;
 }
-/** Key that maps a job's name to its first version. No ordinary user records jobs as uid 0. */
+/**
+ * Key that maps a job's name to its first version. Each owner has separate names. Admins share the
+ * names under uid 0, which is safe because no ordinary user can record a job as uid 0.
+ */
 export function jobNameKey(owner: { uid: number; isAdmin: boolean }, name: string): string {
   return `jobName/${id(owner.isAdmin ? 0 : owner.uid)}/${Buffer.from(name).toString("latin1")}`;
 }
-/** Marks a superseded lineage, which is deleted once no file depends on it. */
+/**
+ * Marks a job version that a newer one has replaced. Its record is deleted once no file depends on
+ * it.
+ */
 export function supersededKey(lineage: LineageId): string {
   return `superseded/${id(lineage)}`;
 }
@@ -607,7 +626,7 @@ export function garbageRange(retiredBeforeMs: number): KeyRange {
   return { from: garbagePrefix, to: `${garbagePrefix}${id(retiredBeforeMs + 1)}` };
 }
 
-/** Key of a multipart upload. multipart/rows.ts has the values of these tables. */
+/** Key of a multipart upload. The row schemas for all upload keys are in multipart/rows.ts. */
 export function uploadKey(upload: number): string {
   return `upload/${id(upload)}`;
 }
@@ -618,7 +637,10 @@ export function uploadPartKey(upload: number, number: number): string {
 export function uploadPartRange(upload: number, after: number): KeyRange {
   return { from: `${uploadPartKey(upload, after)}\0`, to: uploadPartKey(upload + 1, 0) };
 }
-/** Lists an open upload for the user `uid`, or without one for the superuser. */
+/**
+ * Key in the index that lists the open multipart uploads of user `uid`. If `uid` is undefined, the
+ * key is in the superuser's index, which lists the uploads of all users.
+ */
 export function uploadNameKey(
   directory: InodeId,
   uid: number | undefined,
@@ -629,7 +651,10 @@ export function uploadNameKey(
 export function uploadNameRange(directory: InodeId, uid: number | undefined): KeyRange {
   return prefixRange(`uploadName/${id(directory)}/${id(uid === undefined ? 0 : uid + 1)}/`);
 }
-/** Orders uploads for expiry. The value is the upload's id. */
+/**
+ * Key in the index of multipart uploads sorted by the time at which they became idle, used to find
+ * expired uploads. The value is the upload's id.
+ */
 export function uploadIdleKey(idleSinceMs: number, upload: number): string {
   return `uploadIdle/${id(idleSinceMs)}/${id(upload)}`;
 }

@@ -192,7 +192,10 @@ export const inode = struct({
       part: appended(struct({ of: unsigned(), is: unsigned() })),
     }),
   ),
-  /** Number of sessions and multipart uploads that keep the inode alive without a link. */
+  /**
+   * Number of sessions and multipart uploads that keep the inode from being reclaimed after it is
+   * unlinked.
+   */
   holds: unsigned(),
   /** Parent and name, if the inode has exactly one link. */
   link: optional(struct({ parent: inodeId, name })),
@@ -267,12 +270,15 @@ export const inode = struct({
    */
   holes: appended(unsigned()),
   /**
-   * For a file that used to be a job's output: the version that the job wrote. Jobs that were
-   * recorded with this input before it was computed know only the number of its initial, empty
-   * version, and use this field to recognize the real content.
+   * For a file that used to be a job's output: the version that the job wrote. A downstream job may
+   * have been recorded while this file was still an empty placeholder, and so have stored the
+   * placeholder's version number. This field tells which version that job really reads.
    */
   producedVersion: appended(unsigned()),
-  /** Number of recorded jobs with this input; absent means 0. They keep the inode alive. */
+  /**
+   * Number of recorded jobs that have this file as an input; absent means 0. The inode is not
+   * deleted while there are any.
+   */
   readers: appended(unsigned()),
   /**
    * The file was deleted and its data freed, but a recorded job still lists it as an input. Reading
@@ -316,7 +322,10 @@ export const inode = struct({
    * change the version, so readers use this value to detect an outdated layout.
    */
   placement: appended(unsigned()),
-  /** A hard link was queued for write-back, so the UFS may have an object under that name. */
+  /**
+   * Set once the upload of an additional hard link has been queued. The UFS may then have objects
+   * under the file's other names too.
+   */
   hasHardLinkObjects: appended(boolean),
   /**
    * Cluster time at which a directory in a union mount was last renamed. A rename moves its files
@@ -363,11 +372,20 @@ export const inode = struct({
    * namespace, and the directory that it is meant for.
    */
   unpublished: appended(struct({ session: sessionId, parent: unsigned<InodeId>() })),
-  /** The directory output to which the inode belongs, and its manifest index (none for a root). */
+  /**
+   * Set if the inode belongs to a directory that a job produced. `root` is that directory. `index`
+   * is the inode's position in the directory's manifest, and is absent for the root itself.
+   */
   part: appended(struct({ root: inodeId, index: optional(unsigned()) })),
-  /** For a replaced directory output in the trash: the hidden UFS path to which it was moved. */
+  /**
+   * For a job's output directory that was replaced and is now in the trash: the hidden UFS path to
+   * which it was moved.
+   */
   trashPath: appended(name),
-  /** The directory may be removed with its last entry (namespace/implicit-directories.ts). */
+  /**
+   * The directory acts like an S3 key prefix: deleting its last entry may remove the directory too
+   * (namespace/implicit-directories.ts).
+   */
   isImplicit: appended(boolean),
 });
 export type Inode = Infer<typeof inode>;
@@ -422,8 +440,8 @@ export const blockFile = struct({
   since: appended(unsigned()),
   until: appended(unsigned()),
   /**
-   * Target number of replicas (default 1). If `holders` lists fewer workers, including lost ones,
-   * the block file is indexed as under-replicated.
+   * Target number of replicas (default 1). The block file is indexed as under-replicated if
+   * `holders` is shorter than this. Lost workers in `holders` still count.
    */
   wanted: appended(unsigned()),
   /** Set if the data was moved from the workers to a hidden UFS object. `holders` is then empty. */
@@ -438,11 +456,17 @@ export type BlockFile = Infer<typeof blockFile>;
 export const staging = struct({ path: name, mount: mountTarget });
 export type Staging = Infer<typeof staging>;
 
-/** `reading/<inode>`: which sessions are reading which versions of the file. Never empty. */
+/**
+ * `reading/<inode>`: which sessions are reading which versions of the file. The row is deleted when
+ * the list is empty.
+ */
 export const readings = list(struct({ session: sessionId, version: unsigned() }));
 export type Readings = Infer<typeof readings>;
 
-/** `lock/<inode>`: held locks and waiters, the latter in log order. Never empty. */
+/**
+ * `lock/<inode>`: the held locks, and the waiting requests in log order. The row is deleted when
+ * both lists are empty.
+ */
 export const locks = struct({
   held: list(fileLock),
   waiting: list(struct({ position: unsigned<Position>(), lock: fileLock })),
@@ -457,7 +481,7 @@ export const session = struct({
   expiresAtMs: unsigned(),
   /** Cached responses below this sequence number have been deleted. */
   prunedBelow: unsigned(),
-  /** The session is closing: its requests are rejected and others may take its leases. */
+  /** The session is closing: its requests are rejected and other sessions may take its leases. */
   closing: boolean,
   /** All executed requests have sequence numbers below this. */
   executedBelow: unsigned(),
@@ -693,10 +717,13 @@ export const lineage = struct({
   /** The history of the last eight finished attempts, oldest first. */
   attempts: list(lineageAttempt),
   failures: unsigned(),
-  /** Describes the manifest of the files that directory and glob inputs select. */
+  /**
+   * Summary of the job's input manifest, the paged list of files that its directory and glob inputs
+   * select (lineage/inputs.ts).
+   */
   expansion: appended(
     struct({
-      /** The log position at which the manifest was begun. */
+      /** The manifest's id, which is the log position of the command that began it. */
       manifest: unsigned(),
       pages: unsigned(),
       files: unsigned(),
@@ -706,13 +733,16 @@ export const lineage = struct({
     }),
   ),
   ...lineageVersionFields,
-  /** The job's first version, if this is a later one. */
+  /** The id of the job's first version. Absent in the first version itself. */
   origin: appended(unsigned<LineageId>()),
   /** The directory entry that was declared for each output. */
   places: appended(links),
-  /** A directory without a parent that holds the unpublished outputs, while there are any. */
+  /**
+   * The directory that holds the outputs that are not published at their paths yet. It has no
+   * parent, so no path leads to it. Absent if there are no such outputs.
+   */
   hidden: appended(inodeId),
-  /** The outputs that the running attempt has staged so far. */
+  /** The outputs that the running attempt has written (staged) in the `hidden` directory so far. */
   staged: appended(stagedResult),
 });
 export type Lineage = Infer<typeof lineage>;

@@ -2,8 +2,8 @@
  * Stores the content of jobs' code files, once per owner and hash.
  *
  * Invariants
- * 1. A `code/` row and its `coderef/` row exist exactly while a lineage lists the hash, and the
- *    latter counts those lineages.
+ * 1. A file's content (`code/` row) and reference count (`coderef/` row) exist exactly while some
+ *    lineage lists its hash. The count is the number of such lineages.
  * 2. Owners never share a row, so a hash reveals nothing about another user's code, and content
  *    that does not match its hash harms only its owner. Workers verify the hashes.
  */
@@ -26,7 +26,7 @@ function codeIdOf({ isAdmin, uid }: JobOwner, { hash }: CodeFile): string {
   return `${isAdmin ? "admin" : uid}/${hash}`;
 }
 
-/** Returns the ids of the rows that a job refers to. */
+/** Returns the ids under which a job's code files are stored. */
 export function codeIdsOf({ job, owner }: OwnedJob): Set<string> {
   return new Set(job.code?.files.map((file) => codeIdOf(owner, file)));
 }
@@ -39,7 +39,10 @@ export function codeFilesOf(reader: PointReader, { job, owner }: OwnedJob): Code
   });
 }
 
-/** Stores the code of a new lineage, and returns its job without the content. */
+/**
+ * Stores the code files of a new lineage in their own rows. Returns the job with the files' content
+ * removed, for storing in the lineage record.
+ */
 export function retainCode({ state }: Context, { job, owner }: OwnedJob): Job {
   if (job.code === undefined) return job;
   const files: CodeFile[] = [];
@@ -60,7 +63,7 @@ export function retainCode({ state }: Context, { job, owner }: OwnedJob): Job {
   }
   for (const [id, data] of contents) {
     const count = state.read(codeReferences, codeReferencesKey(id))?.count ?? 0;
-    // Copy the content, which shares memory with the whole log entry.
+    // Copy the content, because it is a view that would keep the whole log entry in memory.
     if (count === 0) state.write(codeContent, codeKey(id), { data: Buffer.from(data) });
     state.write(codeReferences, codeReferencesKey(id), { count: count + 1 });
   }

@@ -7,8 +7,8 @@
  * 2. A rejected command is rolled back, along with the rest of an atomic request. A command that
  *    must fail but still change state returns its error, or uses `Refusal.afterwards`.
  * 3. Cluster time and wall time never decrease.
- * 4. A request that conflicts with another session's directory lease only records the recall. Its
- *    response is not cached, so that it can be proposed again.
+ * 4. A request that conflicts with another session's directory lease has no effect except to recall
+ *    that lease. Its response is not cached, so that it can be proposed again.
  */
 import { maxCommandsPerEntry, type Position, positionOf } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -306,7 +306,8 @@ function executeEach(scope: RequestScope, request: Request): CommandResult[] {
       scope.usage.undo(charged);
       scope.depths.undo(moved);
       if (command.kind === "publish" && command.below?.[0] !== undefined) {
-        // The ids of the directories that the command created will be reused.
+        // The rollback may have undone directories that the command created. Their inode ids will
+        // be reused, so drop the ancestor information cached under those ids.
         scope.usage.invalidateAncestors();
         scope.depths.invalidateAncestors();
       }
@@ -396,7 +397,8 @@ const releasingCommands = new Set<Command["kind"]>([
   "releaseLease",
   "unlock",
   "endLockWait",
-  // Also exempt, because this command itself skips the directories that the caller cannot access.
+  // This command releases nothing, but needs no access check here either, because it skips the
+  // directories that the caller cannot access.
   "acquireDirectories",
 ]);
 

@@ -520,8 +520,8 @@ export function isKept(
 
 /**
  * Classifies a worker's block file as `kept` (dirty), `source` (cached UFS data), `writing` (still
- * being written) or `unknown` (unreferenced). Delete an unknown one only if this master has applied
- * the log entry that issued its write id; otherwise it may simply be new.
+ * being written) or `unknown` (unreferenced). An `unknown` block file may be deleted only if this
+ * master has applied the log entry that issued its write id; otherwise it may simply be new.
  */
 export function blockFileUse(
   reader: PointReader,
@@ -576,8 +576,8 @@ export function lineageInfoOf(id: LineageId, lineage: Lineage): LineageInfo {
 }
 
 /**
- * Returns whether a job's input file still has the content that the job was recorded with. This is
- * assumed if the file is another job's output. For other files, the versions are compared.
+ * Returns whether a job's input file still has the content that the job was recorded with. A file
+ * that is another job's output is assumed to have it. For other files, the versions are compared.
  */
 export function isAsRecorded(inode: Inode, input: Pick<LineageInput, "version">): boolean {
   if (inode.lineageId !== undefined) return true;
@@ -602,7 +602,10 @@ export function canBeRecomputed(reader: PointReader, file: Inode): boolean {
   return record !== undefined && record.job.deterministic !== false && isProducedBy(record, file);
 }
 
-/** Returns whether the inode belongs to the job's recorded outputs, as opposed to staged ones. */
+/**
+ * Returns whether the inode belongs to the job's recorded outputs. Returns false for an output that
+ * an attempt has written (staged) but not committed.
+ */
 export function isProducedBy({ outputs }: Lineage, { id, part, lineageId }: Inode): boolean {
   const root = part?.root ?? id;
   return lineageId !== undefined && outputs.some(({ inode }) => inode === root);

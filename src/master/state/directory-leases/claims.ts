@@ -55,7 +55,7 @@ export function readClaims(reader: PointReader, inodes: readonly InodeId[]): Cla
 
 /**
  * Returns the leases of sessions other than `own` that conflict with `claims` and must be recalled.
- * Those to be released come before those that are only downgraded to shared.
+ * Leases that must be released are listed before leases that need only be downgraded to shared.
  */
 export function recallsFor(
   reader: PointReader,
@@ -116,8 +116,9 @@ export function markContended({ state, clusterTimeMs }: Context, claims: readonl
 }
 
 /**
- * Allows exclusive leases again in the trees that a finished request had claimed. Otherwise one
- * command such as `weir fs persist /` would slow down every writer for `contendedMs`.
+ * After a request has finished, lifts the temporary ban on exclusive leases in the subtrees that it
+ * was waiting for. Otherwise one command such as `weir fs persist /` would slow down every writer
+ * for `contendedMs`.
  */
 export function endTreeContention(state: Context["state"], claims: readonly Claim[]): void {
   const ended = claims.filter(({ isTree, against }) => isTree && against === "exclusive");

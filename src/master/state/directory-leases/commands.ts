@@ -192,8 +192,8 @@ export function recallMoved(context: Context, command: Command, result: CommandR
 }
 
 /**
- * Returns whether a command may have changed in which directories a lease holder can create files
- * without first asking the masters (see `allowsLocalCreates`).
+ * Returns whether a command may have changed the result of `allowsLocalCreates` for some directory,
+ * that is, whether a lease holder can create files there without first asking the masters.
  */
 export function affectsCreates(command: Command, result: CommandResult): boolean {
   if (!result.ok) return false;

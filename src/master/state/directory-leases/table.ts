@@ -148,7 +148,8 @@ export function putLeases(
       if (isListed(lease)) added.push(directory);
       else removed.add(directory);
     }
-    // A grant only appends, so it need not examine thousands of other leases.
+    // Skip the filter if no lease was removed, so that granting a lease does not examine the
+    // thousands of others that the session may hold.
     const kept =
       removed.size === 0 ? before[which] : before[which].filter((id) => !removed.has(id));
     return added.length === 0 ? kept : kept.concat(added);

@@ -4,8 +4,9 @@
  * Invariants
  * 1. A lineage has at most one running attempt, and only that attempt may commit. It is identified
  *    by its `epoch`, which is also the write id of its outputs.
- * 2. A later attempt restores only outputs whose bytes equal the recorded ones. Others stay hidden
- *    until the user accepts them, and then replace the recorded outputs as new inodes.
+ * 2. A rerun restores an output only if its bytes equal those recorded. An output that differs (has
+ *    "diverged") stays hidden until the user accepts it, and then replaces the recorded output as a
+ *    new inode.
  */
 import type { InodeId, LineageId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -110,15 +111,18 @@ function storeFile(
   const version = lineage.committed ? file.version : file.version + 1;
   storeContent(context, file, output, { writeId, worker, wanted, version });
   if (file.nlink === 0) return;
-  // If this output replaces an invalidated one that was in the UFS or queued for upload, upload
-  // it too, so that the UFS does not keep the outdated content.
+  // If the job was invalidated and its previous output was in the UFS or queued for upload, upload
+  // the new output too, so that the UFS does not keep the outdated content.
   const isMeantForUfs = file.persistedVersion > 0 || file.persistOp !== undefined;
   const isOutdated = !lineage.committed && isMeantForUfs;
   if (isOutdated) persistFile(context, inodeOf(context.state, file.id)!);
   if (isNondeterministic) persistFile(context, inodeOf(context.state, file.id)!);
 }
 
-/** Records `outputs` as the job's result, and releases the inodes that they replace. */
+/**
+ * Marks the job as done and records `outputs` as its result. The previous outputs that they replace
+ * are detached from the job.
+ */
 function finish(
   context: Context,
   id: LineageId,
@@ -129,7 +133,8 @@ function finish(
     if (before.inode === outputs[index]!.inode) continue;
     removeHidden(context, before);
     releaseOutput(context, id, before);
-    // The new output is still hidden only if this version is superseded.
+    // Normally the new output has been published, and this call leaves it alone. If a newer version
+    // of the job has superseded this one, the output may still be hidden, and is deleted.
     removeHidden(context, outputs[index]!);
   }
   putLineage(context, id, {
@@ -138,7 +143,11 @@ function finish(
   });
 }
 
-/** Ends a rerun whose outputs differ. Those that it staged replace any earlier differing result. */
+/**
+ * Ends a rerun whose outputs differ from the recorded ones, and returns `Corrupt`. If the rerun
+ * stored all the differing outputs, they are kept hidden for the user to accept, in place of any
+ * kept from an earlier rerun.
+ */
 function keepAside(
   context: Context,
   { lineage: id, epoch, durationMs }: Commit,
@@ -157,7 +166,10 @@ function keepAside(
   return { ok: false, code: "Corrupt", detail };
 }
 
-/** Publishes a differing result and queues its upload, since a rerun may not reproduce it. */
+/**
+ * Replaces a job's recorded outputs with the differing outputs of a rerun. Also queues their
+ * upload, because another rerun might not reproduce them.
+ */
 export function acceptOutputs(
   context: Context,
   command: CommandOf<"acceptOutputs">,
@@ -177,7 +189,10 @@ export function acceptOutputs(
   return { ok: true };
 }
 
-/** Fails if an output was moved, because the user may have done so to save its surviving files. */
+/**
+ * Fails if an output was moved from its declared path. The user may have moved it to save the files
+ * that were not lost, and replacing the output would delete them.
+ */
 function requireUnmoved({ state }: Context, lineage: Lineage, index: number): void {
   const { inode, path } = lineage.outputs[index]!;
   if (!isReachable(state, inode)) return;

@@ -2,8 +2,9 @@
  * Commands that record, update, invalidate and delete jobs.
  *
  * Invariants
- * 1. The graph is acyclic, because outputs are new inodes and inputs are older ones.
- * 2. All versions of a job have the same owner, so an admin's update gains no privileges.
+ * 1. The graph is acyclic, because a job's outputs are always newer inodes than its inputs.
+ * 2. All versions of a job have the same owner, so a user's job gains no privileges when an admin
+ *    updates it.
  * 3. A client command with no `caller` comes from an admin. auth/roles.ts rejects such commands
  *    from everyone else.
  */
@@ -123,7 +124,10 @@ export function configureLineage(
   return { ok: true };
 }
 
-/** Abandons the job's pending update, if any. Returns the fields that a new version inherits. */
+/**
+ * Prepares to record a new version of a job. Abandons any earlier update that has not published its
+ * outputs yet, and returns the fields that the new version inherits.
+ */
 function beginUpdate(context: Context, id: LineageId) {
   const record = requireLineage(context, id);
   requireLive(id, record);
@@ -135,7 +139,11 @@ function beginUpdate(context: Context, id: LineageId) {
   return { current, origin: originOf(id, record), owner: record.owner, name: record.name };
 }
 
-/** Creates the placeholders. Those whose paths an earlier version still occupies are hidden. */
+/**
+ * Creates an empty placeholder for each declared output. If an output of an earlier version of the
+ * job still occupies the path, the placeholder is created in the lineage's hidden directory
+ * instead.
+ */
 function createOutputs(
   context: Context,
   id: LineageId,
@@ -288,7 +296,10 @@ function requireDispensable(context: Context, id: LineageId, lineage: Lineage): 
   if (reason !== undefined) refuse("NotEmpty", reason);
 }
 
-/** Removes a lineage's placeholders and unpublished results. Returns the new record. */
+/**
+ * Removes a lineage's unpublished outputs and, if the job has not run successfully, its empty
+ * output placeholders. Returns the updated record, which the caller must store.
+ */
 function withdraw(context: Context, id: LineageId, lineage: Lineage): Lineage {
   for (const output of lineage.committed ? [] : lineage.outputs) {
     const node = inodeOf(context.state, output.inode);
@@ -298,7 +309,10 @@ function withdraw(context: Context, id: LineageId, lineage: Lineage): Lineage {
   return discard(context, id, lineage, "staged", "diverged");
 }
 
-/** Returns false for a directory placeholder that a user has created, filled or configured. */
+/**
+ * Returns whether an output placeholder may be removed along with its job. A directory must stay if
+ * a user has created, filled or configured it.
+ */
 function isDisposable(node: Inode): boolean {
   if (node.kind === "file") return true;
   return node.childCount === 0 && node.policies === undefined && !ufsMayHold(node);

@@ -1,8 +1,10 @@
 /**
- * Creates and discards unpublished outputs. They are ordinary inodes below a directory without a
- * parent, so they have no path and are never written back.
+ * Creates and discards job outputs that are not published at their paths yet. They are ordinary
+ * inodes below a directory without a parent, so they have no path and are never written back.
  *
- * Invariant: a lineage's `hidden` directory contains only its declared, staged or diverged outputs.
+ * Invariant: a lineage's `hidden` directory contains only its own outputs, of three kinds: empty
+ * placeholders (declared), outputs of the running attempt (staged), and outputs of a rerun that
+ * differ from the recorded ones (diverged).
  */
 import { type InodeId, type LineageId, rootInodeId } from "../../../lib/ids.ts";
 import { hiddenOutputPrefix } from "../../../lib/reserved-names.ts";
@@ -28,7 +30,7 @@ export const outputModes = { file: 0o644, directory: 0o755 } as const;
 interface NewOutput {
   readonly kind: "file" | "directory";
   readonly owner: JobOwner;
-  /** The directory that determines the mount, the group and the ACLs. */
+  /** The directory from which the output inherits its mount, group and ACLs. */
   readonly parent: Inode;
 }
 
@@ -44,7 +46,10 @@ export function createHidden(context: Context, hidden: InodeId, output: NewOutpu
   return createOutput(context, { ...output, policy }, { link });
 }
 
-/** Creates an inode with the rights that it would get if the job's owner created it in `parent`. */
+/**
+ * Creates an inode with the owner, mode and ACLs that it would get if the job's owner created it in
+ * `parent`.
+ */
 export function createOutput(
   context: Context,
   { kind, owner, parent, policy }: NewOutput & { readonly policy: PathPolicy["owner"] },
@@ -86,7 +91,10 @@ export function attach(context: Context, lineage: LineageId, id: InodeId): void 
   });
 }
 
-/** Deletes an output if it is hidden. It remains an output of its job. */
+/**
+ * Deletes an output if it has not been published. This does not detach the inode from its job;
+ * `releaseOutput` does.
+ */
 export function removeHidden(context: Context, { inode }: LineageOutput): void {
   releaseCharge(context, inode);
   const node = inodeOf(context.state, inode);
@@ -95,7 +103,10 @@ export function removeHidden(context: Context, { inode }: LineageOutput): void {
   else forgetFileLink(context, node, node.link);
 }
 
-/** Discards unpublished results, and an empty hidden directory. Returns the new record. */
+/**
+ * Deletes the lineage's staged or diverged outputs, as selected by `results`, and then its hidden
+ * directory if that is empty. Returns the updated record, which the caller must store.
+ */
 export function discard(
   context: Context,
   id: LineageId,

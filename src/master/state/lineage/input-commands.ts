@@ -1,12 +1,14 @@
 /**
- * Validates a job's inputs, records the files that they select, and counts each file's readers.
+ * Validates a job's inputs, and counts the jobs that read each file. The files that directory and
+ * glob inputs select are recorded in a paged list, the input manifest.
  *
  * Invariants
  * 1. An inode's `readers` is the number of lineage records and manifest pages that list it.
  * 2. A manifest is complete before an attempt starts, and does not change once the job has
  *    committed.
  * 3. Every input is persisted or is the output of an earlier job, so the graph is acyclic.
- * 4. A manifest belongs to one job, or has a garbage row until its last page is deleted.
+ * 4. A manifest either belongs to one job, or is marked as garbage (`inputGarbageKey`) until all
+ *    its pages are deleted.
  */
 import { compileGlob } from "../../../lib/glob.ts";
 import type { LineageId } from "../../../lib/ids.ts";
@@ -22,12 +24,15 @@ import { count, type Lineage, lineage as lineageSchema } from "../core/model.ts"
 import { inodeOf, lineageOf, linksOf, may, mayReach } from "../core/queries.ts";
 import { fileInputsOf, filesAmong, hasTreeInputs, inputPage } from "./inputs.ts";
 
-/** Maximum number of jobs whose outputs one manifest lists. Their ids are in the record. */
+/**
+ * Maximum number of different jobs that may have produced the files in one input manifest. It is
+ * limited because all their ids are stored in the lineage record.
+ */
 const maxProducers = 10_000;
 
 /**
- * Validates and retains the inputs of a new job, which the caller must be able to read. Returns the
- * inputs to store in its record.
+ * Validates a new job's inputs, which the caller must be able to read, and increments their
+ * `readers` counts. Returns the inputs to store in the lineage record.
  */
 export function bindInputs(context: Context, inputs: readonly LineageInput[]): LineageInput[] {
   for (const input of inputs) {
@@ -44,7 +49,10 @@ function withProducer({ state }: Context, input: LineageInput): LineageInput {
   return { ...input, producer: input.kind && inodeOf(state, input.inode)?.lineageId };
 }
 
-/** Releases the inputs of a deleted job. The leader releases a long manifest in further steps. */
+/**
+ * Decrements the `readers` counts of a deleted job's inputs. Only one page of the input manifest is
+ * handled here; the leader proposes `dropInputs` for the others.
+ */
 export function releaseInputs(context: Context, record: Lineage): void {
   countReader(context, fileInputsOf(record), -1);
   if (record.expansion !== undefined) dropLastPage(context, record.expansion);
@@ -71,7 +79,7 @@ export function rebindInputs(
     if (input.kind === undefined) requireAccess(context, input, permission.read, reader);
     else requireTree(context, input, reader);
     const { lineageId, version } = requireInode(context, input.inode);
-    // A deleted input that the job already had is acceptable if another job can recompute it.
+    // A deleted file may remain an input of this job, provided that another job can recompute it.
     const isRecomputable = lineageId !== undefined && known.has(input.inode);
     if (input.kind === undefined && !isRecomputable) requireReproducible(context, input);
     requireEarlier(context, id, input);
@@ -88,7 +96,9 @@ export function callerOf({ owner }: Pick<Lineage, "owner">): Caller | undefined 
   return owner.isAdmin ? undefined : owner;
 }
 
-/** Fails with `Stale` unless all of the job's input files are known. */
+/**
+ * Fails with `Stale` if the leader has not finished listing the job's directory and glob inputs.
+ */
 export function requireExpanded(record: Lineage): void {
   if (hasTreeInputs(record) && record.expansion?.isComplete !== true) {
     refuse("Stale", "the job's input directories have not been listed");
@@ -183,7 +193,8 @@ export function requireAccess(
 /** Validates a directory or glob input. Its files are checked when the leader lists them. */
 function requireTree(context: Context, input: LineageInput, caller: Caller | undefined): void {
   const { path } = input;
-  // The directory is gone if its producer has just finished. The leader finds the new one by path.
+  // A missing inode is not an error: the job that produces this directory may have just finished
+  // and replaced it. The leader finds the new directory by its path.
   const directory = inodeOf(context.state, input.inode);
   if (directory !== undefined) {
     requireAccess(context, input, permission.read | permission.execute, caller);

@@ -10,7 +10,7 @@ import { inputPageKey } from "../core/keys.ts";
 import type { Lineage } from "../core/model.ts";
 import { inodeOf, lineageOf } from "../core/queries.ts";
 
-/** `inputpage/<manifest>/<page>` */
+/** `inputpage/<manifest>/<page>`: one page of a job's input manifest. */
 export const inputPage = list(inputFile);
 
 type Inputs = Pick<Lineage, "inputs" | "expansion">;
@@ -36,8 +36,9 @@ export function inputPageCount({ expansion }: Inputs): number {
 }
 
 /**
- * Returns a page of the job's input files and empty directories. Page 0 has the file inputs. A file
- * that several inputs select is listed once for each.
+ * Returns a page of the job's input files and empty directories. Page 0 has the inputs that were
+ * declared as single files, and later pages come from the manifest. A file that several inputs
+ * select is listed once for each.
  */
 export function inputPageOf(
   reader: PointReader,

@@ -1,7 +1,8 @@
 /**
- * Limits staged and diverged outputs. Together they must fit each quota that covers their future
- * paths. They are summed apart from published files, so that an output that fills its quota can
- * still be updated.
+ * Enforces quotas on unpublished job outputs: those of a running attempt (staged), and those of a
+ * rerun that differ from the recorded ones (diverged). Together they must fit each quota that
+ * covers the paths where they will be published. They are counted separately from published files.
+ * Otherwise an output that fills its quota would leave no space for its own replacement.
  *
  * Invariant: an output stays charged to the same directories until it is published or discarded,
  * even if its future path is moved or removed.
@@ -17,7 +18,10 @@ import { ownPolicy } from "../policies/path-policies.ts";
 import { type OutputCharge, outputCharge, outputUsage } from "./output-rows.ts";
 import { occupantOf, outputTreeOf, placeOf } from "./outputs.ts";
 
-/** Charges a staged output at its present size. Fails with `QuotaExceeded`. */
+/**
+ * Counts a staged output's current size against the quotas on its future path. Fails with
+ * `QuotaExceeded` if it does not fit.
+ */
 export function chargeOutput(
   context: Context,
   record: Lineage,
@@ -45,7 +49,8 @@ export function releaseCharge(context: Context, output: InodeId): void {
 }
 
 function requireSpace(reader: PointReader, record: Lineage, charge: OutputCharge): void {
-  // A differing result must not block the rerun or the update that makes it obsolete.
+  // Do not count the diverged outputs of this job version or of the version that it replaces. They
+  // could otherwise use up the quota and block the very run that makes them obsolete.
   const obsolete = [record, record.replaces && lineageOf(reader, record.replaces)]
     .flatMap((version) => version?.diverged?.outputs ?? [])
     .flatMap(({ output }) => chargeOf(reader, output.inode) ?? []);

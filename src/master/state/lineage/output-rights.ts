@@ -1,4 +1,4 @@
-/** Carries owners, modes and ACLs over from a job's outputs to those that replace them. */
+/** Copies owners, modes and ACLs from a job's old outputs to the new outputs that replace them. */
 import type { InodeId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/posix/access.ts";
 import { accessAclName, defaultAclName } from "../../../rpc/posix/acl.ts";
@@ -17,7 +17,10 @@ import { requireLineage } from "./records.ts";
 
 const aclNames = [accessAclName, defaultAclName];
 
-/** New content loses the setuid and setgid bits, as it does after a write. */
+/**
+ * Returns the mode that a new output inherits. A file loses its setuid and setgid bits, as it would
+ * after a write.
+ */
 function inheritedMode({ kind, mode }: Inode): number {
   return kind === "directory" ? mode : mode & 0o777;
 }
@@ -42,8 +45,9 @@ export function inheritRights(context: Context, id: InodeId, old: Inode): void {
 }
 
 /**
- * Returns whether a job may replace a linked inode. The new output inherits its owner, so that
- * amounts to writing it. An owner that a policy assigns is exempt, because any new file gets it.
+ * Returns whether a job may replace `old`, which must still be linked. The new output inherits the
+ * owner of `old`, so replacing it amounts to writing it: the job's owner must own it or have write
+ * permission. Neither is needed if a path policy would give any new file there that same owner.
  */
 export function mayReplace(reader: PointReader, record: Lineage, old: Inode): boolean {
   return (
@@ -53,7 +57,10 @@ export function mayReplace(reader: PointReader, record: Lineage, old: Inode): bo
   );
 }
 
-/** Updates unpublished entries. Skips those that have been removed or published meanwhile. */
+/**
+ * Gives entries of an unpublished output directory the owner, mode and ACLs of the entries that
+ * they will replace. Skips entries that have been removed or published meanwhile.
+ */
 export function inheritOutputRights(
   context: Context,
   { lineage, entries }: CommandOf<"inheritOutputRights">,

@@ -1,5 +1,6 @@
 /**
- * Rows that describe directory outputs and job versions.
+ * Rows that describe job versions and directory outputs. A directory output is a whole tree that a
+ * job produces, and its manifest lists the entries of that tree.
  *
  * Invariant: the totals of an `outputTree` cover exactly the inodes whose `part` names its root.
  */
@@ -20,7 +21,7 @@ import type { Inode } from "../core/model.ts";
 
 /** `outputEntry/<root>/<index>`: one entry of a manifest. Indexes are consecutive from 0. */
 export const manifestEntry = struct({
-  /** Relative to the root. */
+  /** The entry's path relative to the output's root directory. */
   path: name,
   kind: word("file", "directory"),
   inode: inodeId,
@@ -33,30 +34,41 @@ export type ManifestEntry = Infer<typeof manifestEntry>;
 /** `outputTree/<root>`: the summary of a directory output. It may outlive the root's inode. */
 export const outputTree = struct({
   lineage: lineageId,
-  /** The mount of all its files, wherever they have been moved. */
+  /**
+   * The mount that contains all the output's files, even those that have been renamed out of the
+   * tree.
+   */
   mountId,
   /** Number of manifest entries. */
   entries: unsigned(),
   /** Number of files whose content the first attempt has yet to store. */
   unfilled: unsigned(),
-  /** Linked files that are not in the UFS, and their total size. */
+  /** Number and total size of the output's files that still have a name and are not in the UFS. */
   unpersistedFiles: unsigned(),
   unpersistedBytes: unsigned(),
-  /** Number of unlinked files that recorded jobs read. */
+  /** Number of the output's files that were deleted but are still inputs of recorded jobs. */
   deletedInputs: unsigned(),
-  /** Last log index at which the tree may have gained foreign data or changed its permissions. */
+  /**
+   * Last log index at which the tree's permissions may have changed, or it may have gained data
+   * that the job did not produce. A check of the tree made before this index is outdated (see
+   * switch.ts).
+   */
   changedIndex: unsigned(),
 });
 export type OutputTree = Infer<typeof outputTree>;
 
 /**
- * `outputWork/<root>`: background work on a directory output. `persist` queues uploads from entry
- * `next` on. `release` detaches the inodes from their job and deletes the manifest, from its end.
+ * `outputWork/<root>`: background work on a directory output. `persist` queues uploads, starting at
+ * manifest entry `next`. `release` detaches the inodes from their job and deletes the manifest,
+ * last entry first.
  */
 export const outputWork = struct({ action: word("persist", "release"), next: unsigned() });
 export type OutputWork = Infer<typeof outputWork>;
 
-/** `jobVersions/<origin>`: the version that owns a job's paths, and its unpublished update. */
+/**
+ * `jobVersions/<origin>`, keyed by the id of a job's first version. `current` is the version that
+ * owns the output paths. `pending` is a newer version that has not published its outputs yet.
+ */
 export const jobVersions = struct({ current: lineageId, pending: optional(lineageId) });
 export type JobVersions = Infer<typeof jobVersions>;
 
@@ -66,7 +78,10 @@ const amounts = { bytes: unsigned(), inodes: unsigned() };
 export const outputCharge = struct({ directories: list(inodeId), ...amounts });
 export type OutputCharge = Infer<typeof outputCharge>;
 
-/** `outputUsage/<directory>`: the sum of the charges to a directory's quota, unless it is zero. */
+/**
+ * `outputUsage/<directory>`: the total of the unpublished outputs that count against a directory's
+ * quota. The row is absent if the total is zero.
+ */
 export const outputUsage = struct(amounts);
 
 export const treeTotals = ["unpersistedFiles", "unpersistedBytes", "deletedInputs"] as const;
@@ -82,7 +97,10 @@ export function totalsOf(inode: Inode): Pick<OutputTree, (typeof treeTotals)[num
   };
 }
 
-/** Invalidates the leader's search of a tree after a rename or an ACL change in it. */
+/**
+ * Records a rename or ACL change inside a directory output. The leader checks such a tree before
+ * replacing it (see switch.ts), and must repeat any check made before this change.
+ */
 export function trackChange(
   { state, index }: { readonly state: StateWriter; readonly index: number },
   { part }: Inode,
@@ -114,7 +132,8 @@ export function trackPart(
   for (const total of treeTotals) tree[total] += more[total] - less[total];
   if (isTouched) tree.changedIndex = index;
   state.write(outputTree, key, tree);
-  // Uploads create only the directories that contain files. Add the others after the last upload.
+  // Uploading files creates only their ancestor directories in the UFS. After the last file is
+  // uploaded, persist the whole tree so that directories without files are created too.
   const isUploaded = after.persistence === "persisted" && less.unpersistedFiles > 0;
   if (!isUploaded || tree.unpersistedFiles > 0) return;
   const work = outputWorkKey(before.part!.root);

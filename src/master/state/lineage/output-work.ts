@@ -1,4 +1,7 @@
-/** Uploads or releases the files of a directory output in bounded steps. */
+/**
+ * Uploads the files of a job's output directory, or detaches (releases) them from the job, in
+ * bounded steps.
+ */
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
@@ -18,13 +21,19 @@ export function patchTree({ state }: Context, root: InodeId, patch: Partial<Outp
   state.write(outputTree, outputTreeKey(root), { ...outputTreeOf(state, root)!, ...patch });
 }
 
-/** Queues the upload of an output. Further steps follow for a large directory. */
+/**
+ * Queues the upload of an output. A large directory is only started here, and later log entries
+ * continue it.
+ */
 export function persistOutput(context: Context, { inode, kind }: LineageOutput): void {
   persistInode(context, inode);
   if (kind === "directory") persistEntries(context, inode, 0);
 }
 
-/** Turns an output into plain files. Further steps follow for a large directory. */
+/**
+ * Detaches an output from its job, so that its files become ordinary files. A large directory is
+ * only started here, and later log entries continue it.
+ */
 export function releaseOutput(context: Context, id: LineageId, output: LineageOutput): void {
   detach(context, id, output.inode);
   if (output.kind === "directory") releaseEntries(context, output.inode);
@@ -37,7 +46,10 @@ export function stepOutputs(context: Context, { root }: CommandOf<"stepOutputs">
   return { ok: true };
 }
 
-/** Bounds the work of a log entry that affects many directory outputs. */
+/**
+ * Returns whether the current log entry has done enough work that the rest must wait. The limit per
+ * step is not sufficient, because one entry may affect many directory outputs.
+ */
 function isSpent(context: Context): boolean {
   return context.notes.changes.size > 8 * stepEntries || isEntryFull(context);
 }

@@ -66,14 +66,18 @@ export function outputHashOf(reader: PointReader, file: Inode): string | undefin
   return lineageOf(reader, lineageId)?.outputs.find(({ inode }) => inode === id)?.hash;
 }
 
-/** Returns the running attempt's hidden counterpart of a declared output, if it has one. */
+/**
+ * Returns the hidden output that the running attempt is writing to replace output number `index`,
+ * if any.
+ */
 export function stagedOutputOf({ staged }: Lineage, index: number): LineageOutput | undefined {
   return staged?.outputs.find((each) => each.index === index)?.output;
 }
 
 /**
- * Returns whether an attempt must supply the file's content. An unlinked file is not safe in the
- * UFS, because its object may have been deleted.
+ * Returns whether an attempt of job `id` must supply the file's content. That is unnecessary if the
+ * content is in the UFS, unless the file is unlinked, because its UFS object may then have been
+ * deleted.
  */
 export function needsContent(file: Inode | undefined, id: LineageId): file is Inode {
   return (
@@ -104,7 +108,10 @@ export function originOf(id: LineageId, { origin }: Lineage): LineageId {
   return origin ?? id;
 }
 
-/** Returns the live versions of the job to which a record belongs, unless the job was deleted. */
+/**
+ * Returns the current and pending versions of the job to which a record belongs, or undefined if
+ * the job was deleted.
+ */
 export function versionsOf(
   reader: PointReader,
   id: LineageId,
@@ -113,7 +120,10 @@ export function versionsOf(
   return reader.read(jobVersions, jobVersionsKey(originOf(id, record)));
 }
 
-/** Returns the newest version of the owner's job with this name. Admins share their names. */
+/**
+ * Returns the newest version of the owner's job with this name. All admins share one set of job
+ * names.
+ */
 export function lineageByName(
   reader: PointReader,
   owner: Pick<JobOwner, "uid" | "isAdmin">,
@@ -140,7 +150,10 @@ export function isHiddenOutput(node: Inode | undefined): boolean {
   return node?.link?.name.startsWith(hiddenOutputPrefix) === true;
 }
 
-/** Returns where an output is published: at its present name, or else at the declared one. */
+/**
+ * Returns the directory entry at which to publish a new version of an output: the existing output's
+ * current location or, if it has no path, the location that the job declared.
+ */
 export function placeOf(reader: PointReader, record: Lineage, index: number): Link {
   const { inode } = record.outputs[index]!;
   return isReachable(reader, inode) ? primaryLinkOf(reader, inode)! : record.places![index]!;
@@ -174,7 +187,8 @@ export function reasonToKeep(
       const { deletedInputs, unpersistedFiles } = outputTreeOf(reader, inode)!;
       if (deletedInputs > 0) return isRead;
       if (unpersistedFiles > 0) return isUnpersisted;
-      // Its files count as deleted inputs only once the reaper has unlinked them.
+      // Wait until the directory has left the trash. Other jobs may need its files, but
+      // `deletedInputs` counts them only after background deletion has unlinked them.
       if (node?.link?.parent === trashInodeId) return `"${path}" is still being removed`;
     } else if (node?.lineageId === id) {
       const isSafe = record.committed && (node.size === 0 || node.persistence === "persisted");
@@ -196,7 +210,8 @@ export function outputsToPublish(reader: PointReader, record: Lineage): StagedRe
   if (record.committed || record.hidden === undefined) return [];
   return record.outputs.flatMap((declared, index) => {
     const output = stagedOutputOf(record, index) ?? declared;
-    // A superseded version must not take a path back from its successor.
+    // If a newer version of the job has taken over this output's path, do not overwrite it with the
+    // output of this older version.
     if (record.isSuperseded === true && !isReachable(reader, declared.inode)) return [];
     return isHiddenOutput(inodeOf(reader, output.inode)) ? [{ index, output }] : [];
   });

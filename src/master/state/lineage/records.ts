@@ -3,8 +3,8 @@
  *
  * Invariants
  * 1. A job has one current version and at most one pending update. All others are superseded.
- * 2. A job has the name of its newest version. While an update is pending, it also keeps the name
- *    of the current version, because the update may be deleted.
+ * 2. A job has the name of its newest version. While an update is pending, the job also keeps the
+ *    name of the current version, because the update may be deleted.
  */
 import type { LineageId, WriteId } from "../../../lib/ids.ts";
 import { type LineageAttempt, ownsJob } from "../../../rpc/protocol/namespace.ts";
@@ -57,8 +57,8 @@ export function ended(
 }
 
 /**
- * Sets the live versions of the job to which lineage `id` belongs, or removes the job. Marks the
- * versions that are no longer listed as superseded.
+ * Sets the current and pending versions of the job to which lineage `id` belongs, or removes the
+ * job if `now` is undefined. Marks the versions that are no longer listed as superseded.
  */
 export function setVersions(context: Context, id: LineageId, now: JobVersions | undefined): void {
   const { state } = context;
@@ -67,7 +67,8 @@ export function setVersions(context: Context, id: LineageId, now: JobVersions | 
   const live = idsOf(now);
   for (const each of idsOf(versionsOf(state, id, record))) {
     const { name, replacedBy } = lineageOf(state, each)!;
-    // After a rename, the record has its new name, which may still belong to another job.
+    // Delete the name's index row only if it points to this job. When a job is being renamed, its
+    // record already has the new name, which may belong to another job.
     if (name !== undefined && state.read(storedId, jobNameKey(record.owner, name)) === origin) {
       state.delete(jobNameKey(record.owner, name));
     }

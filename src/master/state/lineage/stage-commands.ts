@@ -1,7 +1,9 @@
 /**
- * Receives the files of a running attempt in bounded batches.
+ * Records the output files of a running job attempt in bounded batches. New outputs are "staged":
+ * they stay hidden until the attempt commits.
  *
- * Invariant: once a file of a manifest has a hash, it accepts only content with that hash.
+ * Invariant: once an output's manifest records a file's hash, only content with that hash can be
+ * stored in the file.
  */
 import type { InodeId, LineageId, WorkerId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -121,7 +123,8 @@ function addEntries(
     const inode = createOutput(context, { kind, owner: record.owner, parent, policy }, fields);
     let old = replaced;
     for (const each of [...names, name]) old = childOf(state, old, each);
-    // Inherit now, so that new entries get the default ACL and the group of their directory.
+    // Copy the owner, mode and ACLs from the entry being replaced now, not at publication, so that
+    // entries created inside a directory inherit the right default ACL and group.
     if (old?.kind === kind && old.part?.root === replaced?.id && mayReplace(state, record, old)) {
       inheritRights(context, inode, old);
     }
@@ -151,7 +154,8 @@ export function fillOutputs(context: Context, command: CommandOf<"fillOutputs">)
     requireValid(validationErrorOf(output.extents, { writeId, size: output.size, blockSizeBytes }));
     recordHash(context, file, output);
     filled.add(file.part?.root ?? file.id);
-    // Neither a differing result nor that of a nondeterministic job can be recomputed.
+    // Keep two replicas of content that cannot be recomputed: the output of a nondeterministic job,
+    // or a rerun's output that differs from the recorded one.
     const isUnique = record.job.deterministic === false || (isStaged && record.committed);
     const wanted = isUnique ? 2 : command.wanted;
     const version = isStaged ? filledVersion : file.version;
@@ -168,7 +172,7 @@ export function fillOutputs(context: Context, command: CommandOf<"fillOutputs">)
   return { ok: true };
 }
 
-/** The version of a staged file that has its content. */
+/** The version of a staged file once its content is stored. The empty file has version 1. */
 const filledVersion = 2;
 
 /** Fails unless every file of a staged output has its content. */
@@ -180,7 +184,10 @@ export function requireFilled({ state }: Context, { inode, kind, path }: Lineage
   if (!isFilled) refuse("InvalidArgument", `output "${path}" is incomplete`);
 }
 
-/** Enters a file's hash in its manifest, or compares it with the one that is there. */
+/**
+ * Records a file's hash in its output's manifest. If a hash is already recorded, fails unless the
+ * two match.
+ */
 function recordHash(context: Context, { part }: Inode, { size, hash }: AttemptOutput): void {
   if (part?.index === undefined) return;
   const key = outputEntryKey(part.root, part.index);

@@ -2,10 +2,11 @@
  * Moves a hidden output to its path in constant time, replacing the job's previous output.
  *
  * Invariants
- * 1. Only unmodified outputs of the same job are replaced. The leader searches a tree for other
- *    files beforehand, and the switch fails if the directory has changed since.
- * 2. A replaced directory is renamed in the UFS before anything is written at its path. The reaper
- *    then deletes its objects one by one, so objects unknown to Weir are never deleted.
+ * 1. Only unmodified outputs of the same job are replaced. Before a directory is replaced, the
+ *    leader checks that it contains no other files. The replacement fails if the directory has
+ *    changed since that check.
+ * 2. A replaced directory is renamed in the UFS before anything is written at its path. Garbage
+ *    collection then deletes its objects one by one, so objects unknown to Weir are never deleted.
  * 3. The job's owner must still be allowed to make the change.
  */
 import type { LineageId, WritebackOpId } from "../../../lib/ids.ts";
@@ -72,8 +73,8 @@ export function switchOutput(
     if (old.kind === node.kind && isVacant(old)) requireWriteIn(asOwner, old);
     else if (!isOfJob(state, id, record, old)) refuse("AlreadyExists", foreignFileReason(path));
     requireRemovable(asOwner, parent, old);
-    // The new output inherits the old one's owner, so replacing it amounts to writing it. An owner
-    // that a policy assigns is exempt, because any new file would get that owner too.
+    // The new output inherits the owner of `old`, so replacing `old` needs the same permission as
+    // writing it. Skip the check if a path policy would give any new file here that same owner.
     if (old.uid !== defaultsBelow(state, parent.id).owner?.uid) requireWriteOrOwn(asOwner, old);
     requireNoOtherLease(context, old);
     const checkedIndex = checked?.find(({ root }) => root === old.id)?.index ?? -1;
@@ -87,7 +88,8 @@ export function switchOutput(
   moveLink(context, inodeOf(state, inode)!, { from: node.link, to, isShown: true });
   const wasInUfs = old !== undefined && ufsMayHold(old);
   const hadData = old?.kind === "file" || old?.childCount !== 0;
-  // Checkpoints upload files, so they would never create a directory that has none.
+  // Upload now if the output cannot be recomputed, or is a directory without files. Lineage
+  // checkpoints upload only files, so they would never create such a directory in the UFS.
   const mustPersist = record.committed || record.job.deterministic === false || output.files === 0;
   if (mustPersist || (wasInUfs && hadData)) persistOutput(context, output);
   else if (wasInUfs && node.kind === "directory") queueCreate(context, inodeOf(state, inode)!);
@@ -117,9 +119,13 @@ function remove(context: Context, old: Inode, link: Link): void {
   }
 }
 
-/** Queues a move to the mount's root, where later renames of ancestors cannot affect the tree. */
+/**
+ * Queues a UFS rename of a replaced output directory to a hidden name in the mount's root. That
+ * path stays valid until the tree is deleted, even if its former ancestors are renamed.
+ */
 function moveAsideInUfs(context: Context, old: Inode, link: Link): void {
-  // There, the permissions of its former ancestors no longer protect it.
+  // Make the directory private first, because after the move the permissions of its former
+  // ancestors no longer protect it.
   queueAttributes(context, old, { mode: 0o700, uid: undefined, gid: undefined, mtime: undefined });
   const from = ufsPathOfLink(context.state, link)!;
   const to = exchangePath("", nextId(context.state, "WritebackOp") as WritebackOpId);

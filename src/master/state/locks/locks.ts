@@ -4,7 +4,7 @@
  *
  * Invariants
  * 1. `locker/<session>/<inode>` exists exactly while the session holds or awaits a lock there, so
- *    that its locks end with it.
+ *    that a session's locks can be found and released when it ends.
  * 2. Every waiter is blocked by a held lock or by the `maxHeld` limit. The command that unblocks
  *    waiters also grants their locks, in arrival order.
  * 3. A session's `waits` lists all its byte-range waits, for deadlock detection.
@@ -119,8 +119,8 @@ function requireLockable(
 }
 
 /**
- * Searches the wait-for graph breadth-first for a cycle through the owner of `requested`. As in Linux,
- * an owner counts as waiting if any of its threads is.
+ * Searches the wait-for graph breadth-first for a cycle through the owner of `requested`. As in
+ * Linux, an owner counts as waiting if any of its threads is waiting.
  */
 function wouldDeadlock(
   state: PointReader,

@@ -246,8 +246,8 @@ function share(context: Context, mount: Mount, isShared: boolean): void {
 }
 
 /**
- * Always fails with the given error, whose code is not validated. The leader logs this in place of
- * a client command that the UFS cannot accept, so that retries get the same error.
+ * Always fails with the given error, whose code is not validated. The leader proposes this command
+ * in place of a client command that the UFS cannot accept, so that retries get the same error.
  */
 export function refuseCommand(_: Context, { code, detail }: CommandOf<"refuseCommand">): never {
   throw new Refusal(code, detail);

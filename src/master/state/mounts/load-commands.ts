@@ -129,7 +129,10 @@ function mergeEntry(context: Context, at: ListedDirectory, entry: UfsEntry): voi
   }
 }
 
-/** Marks a directory and its ancestors as persisted, so that renames and removals reach the UFS. */
+/**
+ * Marks a directory and its ancestors as persisted, so that renaming or removing them later is
+ * written back to the UFS.
+ */
 function markInUfs(context: Context, directory: Inode): void {
   for (let inode = directory; isCacheDirectory(inode); inode = parentOf(context.state, inode)) {
     patchInode(context, inode.id, { persistence: "persisted" });
@@ -194,8 +197,8 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
 }
 
 /**
- * If a file's UFS object was changed outside Weir, makes that the file's new content. Does nothing
- * if the file has unpersisted changes.
+ * If a file's UFS object was changed outside Weir, makes the changed object the file's new content.
+ * Does nothing if the file has unpersisted changes.
  */
 function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   if (!isRefreshable(inode) || entry.kind !== "file") return;
@@ -208,7 +211,8 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   if (isChanging && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: true })) return;
   adoptBase(context, primaryLinkOf(context.state, inode.id)!, { ...entry, mode: inode.mode });
   if (inode.nlink > 1 && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: false })) {
-    // Only the object's ctime changed. Keep the version, to avoid re-uploading every hard link.
+    // Only the object's ctime changed, so just record the new fingerprint. Treating it as new
+    // content would upload the file again for each of its other hard links.
     patchInternal(context, inode.id, { source: { ...source, fingerprint } });
     return;
   }
@@ -272,8 +276,9 @@ function removeIfClean(
 }
 
 /**
- * Each hard link of a file has its own object in the UFS. When the one that Weir reads from has
- * disappeared, this switches to another. Returns false if that must wait for queued write-back.
+ * Each hard link of a file has its own object in the UFS. When the object that Weir reads from has
+ * disappeared, switches to another link's object. Returns false if the switch must wait for queued
+ * write-back.
  */
 function promoteHardLink(context: Context, file: Inode): boolean {
   const { state } = context;

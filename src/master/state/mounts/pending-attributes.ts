@@ -3,7 +3,8 @@
  * inodes are flagged `attributesPending` until first use (master/ufs-sync/attribute-loader.ts).
  *
  * Invariants
- * 1. A flagged inode is accessible only to root, so a check that omits the load denies access.
+ * 1. A flagged inode is accessible only to root, so a permission check that forgets to load the
+ *    attributes fails safely.
  * 2. Attributes are loaded only once, so a late response never undoes a chmod.
  */
 import type { InodeId } from "../../../lib/ids.ts";

@@ -3,7 +3,8 @@
  * does. The nearest directory policy or mount option applies, and otherwise the cluster default.
  *
  * Invariant: the marker `syncIntervalsKey` exists once any interval has been set or cached metadata
- * has been expired. Without it, lookups can use the default and skip the ancestor directories.
+ * has been expired. While the marker is absent, lookups can use the default and skip the ancestor
+ * directories.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";

@@ -3,10 +3,12 @@
  * replicated and spilled like other dirty data, but has no path and is never written back.
  *
  * Invariants
- * 1. Each part row accounts for one of its inode's `holds`.
+ * 1. Each part row adds 1 to the `holds` count of the part's inode, which keeps the inode from
+ *    being reclaimed.
  * 2. An upload ends once: by the command that publishes its file, by an abort, or by expiry.
- * 3. Open uploads together fit each quota above their targets. They are summed apart from published
- *    files, because completion needs room for both the parts and their copy.
+ * 3. The open uploads must together fit each quota that covers their target paths. They are counted
+ *    separately from published files, because during completion the parts and the assembled file
+ *    exist at the same time.
  */
 import { maxKeyBytes } from "../../../lib/s3-limits.ts";
 import { accessAclName } from "../../../rpc/posix/acl.ts";
@@ -50,7 +52,10 @@ import {
 } from "./rows.ts";
 
 const maxAttributesLength = 32_768;
-/** Limits the texts that are stored for each part or kept after completion. */
+/**
+ * Maximum length of an initiator's name, a part's attributes and a completed upload's result, all
+ * of which are stored in the metastore.
+ */
 const maxShortLength = 512;
 
 export function startUpload(context: Context, command: CommandOf<"startUpload">): CommandResult {
@@ -103,7 +108,8 @@ export function putPart(context: Context, command: CommandOf<"putPart">): Comman
   const old = releasePart(context, command.upload, number);
   const growth = size - (old?.size ?? 0);
   charge(context, record, { bytes: growth, inodes: 0 });
-  // An owner policy or a default ACL may have given the file to others.
+  // Make the part readable only by the upload's owner. An owner policy or a default ACL may have
+  // given other users access when the file was created.
   patchInode(context, inode, {
     ...putXattr(context, file, accessAclName, undefined),
     uid: record.owner ?? 0,
@@ -126,7 +132,10 @@ export function abortUpload(context: Context, command: CommandOf<"abortUpload">)
   return { ok: true };
 }
 
-/** Ends an upload as a step of `publish`. Fails with `Conflict` if it has ended already. */
+/**
+ * Ends an upload as part of the `publish` command that links the assembled file. Fails with
+ * `Conflict` if the upload has already ended.
+ */
 export function completeUpload(context: Context, completion: UploadCompletion): void {
   requireAtMost(completion.result.length, maxShortLength, "characters of result");
   end(context, requireOpen(context, completion.upload), completion.result);
@@ -200,7 +209,10 @@ function charge({ state }: Context, { quotas }: Upload, change: UploadUsage): vo
   }
 }
 
-/** Returns the cluster time, avoiding the value that `idleSinceMs` reserves. */
+/**
+ * Returns the cluster time, but at least 1, because an `idleSinceMs` of 0 means that the parts are
+ * to be released at once.
+ */
 function nowMs({ clusterTimeMs }: Context): number {
   return Math.max(1, clusterTimeMs);
 }

@@ -26,7 +26,7 @@ export const upload = struct({
   attributes: text,
   isOpen: boolean,
   result: optional(text),
-  /** The directories above the target that had a quota at the start. */
+  /** The ancestors of the target path that had a quota when the upload started. */
   quotas: list(inodeId),
   partCount: unsigned(),
   /** Total size of the parts while the upload is open. */
@@ -36,7 +36,10 @@ export const upload = struct({
 });
 export type Upload = Infer<typeof upload>;
 
-/** `uploadUsage/<directory>`: the open uploads that count against a quota, each as one inode. */
+/**
+ * `uploadUsage/<directory>`: the total usage of the open uploads that count against a directory's
+ * quota. Each upload counts as one inode.
+ */
 export const uploadUsage = struct({ bytes: unsigned(), inodes: unsigned() });
 export type UploadUsage = Infer<typeof uploadUsage>;
 
@@ -55,7 +58,7 @@ export function uploadUsageOf(reader: PointReader, directory: InodeId): UploadUs
   return reader.read(uploadUsage, uploadUsageKey(directory)) ?? { bytes: 0, inodes: 0 };
 }
 
-/** Returns how much more the uploads below a directory may hold. */
+/** Returns how many more bytes or inodes the directory's quota allows for open uploads. */
 export function roomIn(reader: PointReader, directory: InodeId, unit: keyof UploadUsage): number {
   const node = inodeOf(reader, directory);
   const limit = (node && ownPolicy(reader, node))?.quota?.[unit] ?? Number.MAX_SAFE_INTEGER;

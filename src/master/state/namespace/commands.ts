@@ -403,7 +403,7 @@ export function rename(context: Context, command: CommandOf<"rename">): CommandR
   if (unwritten !== undefined) {
     dequeueOp(context, unwritten);
     // The latest upload of this hard link failed, but the UFS may still have an earlier version
-    // under the old name, so delete that.
+    // under the old name, so queue a delete of the old name.
     queueDelete(context, source, from, "file");
   }
   moveLink(context, source, { from, to, isShown: true });

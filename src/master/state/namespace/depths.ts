@@ -11,7 +11,7 @@ import { primaryLinkOf } from "../core/queries.ts";
 export const maxDepth = 8192;
 /**
  * Depth limit for renames. It is twice the limit for creation, so that a tree of maximum depth can
- * still be moved into the deepest directory of another.
+ * still be moved into the deepest directory of another such tree.
  */
 export const maxMovedDepth = 2 * maxDepth;
 

@@ -37,7 +37,9 @@ export function requireDepthToLoad(context: Context, link: Link): void {
   }
 }
 
-/** Rejects a rename that makes a subtree too deep. One that adds no depth is always allowed. */
+/**
+ * Rejects a rename that makes a subtree too deep. A rename that adds no depth is always allowed.
+ */
 export function requireDepthToMove(context: Context, inode: Inode, from: Link, to: Link): void {
   if (inode.kind !== "directory") return;
   const depth = depthOfLink(context, to);

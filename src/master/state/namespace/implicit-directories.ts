@@ -16,13 +16,19 @@ import { edgeOf, inodeOf } from "../core/queries.ts";
 import { create, requireWritableDirectory, rmdir, unlink } from "./commands.ts";
 import { requireEdge } from "./links.ts";
 
-/** The deepest S3 key has this many components. */
+/** Maximum number of path components, which is the most that an S3 key can have. */
 const maxLevels = 512;
-/** A command may pass this many levels only if its log entry has made few changes so far. */
+/**
+ * A command may always create or prune this many directory levels. It may go further only while its
+ * log entry is within `maxEntryChanges`, which bounds the time to apply the entry.
+ */
 const cheapLevels = 16;
 const maxEntryChanges = 10_000;
 
-/** Creates the missing directories of a `publish`, and returns the link for its file. */
+/**
+ * Creates the missing parent directories for a `publish` command, like `mkdir -p`. Returns the
+ * parent and name under which to link the file.
+ */
 export function makeParents(context: Context, command: CommandOf<"publish">, file: Inode): Link {
   const { below = [] } = command;
   const { uid, gid } = context.caller ?? file;
@@ -38,7 +44,9 @@ export function makeParents(context: Context, command: CommandOf<"publish">, fil
       });
     }
     const { child } = edgeOf(context.state, link.parent, link.name)!;
-    // The leader loads UFS metadata only for the first name.
+    // Descend only into directories created through Weir. A directory found in the UFS may have
+    // entries that are not loaded, because the leader loads UFS metadata only for the command's
+    // first path component.
     if (requireWritableDirectory(context, child).createdAtMs === undefined) {
       refuse("Stale", `"${link.name}" was found in the UFS`);
     }
@@ -68,18 +76,23 @@ export function rmdirAndPrune(context: Context, command: CommandOf<"rmdir">): Co
   return result;
 }
 
-/** Removes empty implicit directories upwards, as far as the caller may. */
+/**
+ * Removes the directory `from` and then its ancestors, as long as each is implicit and empty and
+ * the caller may remove it.
+ */
 function prune(context: Context, from: InodeId): void {
   for (let id = from, level = 0; ; level++) {
     const { isImplicit, childCount, policies, lineageId, link } = inodeOf(context.state, id)!;
     if (isImplicit !== true || childCount > 0 || (policies ?? lineageId) !== undefined) return;
-    // A directory that was moved to the top level has become a bucket.
+    // Never prune a top-level directory, because it is an S3 bucket. An implicit directory can get
+    // there through a rename.
     if (link === undefined || link.parent === rootInodeId) return;
     requireBudget(context, level);
     try {
       rmdir(context, { kind: "rmdir", ...link });
     } catch (thrown) {
-      // `rmdir` makes all its checks before its first change.
+      // If the removal is refused, just stop. There is nothing to roll back, because `rmdir` makes
+      // all its checks before it changes anything.
       if (thrown instanceof Refusal) return;
       throw thrown;
     }

@@ -189,7 +189,8 @@ function isSameLink(a: Link, b: Link): boolean {
 
 /**
  * Renames one of an inode's links to an unused name, keeping its position in the inode's list of
- * links. With `isShown`, also updates the inode's ctime and notifies clients of that.
+ * links. With `isShown`, also updates the inode's ctime and notifies clients that its status
+ * changed.
  */
 export function moveLink(
   context: Context,

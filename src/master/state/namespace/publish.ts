@@ -65,8 +65,8 @@ export function publish(context: Context, command: CommandOf<"publish">): Comman
 function takeOver(context: Context, { file, old }: { file: Inode; old: Inode }, link: Link): void {
   const acl = aclOf(context.state, old);
   // Normally the old UFS object is left for the new file's upload to overwrite, so the path never
-  // goes missing. If another hard link or a recorded job still needs the old content, unlink it in
-  // the ordinary way, which preserves that content.
+  // goes missing. If another hard link or a recorded job still needs the old content, unlink the
+  // old file in the ordinary way, which preserves that content.
   const isOverwritten = old.nlink === 1 && old.readers === undefined;
   const mustPersist = file.writeType === "MUST_CACHE" && ufsMayHold(old);
   patchInode(context, file.id, {

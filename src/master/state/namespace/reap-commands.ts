@@ -1,6 +1,6 @@
 /**
  * Frees deleted inodes, unused block files and removed directory trees in bounded steps. The leader
- * proposes the steps after a grace period, and each checks again that the item is unused.
+ * proposes the steps after a grace period, and each step checks again that the item is unused.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -163,7 +163,10 @@ function removeEntry(context: Context, child: Inode, link: Link): void {
   else if (link.parent !== trashInodeId) moveToTrash(context, child, link);
 }
 
-/** Removes an entry of a replaced job output that is still in the UFS. Children must go first. */
+/**
+ * Removes an entry of a job's replaced output directory from the trash and from the UFS. Skips a
+ * directory that is not empty yet.
+ */
 function removeReplaced(context: Context, child: Inode, link: Link): void {
   if (child.childCount > 0) return;
   const { trashPath: path, mountId } = child;

@@ -62,9 +62,9 @@ export function hasExpired(
 }
 
 /**
- * Returns whether an expired, empty directory may be removed. It is kept if it lies directly under
- * the directory that sets the TTL, or has a different owner than its parent, because its owner
- * might lack permission to recreate it.
+ * Returns whether an expired, empty directory may be removed. A directory is kept if its owner
+ * might lack permission to recreate it. That is assumed if it lies directly under the directory
+ * that sets the TTL, or has a different owner than its parent.
  */
 export function expiresWhenEmpty(
   inode: Pick<Inode, "uid">,

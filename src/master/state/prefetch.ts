@@ -1,6 +1,7 @@
 /**
  * Predicts the rows that a log entry will read, so that uncached ones can be fetched in batches
- * without blocking the event loop. This is only a hint: apply reads any missed rows itself.
+ * without blocking the event loop. The prediction need not be complete: a missed row is read
+ * synchronously when the entry is applied.
  *
  * Rows that are nearly always cached (ancestors, mounts, counters) and new rows are omitted.
  */

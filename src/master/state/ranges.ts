@@ -4,7 +4,8 @@
  *
  * Invariants
  * 1. Applying an entry scans only these ranges. They are derived from ids and never from names,
- *    which an earlier command in the entry may change. A file without extents is not scanned.
+ *    because an earlier command in the entry may change which inode a name refers to. A file
+ *    without extents is not scanned.
  * 2. The first command on an inode or session loads only the rows that it reads. If an earlier
  *    command in the entry may have changed those rows, the whole range is loaded instead. Otherwise
  *    the result would depend on what each master happens to have cached.
@@ -78,7 +79,8 @@ export function rangesOf(entry: EntryPayload, reader: PointReader): readonly Sca
 
 /**
  * Returns the file whose extents a command reads, if any. Avoid putting two such commands for one
- * file in an entry, because the second would load all of its extents.
+ * file in an entry, because all of the file's extents would have to be loaded for the second
+ * command.
  */
 export function contentOf(command: Command, reader: PointReader): InodeId | undefined {
   const { kind } = command;
@@ -114,8 +116,9 @@ class RangeCollector {
 
   add(command: Command): void {
     this.#add(command);
-    // Any other command may delete a session's rows, so a later `closeSession` must load them all.
-    // `closeSession` itself is exempt, because it deletes only its own session's rows.
+    // Most commands may delete rows of some session, so a later `closeSession` in this entry must
+    // load all of its session's rows. An earlier `closeSession` does not count, because it deletes
+    // only its own session's rows.
     if (command.kind !== "closeSession") this.#areSessionsTouched = true;
   }
 

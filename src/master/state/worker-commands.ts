@@ -1,7 +1,7 @@
 /**
  * Commands that track workers, and which of them must retain each unpersisted block file (its
  * holders). Files have no "lost" flag: data counts as lost while none of its holders is live, and
- * is available again when one of them registers.
+ * is available again when a holder registers again.
  *
  * A draining worker still serves reads but does not count towards replication, and can be stopped
  * once it has no data to retain. A removed worker keeps its row, because ids are never reused.
@@ -119,9 +119,9 @@ export function holderGone(context: Context, command: CommandOf<"holderGone">): 
 }
 
 /**
- * Records that a worker has received replicas of unpersisted block files and must retain them. If a
- * lost or draining worker was retaining one of them, the new worker replaces it, so that the old
- * replica may be evicted.
+ * Records that a worker has received replicas of unpersisted block files and must retain them. If
+ * one of these block files has a lost or draining holder, the new worker takes that holder's place,
+ * so that the old replica may be evicted.
  */
 export function addHolder(context: Context, command: CommandOf<"addHolder">): CommandResult {
   const { worker: id, blockFiles } = command;

@@ -1,11 +1,12 @@
 /**
  * Runs a data job (load, replicate, free or persist) over a subtree. Reads directory entries ahead,
  * processes files concurrently, and commits progress in name order per directory. A new leader
- * repeats at most the files that were in flight, which is idempotent.
+ * repeats at most the files that were in flight, which is safe because the actions are idempotent.
  *
  * Invariants
- * 1. An entry is committed once it and all earlier entries of its directory are finished. Bytes
- *    count as soon as they are processed, including those of uncommitted entries (`ahead`).
+ * 1. A directory entry is recorded as finished in the Raft log once it and all earlier entries of
+ *    its directory are finished. Bytes count as progress as soon as they are processed, even if
+ *    their entry is not recorded as finished yet (`ahead`).
  * 2. Memory holds at most `maxAhead` entries, plus one page per open directory.
  */
 import { setMaxListeners } from "node:events";
@@ -114,7 +115,8 @@ function selectionOf(pattern: string | undefined): Selection {
     const matches = compileGlob(pattern, { isOfPaths: true });
     return { matches, mayContainMatch: compileGlobAbove(pattern) };
   } catch {
-    // Clients validate the pattern. An invalid one matches nothing.
+    // Clients validate the pattern, so this should not happen. Treat an invalid pattern as matching
+    // nothing.
     return { matches: () => false, mayContainMatch: () => false };
   }
 }
@@ -227,8 +229,9 @@ class Run {
       while (!open.isWhole && this.#ahead < maxAhead && !this.#signal.aborted) {
         const after = open.entries.at(-1)?.name ?? open.after;
         const page = await namesBelow(reader, directory, namesPerPage, after);
-        // Pages of many directories arrive together. Reading all of their inodes at once would
-        // delay heartbeats, and each new leader would do the same when it resumes the job.
+        // Process each page in its own event loop iteration. Pages of many directories arrive
+        // together, and reading all their inodes at once would delay Raft heartbeats. A failover
+        // would not help, because the new leader would resume the job and stall in the same way.
         await ownLoopIteration();
         const selected = page.filter(({ name }) => matches(`${above}${name}`));
         const loadedBytes = await this.#actions.loadSmall(selected.map(({ child }) => child));
@@ -250,7 +253,10 @@ class Run {
     }
   }
 
-  /** Persists the job's root, which no listing includes. Returns the error message on failure. */
+  /**
+   * Persists the job's root directory, which the traversal misses because it visits only the
+   * entries inside directories. Returns the error message on failure.
+   */
   async #persistRoot(): Promise<string | undefined> {
     return this.#actions
       .settle(this.#root, () => undefined)
@@ -260,7 +266,10 @@ class Run {
       );
   }
 
-  /** Loads attributes from the UFS. Errors are ignored, since each file reports its own later. */
+  /**
+   * Loads the entries' attributes from the UFS. Errors are ignored here, because they are reported
+   * per file when each file is processed.
+   */
   async #loadAttributes(names: readonly Pick<NameBelow, "child">[]): Promise<void> {
     const inodes = names.map(({ child }) => child);
     await this.#options.loadAttributes(inodes, this.#signal).catch(() => undefined);
@@ -278,7 +287,8 @@ class Run {
   }
 
   /**
-   * Adds a directory's subdirectories to the job first, so that they need not wait for its files.
+   * Adds a directory's subdirectories to the job before its files are processed, so that work in
+   * the subdirectories can start meanwhile.
    */
   async #openBelow(open: OpenDirectory, mayContainMatch: (name: string) => boolean): Promise<void> {
     const { reader, propose } = this.#options;
@@ -400,7 +410,7 @@ class Run {
       const part = entries.slice(from, to);
       const sum = sumOf(part);
       // Never reduce the byte count already committed for unfinished files. A previous leader may
-      // have got further with them than this one has.
+      // have processed more of those files than this leader has so far.
       const is = Math.max(was - sum.matchedBytes, to === settled ? laterBytes : 0);
       const matchedBytes = saturatingAdd(sum.matchedBytes, is - was);
       const ahead = { was, is };

@@ -6,7 +6,8 @@
  * Invariants
  * 1. A directory without subdirectories is deleted with its files in one command. Files are deleted
  *    individually only if that is rejected.
- * 2. One proposal is in flight at a time, followed by an equally long pause to favor clients.
+ * 2. One proposal is in flight at a time, and each is followed by a pause as long as the proposal
+ *    took, which leaves time for client requests.
  */
 import { sleepOn } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";

@@ -3,8 +3,9 @@
  * for one leader term. Progress is part of the replicated state.
  *
  * Invariants
- * 1. One proposal of at most `namesPerTurn` entries is in flight at a time, followed by an equally
- *    long pause to favor clients. Data jobs and removals run separately (data-job.ts, removal.ts).
+ * 1. One proposal of at most `namesPerTurn` entries is in flight at a time, and each is followed by
+ *    a pause as long as the proposal took, which leaves time for client requests. Data jobs and
+ *    removals run separately (data-job.ts, removal.ts).
  * 2. An operation is suspended while it waits for directory loading, a write-back backlog or its
  *    rate limit. Other operations continue meanwhile.
  */
@@ -267,8 +268,8 @@ export class TreeOps {
   }
 
   /**
-   * Shortens `names` to the files that the rate limit allows to migrate in about one second, and
-   * counts their bytes against that limit.
+   * Shortens `names` to as many files as can be migrated in about one second under the rate limit,
+   * and counts their bytes against that limit.
    */
   #withinRateLimit(
     id: TreeOpId,

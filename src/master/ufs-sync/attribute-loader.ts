@@ -215,7 +215,8 @@ export class AttributeLoader {
 
 /**
  * Picks the UFS entry to take attributes from. While an S3 directory is being renamed it exists at
- * both paths. Prefer the one with an mtime, which is where its marker object currently is.
+ * both paths. Prefer the entry that has an mtime, because that path currently has the directory
+ * marker object, which stores the attributes.
  */
 function bestEntry({ kind }: Inode, entries: readonly UfsEntry[]): UfsEntry | undefined {
   const alike = entries.filter((entry) => entry.kind === kind);

@@ -1,6 +1,7 @@
 /**
  * Loads UFS directories on first access and syncs them when their metadata is too old.
- * Subdirectories are prefetched breadth-first within a budget, since clients usually descend.
+ * Subdirectories are prefetched breadth-first within a budget, since clients usually access them
+ * next.
  *
  * Invariants
  * 1. Each directory has at most one sync in flight. Callers share it, each with its own deadline.
@@ -87,7 +88,10 @@ export class DirectoryLoader {
   readonly #done = lru<InodeId, { startedAtMs: number; counts: SyncCounts }>(cacheCapacity);
   /** For each directory that failed to sync, the monotonic time before which it is not retried. */
   readonly #backoffUntilMs = lru<InodeId, number>(cacheCapacity);
-  /** Directories whose running sync has outlasted `syncWaitMs`: later readers do not wait. */
+  /**
+   * Directories whose running sync has already taken longer than `syncWaitMs`. Further readers get
+   * the cached metadata without waiting.
+   */
   readonly #overdue = new Set<InodeId>();
   #isPrefetching = false;
 
@@ -176,8 +180,8 @@ export class DirectoryLoader {
 
   /**
    * Returns true if a lookup in the UFS confirms that `name` is absent from a directory that is not
-   * fully loaded. False does not mean that it exists: the caller must check the metastore, and may
-   * need a full listing.
+   * fully loaded. A false result does not mean that the name exists: the caller must check the
+   * metastore, and may need a full listing.
    * @throws WeirError as `load`
    */
   async lacks(directory: InodeId, name: string, signal: AbortSignal): Promise<boolean> {

@@ -175,7 +175,8 @@ export class DirectorySync {
       const isEnd = page.length < pageLength || inRange.length < page.length;
       if (isEnd) {
         // A name that is escaped in its S3 key sorts differently in the bucket and in the
-        // metastore. Look up each unmatched name before treating it as new.
+        // metastore. Such a name may fall outside the range just compared, so look up each
+        // unmatched name in the metastore before treating it as new.
         const known = [...listed.keys()].flatMap((name) => this.#known(run.directory, name));
         const further = await this.#compare(run, known, listed, signal);
         const whole = {

@@ -28,7 +28,7 @@ export function ufsToCheck(reader: StateReader, command: Command): UfsSpec | und
   if (command.kind === "mount") {
     const existing = edgeOf(reader, command.parent, command.name);
     // Skip the check if the path is already a mount point. This may be a retry of a request that
-    // succeeded, which only the state machine can tell.
+    // succeeded, and only the state machine can recognize a retry.
     if (existing !== undefined && inodeOf(reader, existing.child)?.mountPoint === true) return;
     const ufs = ufsSpecOfCommand(command);
     return validateLayers(ufs) === undefined ? ufs : undefined;

@@ -23,9 +23,15 @@ import type { DirectoryLoader } from "./directory-loader.ts";
 
 /** An append skips its UFS check if the file was checked at open less than this long ago. */
 const openIsRecentMs = 1000;
-/** After a UFS check fails, checks on that mount pause for this multiple of its duration. */
+/**
+ * After a UFS check fails, checks on that mount pause for this many times as long as the failed
+ * check took.
+ */
 const backoffFactor = 4;
-/** Maximum hard links to check at open. Write-back detects outside changes to the others. */
+/**
+ * Maximum number of a file's hard links to check against the UFS when it is opened. External
+ * changes to the remaining links are detected during write-back.
+ */
 const maxCheckedLinks = 16;
 
 export interface NameToCheck extends Link {
@@ -152,8 +158,9 @@ export class Revalidation {
     const isOwn = directory.createdAtMs !== undefined && directory.createdAtMs >= sinceMs;
     if ((isOwn && !opensExisting) || !isValidName(name)) return;
     const edge = edgeOf(reader, parent, name);
-    // An unknown name needs no check if its directory is unloaded (the loader queries the UFS
-    // anyway), or if it has a tombstone (the UFS entry is about to be deleted).
+    // A name that is not in the metastore needs no check in two cases. If its directory is not
+    // loaded, the directory loader queries the UFS anyway. If the name has a tombstone, write-back
+    // is about to delete the UFS entry.
     const isNeeded =
       edge === undefined
         ? !isOwn && directory.loaded && reader.get(tombstoneKey(parent, name)) === undefined

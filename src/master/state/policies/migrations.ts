@@ -1,12 +1,13 @@
 /**
- * Selects the files that a data policy run migrates between union layers. A migration is a
- * write-back operation that changes only the file's fingerprint.
+ * Selects the files that a data policy run migrates between union layers. A migration runs as a
+ * write-back operation. In the file's metadata, it changes only the fingerprint of the UFS object.
  *
  * Invariants
  * 1. Only an object that holds the current version is migrated. Files that are being written,
  *    unpersisted or in another layer are left for the next run.
- * 2. A copy run skips only files unchanged since the last complete run. It still copies backdated
- *    files, old files newly added to the UFS, and files that an earlier run deferred.
+ * 2. A policy that copies files skips only files unchanged since the last complete run. It still
+ *    copies backdated files, old files newly added to the UFS, and files that an earlier run
+ *    deferred.
  */
 import type { TreeOpId } from "../../../lib/ids.ts";
 import type { Timestamp, TreeWork } from "../../../rpc/protocol/namespace.ts";
@@ -42,7 +43,7 @@ export function migrateFile(
  * Detects a directory whose files may have an outdated layer on record. On a union mount, renaming
  * a directory moves its files to the write layer, but the metadata shows that only after the next
  * UFS listing. Returns the cluster time of the last rename of the directory or an ancestor, or
- * undefined if it has been listed since.
+ * undefined if the directory has been listed since then.
  */
 export function unlistedMoveOf(reader: PointReader, directory: Inode): number | undefined {
   if (directory.persistence !== "persisted") return undefined;

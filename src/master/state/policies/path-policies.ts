@@ -2,7 +2,8 @@
  * Resolves inherited path policies. Each inode has flags for the keys that it sets, so a walk to
  * the root reads only the relevant policy rows.
  *
- * Invariant: an inode's `policies` flags match `policy/<id>`, and are absent if that row is.
+ * Invariant: an inode's `policies` flags match `policy/<id>`, and are absent if that row does not
+ * exist.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";

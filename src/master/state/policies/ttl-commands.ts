@@ -80,8 +80,8 @@ function isExpendable(context: Context, inode: Inode): boolean {
 
 /**
  * Records the current wall time and cluster time as the baseline for detecting clock jumps. The
- * leader does this periodically, so that small drift does not add up. After a jump it fails unless
- * `accept` is set.
+ * leader does this periodically, so that small drift does not add up. After a clock jump, the
+ * command fails unless `accept` is set.
  */
 export function setTtlClock(context: Context, { accept }: CommandOf<"setTtlClock">): CommandResult {
   if (accept) requireSuperuser(context);

@@ -45,7 +45,10 @@ export class QuotaTotals {
     this.#state = state;
   }
 
-  /** Charges usage to every directory with a quota at or above `directory`. */
+  /**
+   * Adds a usage change to the pending sum of each directory that has a quota and is `directory` or
+   * one of its ancestors.
+   */
   charge(directory: InodeId, usage: Usage, sign: 1 | -1): void {
     for (let at: InodeId | undefined = directory; at !== undefined; ) {
       const limit = this.#limitOf(at);

@@ -1,7 +1,8 @@
 /**
  * Enforces directory quotas, which may be nested. A command is rejected only if it increases usage
  * and the result exceeds the limit, so a tree over quota can still shrink or be rearranged.
- * Unlinking is never rejected, even if a hard-linked file then counts against another quota.
+ * Unlinking is never rejected, even though removing one hard link can move the file's usage to
+ * another link's directory and exceed the quota there.
  */
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import { type Quota, type Usage, wholeUsage } from "../../../rpc/protocol/namespace.ts";

@@ -39,7 +39,9 @@ interface Charge {
 
 const noPolicies: Tree = countsOf(undefined);
 
-/** A change that was propagated to one directory's total. */
+/**
+ * A usage change that has been added to one directory's total, recorded so that it can be undone.
+ */
 interface Carried {
   readonly directory: InodeId;
   readonly usage: Usage;

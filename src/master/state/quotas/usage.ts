@@ -18,7 +18,10 @@ export const noUsage: Readonly<Sum> = {
   bytesAbove: 0,
   unpersistedBytesAbove: 0,
 };
-/** The usage of a new, empty file. Most inodes start as one, so sharing it saves an allocation. */
+/**
+ * The usage of a new, empty file. Most inodes start out this way, so sharing this object saves an
+ * allocation for each.
+ */
 const newFile: Usage = { ...noUsage, files: 1, unpersistedInodes: 1 };
 
 /** Returns whether the UFS lacks the inode's current state, or a writer may have changed it. */

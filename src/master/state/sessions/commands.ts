@@ -31,7 +31,10 @@ import { endDirectoryLeases, recallSession } from "../directory-leases/commands.
 /** Maximum number of resources (leases, locks, cached responses, etc.) freed per `closeSession`. */
 export const closeStepLimit = 1000;
 
-/** Prefix of a session's `owner` if that is a user. Only users have a session limit. */
+/**
+ * Prefix of a session's `owner` if the session belongs to a user. Only users are limited in how
+ * many sessions they may open.
+ */
 export const userOwnerPrefix = "user:";
 export const maxSessionsPerUser = 4096;
 

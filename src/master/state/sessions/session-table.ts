@@ -3,8 +3,9 @@
  *
  * Invariants
  * 1. Every executed request in [prunedBelow, prunedBelow + sequenceWindow) has a stored response.
- *    Consecutive responses share a row, which is deleted once all are below `prunedBelow`. A large
- *    response gets its own row and leaves an empty placeholder in the shared one.
+ *    Consecutive responses share a row, which is deleted once all their sequence numbers are below
+ *    `prunedBelow`. A large response gets its own row and leaves an empty placeholder in the shared
+ *    one.
  * 2. A request numbered below `prunedBelow` is rejected and never executed again.
  * 3. No request numbered `executedBelow` or higher has a response.
  */
@@ -22,7 +23,10 @@ import {
 import { type Session, session, storedResponses, storedResults } from "../core/model.ts";
 import { sessionOf } from "../core/queries.ts";
 
-/** Maximum distance of a sequence number from the oldest unacknowledged one. */
+/**
+ * How far a request's sequence number may run ahead of the oldest request whose response the client
+ * has not acknowledged.
+ */
 export const sequenceWindow = 4096;
 
 /** Exclusive limit on sequence numbers, which keeps arithmetic on them within safe integers. */

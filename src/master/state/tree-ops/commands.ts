@@ -4,8 +4,8 @@
  * can continue.
  *
  * Invariants
- * 1. A step applies only if its directory's cursor equals `after`, so duplicate or stale steps have
- *    no effect.
+ * 1. A step applies only if its `after` field equals the position saved for its directory, so
+ *    duplicate or stale steps have no effect.
  * 2. Each inode is changed with the original caller's permissions, by the rules of `setAttributes`.
  *    Only directories that the caller may list are entered.
  *
@@ -195,7 +195,10 @@ function applyStep(
   return "all";
 }
 
-/** Returns whether the caller can list the directory, or owns it and so could grant that access. */
+/**
+ * Returns whether the caller can list the directory, or owns it and so could make it listable with
+ * chmod.
+ */
 function mayEnter({ state, caller }: Context, directory: Inode): boolean {
   const listBits = permission.read | permission.execute;
   return isOwner(caller, directory) || may(state, caller, directory, listBits);

@@ -5,7 +5,7 @@
  * 1. `openDirectories` counts the `treedir/<op>/…` keys, and `pendingFiles` the operation's queued
  *    write-back operations. An operation is `running` only while one of them is nonzero.
  * 2. `meta/treeOps` lists the ids of all retained operations in ascending order.
- * 3. The end of a run is reported to its data policy once.
+ * 3. If a data policy started the operation, the outcome is recorded in that policy exactly once.
  */
 import type { InodeId, TreeOpId } from "../../../lib/ids.ts";
 import { type FilesDone, maxFailures } from "../../../rpc/protocol/leader-commands.ts";

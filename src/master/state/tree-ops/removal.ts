@@ -1,7 +1,8 @@
 /**
  * Recursive removal. Normally a tree operation unlinks entries one by one, so that only objects
- * known to Weir are deleted from the UFS. A tree that exists only in the cache goes to the trash in
- * one command, if permissions and hard links allow that.
+ * known to Weir are deleted from the UFS. A tree that exists only in the cache is moved to the
+ * trash in one command, unless `obstacleOf` finds a reason against it, such as hard links or
+ * entries that need their own permission checks.
  *
  * Invariants
  * 1. An entry is removed only if the caller could remove it directly, given the directory's
@@ -67,7 +68,8 @@ function obstacleOf(context: Context, directory: Inode): string | undefined {
   if (context.caller !== undefined && !mayRemoveAll(context, directory)) {
     return "its entries need individual permission checks";
   }
-  // Files in the trash would still count as unpersisted outputs, and keep their job from deletion.
+  // Files in the trash would still count as unpersisted outputs of their job, so the job could not
+  // be deleted until the trash was emptied.
   if (directory.part !== undefined) return "the outputs of a job are removed one by one";
   if (ufsMayHold(directory)) return "names in the UFS are removed one by one";
   if ((mountOf(context.state, directory.mountId)?.hardLinks ?? 0) > 0) {

@@ -1,12 +1,14 @@
 /**
  * The base version of a directory entry is the UFS object that Weir last saw or wrote at that path.
- * Write-back replaces, moves or deletes only that object, which protects external changes.
- * Directories have no base version.
+ * Write-back replaces, moves or deletes only that object, so it never destroys a change made
+ * outside Weir. Directories have no base version.
  *
  * Invariants
- * 1. A row describes the UFS after the completed operations, so it may lag the namespace. It
- *    changes only when a listed object is loaded or an operation on that entry runs.
- * 2. A row exists only while the entry exists or a queued operation will remove it.
+ * 1. A base version reflects only the write-back operations that have completed, so it may lag
+ *    behind the namespace. It changes only when a listed object is loaded or an operation on that
+ *    entry runs.
+ * 2. A base version is stored only while its entry exists, or the entry's removal from the UFS is
+ *    still queued.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import { isExchangePath } from "../../../lib/reserved-names.ts";

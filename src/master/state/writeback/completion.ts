@@ -3,8 +3,8 @@
  * failed operation can later be retried or discarded.
  *
  * Invariants
- * 1. A failed operation stays queued with its tombstone, so a deleted file does not reappear when
- *    the UFS refuses the delete.
+ * 1. A failed operation stays queued and keeps its tombstone, which hides the name from metadata
+ *    syncs. Thus a deleted file does not reappear when the UFS refuses the delete.
  * 2. If a file's upload fails, its `persistence` is `none` and the workers keep its dirty replicas.
  * 3. Only an inode's most recently queued upload determines its `persistence`.
  * 4. A file's persisted version never decreases.
@@ -49,7 +49,7 @@ function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"
 /**
  * Removes a finished write-back operation from the queue. If `done.error` is set, the operation was
  * abandoned. If an upload reports no fingerprint, a newer version made it unnecessary. In all other
- * cases it was executed.
+ * cases the operation was executed.
  */
 export function ufsDone(context: Context, done: CommandOf<"ufsDone">): CommandResult {
   const op = requireOp(context, done);
@@ -71,7 +71,8 @@ function finish(
   if (op.action.kind === "persist" || op.action.kind === "rename")
     releaseName(context, targetNameOf(op));
   settle(context, op, { ...done, actedOn: done.stored && object?.fingerprint });
-  // A skipped rename or delete is a conflict only if Weir expected an object in the UFS.
+  // Record a conflict for a rename or delete that the worker skipped, but only if Weir expected an
+  // object at the source or target path.
   if (done.skipped === true && (object ?? target) !== undefined) afterSkipped(context, op);
 }
 
@@ -170,7 +171,8 @@ export function retryWriteback(
       // A failed migration is not retried. The data policy that started it records the failure.
       break;
     case "setAttributes": {
-      // Use the current values, because later changes may already have reached the UFS.
+      // Retry with the inode's current attributes. The failed operation's own values could undo
+      // later changes that have already reached the UFS.
       const now = <K extends "mode" | "uid" | "gid" | "mtime">(field: K) =>
         action[field] === undefined ? undefined : inode[field];
       const attributes = { mode: now("mode"), uid: now("uid"), gid: now("gid") };
@@ -183,7 +185,7 @@ export function retryWriteback(
 
 /**
  * Queues a hard link to be written to the UFS again. If no link satisfies `matches`, the link has
- * been renamed, so all candidates are queued.
+ * been renamed, and its new name is unknown, so every link that needs its own upload is queued.
  */
 function requeueHardLinks(context: Context, inode: Inode, matches: (link: Link) => boolean): void {
   const links = linksOf(context.state, inode.id);
@@ -196,8 +198,8 @@ function requeueHardLinks(context: Context, inode: Inode, matches: (link: Link) 
 
 /**
  * Discards a failed operation and leaves the UFS unchanged. A rename cannot be dropped, because the
- * namespace and later operations rely on it. It runs again instead, and gets a substitute target
- * name if the UFS still refuses the original.
+ * namespace and later operations rely on it. The rename runs again instead, and gets a substitute
+ * target name if the UFS still refuses the original.
  */
 export function discardWriteback(
   context: Context,
@@ -257,7 +259,8 @@ function settle(context: Context, op: WritebackOp, done: Outcome): void {
       if (!isWritten) keepRenameTargets(context, op, inode);
       if (!isWritten || !action.primary) break;
       // Ignore the completion of an upload that is older than the persisted version. This should
-      // not happen, but it would make the file read from an object that lacks the newer bytes.
+      // not happen, but recording it would make the file read from an object that lacks the newer
+      // bytes.
       if (written.version < inode.persistedVersion) break;
       if (ufsPathOf(context.state, inode) !== undefined)
         markPersisted(context, inode, written, fingerprint);
@@ -278,8 +281,9 @@ function settle(context: Context, op: WritebackOp, done: Outcome): void {
       // `former` lets jobs read the file's previous version from the UFS. Clear it, because this
       // operation may have changed that object's fingerprint.
       if (inode.former !== undefined) patchInode(context, inode.id, { former: undefined });
-      // A rename or a timestamp change can give the same UFS object a new fingerprint. Record it,
-      // so that the next sync does not mistake it for an external change.
+      // A rename or a timestamp change can give the same UFS object a new fingerprint. Record the
+      // new fingerprint, so that the next sync does not mistake the difference for an external
+      // change.
       if (!isSameObject(context, op, inode.source?.fingerprint, done)) return;
       if (isWritten && inode.source !== undefined) {
         patchInternal(context, inode.id, { source: { ...inode.source, fingerprint } });
@@ -292,7 +296,8 @@ function settle(context: Context, op: WritebackOp, done: Outcome): void {
   patchInode(context, inode.id, { persistence, persistOp: undefined });
   if (now.pendingRestore === undefined) return;
   restoreFromUfs(context, inode.id, now.pendingRestore);
-  // Do not queue an upload for a discarded operation: a forced unmount must empty the queue.
+  // Do not queue a new upload if the operation was discarded. A forced unmount discards operations
+  // in order to empty the queue.
   if (done.error === undefined) persistByWriteType(context, inode.id);
 }
 

@@ -42,7 +42,8 @@ const longPathBytes = 700;
 
 /** The name for a conflict copy of the last component of `path`; `serial` makes it unique. */
 export function conflictName(path: string, serial: number, label = "conflict"): string {
-  // Replace a leading "%", which may mark an escaped S3 key. Such a name cannot take a suffix.
+  // Replace a leading "%", because it may mark the name as an escaped S3 key, and an escaped name
+  // cannot take a suffix.
   const name = nameOf(path).replace(/^%/, "_");
   const suffix = `.${label}-${serial}`;
   const maxBytes = path.length > longPathBytes ? name.length : maxNameBytes;
@@ -241,7 +242,8 @@ export function afterSkipped(context: Context, op: WritebackOp): void {
   if (action.kind !== "rename") return;
   recordSkipped(context, op, "notRenamed");
   // The UFS rename was skipped, so upload Weir's version to the target path instead. A file with
-  // unpersisted changes needs no extra upload, because its next one goes there anyway.
+  // unpersisted changes needs no extra upload, because its next upload writes to the target path
+  // anyway.
   const moved = inodeOf(context.state, action.inode);
   if (moved?.kind === "symlink") {
     queueCreate(context, moved);

@@ -83,7 +83,7 @@ function settleDraft(context: Context, id: InodeId, outcome: EndDraft["outcome"]
     restoreFromUfs(context, id, { keepsBytes: outcome === "interrupted" || isShared });
   }
   const { lease } = removeDraft(context, id);
-  // Queue the write-back now, except for a new file that still has a write lease. That one is
+  // Queue the write-back now, except for a new file that still has a write lease. Such a file is
   // queued when the lease ends.
   if (kind === "overwrite" || lease === undefined) persistByWriteType(context, id);
   retireInode(context, id);

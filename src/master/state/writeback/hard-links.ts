@@ -2,11 +2,12 @@
  * Write-back of hard links. A UFS has no links, so each link of a file has its own object.
  *
  * Invariants
- * 1. The primary link's object is the file's content. The others are copies, which Weir reads only
- *    if that object is changed or deleted from outside.
+ * 1. The primary link's object is the file's content. The other links' objects are copies, which
+ *    Weir reads only if the primary object is changed or deleted from outside.
  * 2. When the primary link is removed, its object is renamed onto the next link (`dropFileLink`),
  *    so the content survives even if no copy was written.
- * 3. While a mount has hard links, its trees are removed entry by entry, so rule 2 always applies.
+ * 3. While a mount has hard links, its trees are removed entry by entry, so that removing a primary
+ *    link always renames its object onto the next link.
  * 4. A link that is changed from outside becomes a separate file. The others keep their content.
  */
 import type { MountId, WritebackOpId } from "../../../lib/ids.ts";
@@ -53,7 +54,8 @@ export function hasDiverged(
   const hasNewTime = mountOf(reader, file.mountId)?.pendingOps !== 0;
   if (mayBeSameObject(object.fingerprint, entry.fingerprint, { hasNewTime })) return false;
   // A different fingerprint does not prove an external change, because Weir's own renames can
-  // change the ETag or union layer. They preserve size and mtime (to 1 ms), so compare those.
+  // change the ETag or union layer. Renames preserve the size and the mtime (to 1 ms), so compare
+  // those instead.
   const isListedTime = ({ sec, nsec }: Inode["mtime"]) =>
     Math.abs((sec - entry.mtime.sec) * 1e9 + nsec - entry.mtime.nsec) < 1e6;
   return entry.size !== object.size || ![object.mtime, file.mtime].some(isListedTime);

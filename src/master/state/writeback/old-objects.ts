@@ -35,8 +35,8 @@ function objectStayingAt({ state }: Context, link: Link): Inode["oldObject"] {
 
 /**
  * Called when a queued upload is dropped because its file was truncated to zero. Renames queued
- * after that upload would now replace their targets with the file's old UFS object. Marks them as
- * outdated, so that the targets stay intact until the new content is uploaded.
+ * after that upload would now replace their targets with the file's old UFS object. Marks those
+ * renames as outdated, so that the targets stay intact until the new content is uploaded.
  */
 export function keepRenameTargets(context: Context, upload: WritebackOp, file: Inode): void {
   // Skip failed uploads, because the renames queued after them may already have run.
@@ -119,8 +119,8 @@ function restoreBesidePartial(context: Context, file: Inode): void {
   addEdge(context, restored, link);
   for (const each of hardLinks) addLink(context, restored, each);
   writeMissingLinks(context, restored.id);
-  // Copy the ACL too. With an ACL, the mode's group bits hold the ACL mask; without it, they would
-  // be read as permissions of the owning group and could grant too much.
+  // Copy the ACL too. With an ACL, the mode's group bits hold the ACL mask; without the ACL, those
+  // bits would be read as permissions of the owning group and could grant too much.
   const acl = aclOf(state, file);
   if (acl === undefined) return;
   const rights = { mode, access: acl, defaults: undefined };

@@ -1,7 +1,7 @@
 /**
  * The replicated write-back queue, which workers execute. Operations record their paths at the time
- * of queuing. Those that touch the same path of a mount run in id order. See completion.ts for how
- * they end.
+ * of queuing. Operations that touch the same path of a mount run in id order. See completion.ts for
+ * how they end.
  *
  * Invariants
  * 1. Removing a name that the UFS may hold also queues its UFS removal and adds a tombstone, which
@@ -256,8 +256,9 @@ function requireEntryBudget(context: Context, names: number): void {
 
 /**
  * Returns whether this log entry has queued so many write-back operations that cleanup should
- * continue in a later one. The threshold is half of `maxWritebackOps`, because releasing one more
- * lease can queue up to 1,000 uploads, and client commands need a share too.
+ * continue in a later entry. The threshold is half of `maxWritebackOps`, because releasing one more
+ * lease can queue up to 1,000 uploads, and client commands in the same entry must still be able to
+ * queue operations.
  */
 export function isEntryFull(context: Context): boolean {
   return context.notes.events.length >= maxWritebackOps / 2;

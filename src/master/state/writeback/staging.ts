@@ -1,6 +1,6 @@
 /**
- * Staging objects: hidden UFS objects that store completely written block files of files that are
- * not persisted yet, so that workers can evict their replicas.
+ * Tracks staging objects. A staging object is a hidden UFS copy of a completely written block file.
+ * It lets workers evict their replicas before the file itself is persisted.
  *
  * Invariants
  * 1. The row `staging/<inode>/<writeId>` exists from before an upload starts until its object is

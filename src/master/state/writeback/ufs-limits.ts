@@ -1,7 +1,7 @@
 /**
- * Rejects names and sizes that the UFS cannot store, since write-back would fail only after the
- * call had succeeded. A local UFS accepts every valid path. Only new names and growth are checked,
- * so existing objects can always be truncated or removed.
+ * Rejects names and sizes that the UFS cannot store, because otherwise the client's call would
+ * succeed and only the later write-back would fail. A local UFS accepts every valid path. Only new
+ * names and growth are checked, so existing objects can always be truncated or removed.
  */
 import { escapePrefix, isEscaped } from "../../../lib/escaped-names.ts";
 import type { MountId } from "../../../lib/ids.ts";

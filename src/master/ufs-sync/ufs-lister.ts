@@ -17,7 +17,10 @@ const movePauseMs = 20;
 /** How long a listing waits for a pending rename, which may be slow or blocked by a failure. */
 const moveTimeoutMs = 600_000;
 
-/** One page of a UFS listing, with the applied index at which it was requested. */
+/**
+ * One page of a UFS listing, with the log index that this master had applied when it requested the
+ * page.
+ */
 export interface Listing {
   readonly entries: readonly UfsEntry[];
   /**
@@ -120,7 +123,10 @@ export class UfsLister {
     return mount === undefined || path === undefined ? undefined : { mount, path };
   }
 
-  /** Throws if the mount's root is missing, which means the UFS is unavailable, not empty. */
+  /**
+   * Throws if the mount's root is missing from the UFS. A missing root is treated as an outage, so
+   * that a sync does not conclude that all files were deleted.
+   */
   async #checkRoot(mount: Mount, signal: AbortSignal): Promise<void> {
     const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path: "" };
     const limit = AbortSignal.any([signal, timeoutSignal(pageTimeoutMs)]);

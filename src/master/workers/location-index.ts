@@ -1,9 +1,10 @@
 /**
  * A hash index from inode id to a row of the location table, for millions of inodes. It uses linear
- * probing in many small shards that grow independently, so rehashing never causes a long pause.
- * Keys are stored only in the table.
+ * probing in many small shards that grow independently, so rehashing never causes a long pause. The
+ * index stores only row numbers, and reads the inode ids from the location table.
  *
- * Invariant: there is no empty slot between an inode's home slot and its actual slot.
+ * Invariant: there is no empty slot between the slot that an inode hashes to and the slot where it
+ * is stored.
  */
 import type { InodeId } from "../../lib/ids.ts";
 

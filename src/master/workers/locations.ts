@@ -8,7 +8,8 @@
  *    An inode with many replicas, such as an appended log, switches to one list per block file for
  *    as long as it has any replicas.
  * 2. Each replica is tagged with its worker's current generation (`Life`). Removing a worker just
- *    ends that generation, in constant time. Lookups skip its slots, which are freed later.
+ *    ends that generation, in constant time. Lookups skip the slots of ended generations, which are
+ *    freed later.
  */
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { AtRiskReplicas } from "./at-risk-replicas.ts";
@@ -17,7 +18,10 @@ import type { BlockFileName } from "../state/content/block-files.ts";
 
 const chunkLength = 65_536;
 const none = -1;
-/** Marks, in the `blocks` column, a replica that has gaps. `#scattered` lists its block numbers. */
+/**
+ * Special value in the `blocks` column for a replica that has gaps. The block numbers of such a
+ * replica are stored in `#scattered`.
+ */
 const scattered = -1;
 /** Number of table rows that each `put` checks for leftover replicas of removed workers. */
 const sweptPerPut = 8;
@@ -30,7 +34,10 @@ const slotsPerYield = 5000;
 interface Chunk {
   readonly inodes: Float64Array;
   readonly writeIds: Float64Array;
-  /** Contiguous bytes from the start of the block file, or -1 if not reported. */
+  /**
+   * For each replica, the number of bytes that it has without gaps from the start of the block
+   * file, or -1 if not reported.
+   */
   readonly lengths: Float64Array;
   /**
    * For each replica, the id of its worker's `Life` record, which is discarded when the worker is
@@ -211,8 +218,8 @@ export class Locations {
       if (isFirst && !this.#allReplicasOf(inode).next().done) yield inode;
       if (slot % slotsPerYield === slotsPerYield - 1) yield undefined;
     }
-    // Visit the inodes with very many replicas (`#crowded`) last. Otherwise an inode that became
-    // one of them during the scan above would be missed.
+    // Visit the inodes with very many replicas (`#crowded`) last. Otherwise an inode that moved to
+    // `#crowded` during the scan above would be missed.
     for (const inode of this.#crowded.keys()) {
       yield this.#allReplicasOf(inode).next().done ? undefined : inode;
     }

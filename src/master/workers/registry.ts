@@ -4,11 +4,11 @@
  * workers need not register again after a leader change.
  *
  * Invariants
- * 1. A worker's replica locations come from its last full report and every report since. If one is
- *    missed, later ones are ignored until a new full report begins.
+ * 1. A worker's replica locations come from its last full report and every report since. If a
+ *    report is missed, later reports are ignored until a new full report begins.
  * 2. A worker has at most one open poll, and each poll gets exactly one response.
- * 3. A worker builds report n + 1 only after the response to report n, so its contents are newer
- *    than anything that happened before report n arrived here.
+ * 3. A worker builds report n + 1 only after the response to report n, so report n + 1 reflects
+ *    everything that happened on the worker before report n arrived here.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { MountId, WritebackOpId, WorkerId } from "../../lib/ids.ts";
@@ -40,7 +40,7 @@ export interface Poll {
 /** How far a worker's block reports have advanced since it completed a full report. */
 export interface ReportProgress {
   /**
-   * Changes with each full report. Sequence numbers are comparable only while it stays the same.
+   * Identifies the latest full report. Sequence numbers can be compared only within one generation.
    */
   readonly generation: number;
   /** Sequence of the next report. */
@@ -68,8 +68,8 @@ interface WorkerReport {
   latest: Omit<Heartbeat, "changed" | "removed">;
   /**
    * Write-back operations whose task failed but that may still be running on the worker. Heartbeats
-   * list such operations, but one already in flight may not. The value is how many more heartbeats
-   * to wait for before assuming that an unlisted operation has ended.
+   * list such operations, but a heartbeat that was sent before the failure may omit them. The value
+   * is how many more heartbeats to wait for before assuming that an unlisted operation has ended.
    */
   readonly stillRunning: Map<WritebackOpId, number>;
   /** Monotonic time of the last heartbeat. */
@@ -119,8 +119,9 @@ export class WorkerRegistry {
     const repeats = beat.sequence + 1 === state.nextSequence;
     const follows = beat.sequence === state.nextSequence;
     const begins = beat.full && (beat.sequence === 0 || state.nextSequence === undefined || isNew);
-    // A full report lists only existing replicas, so forget the worker's known ones first. Do this
-    // even for a retried first page, as replicas may have been removed since.
+    // A full report lists the replicas that exist but not those that were removed, so first forget
+    // all of the worker's replicas. Do this even if the first page is a retry, because replicas may
+    // have been removed since the first attempt.
     if (begins) {
       this.#locations.removeWorker(beat.worker);
       state.generation = ++this.#lastGeneration;

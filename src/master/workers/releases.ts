@@ -1,7 +1,7 @@
 /**
  * Queues notifications that tell workers, in the next heartbeat response, which block files are now
- * persisted and may be evicted. Losing one is harmless: workers periodically report their dirty
- * replicas, and the response carries the same information.
+ * persisted and may be evicted. Losing a notification is harmless: workers periodically report
+ * their dirty replicas, and the response carries the same information.
  */
 import type { WorkerId } from "../../lib/ids.ts";
 import type { StateEvent } from "../state/core/context.ts";

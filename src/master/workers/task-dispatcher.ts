@@ -9,9 +9,10 @@
  *    result was lost. Workers either deduplicate a task or execute it idempotently.
  * 3. One mount's tasks never use all of a worker's slots. Jobs have their own slots, which the job
  *    scheduler manages.
- * 4. A write-back task is never reassigned; a retry is a new task, started after this one ended. It
- *    ends only with a result, or when its worker is restarted or lost (by which time its write-back
- *    lease has expired). A caller that cancels it must wait for that end.
+ * 4. A write-back task is never reassigned. A retry is a new task that starts after the previous
+ *    task has ended. A write-back task ends only with a result, or when its worker is restarted or
+ *    declared lost. By then, a lost worker's lease to write to the UFS has expired. Even a caller
+ *    that cancels the task must wait for it to end.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -67,7 +68,10 @@ interface Assigned {
   readonly worker: WorkerId;
   readonly incarnation: string;
   readonly connection: number;
-  /** True once the worker has polled again on the same connection, so it received the task. */
+  /**
+   * True once the worker has polled again on the same connection, which proves that it received the
+   * task.
+   */
   confirmed: boolean;
   cancelled: boolean;
 }
@@ -97,7 +101,8 @@ export class TaskDispatcher {
     this.#registry = options.registry;
     this.#isLive = options.isLive;
     this.#leaderTerm = options.leaderTerm;
-    // Ids differ between leader terms, so a late result never matches the wrong task.
+    // Include the term in task ids, so that a late result from an earlier leader term never matches
+    // a task of this term.
     this.#nextTaskId = (options.leaderTerm.term % termsInIds) * tasksPerTerm + 1;
     const stopListening = this.#registry.onPoll((poll) => this.#polled(poll));
     this.#leaderTerm.signal.addEventListener("abort", () => {
@@ -391,8 +396,9 @@ function leastLoaded<L extends { slots: number }>(loads: readonly L[]): L | unde
 
 /**
  * Returns whether the worker received a task, judging by the task ids in its heartbeat. If the
- * heartbeat omits that list, it is enough that it came over the connection that carried the task,
- * because a worker polls again only after it has received the previous response.
+ * heartbeat omits that list, the task counts as received if the heartbeat came over the connection
+ * that carried the task, because a worker polls again only after it has received the previous
+ * response.
  */
 function hasTask({ taskIds, connection }: Poll, taskId: number, assigned: Assigned): boolean {
   if (taskIds !== undefined) return taskIds.includes(taskId);

@@ -14,7 +14,8 @@ const timeoutMs = 1000;
 interface Measurement {
   freeBytes: number;
   /**
-   * When to measure again. Infinity during a query, so that queries to a hung UFS do not pile up.
+   * When the cached value expires. It is Infinity while a query is in flight, so that queries to a
+   * hung UFS do not pile up.
    */
   expiresAtMs: number;
   done: Promise<void>;

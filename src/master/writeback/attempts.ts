@@ -79,7 +79,8 @@ export interface AttemptOptions extends LeaderContext {
   /** Recomputes a lost file from lineage. Rejects if that is impossible. */
   readonly recompute: (inode: InodeId) => Promise<unknown>;
   /**
-   * Whether to postpone the operation, to coalesce writes or because a job needs the old object.
+   * Returns whether to postpone the operation, either to combine several writes into one upload or
+   * because a job still needs the UFS object that it would replace.
    */
   readonly isAwaited: (op: WritebackOp) => boolean;
   /** Whether recorded jobs need the content of a deleted file. */
@@ -198,7 +199,10 @@ export class WritebackAttempts {
     }
   }
 
-  /** Resolves a conflict with a change in the UFS. The adjusted operation is then retried. */
+  /**
+   * Resolves a conflict with a change made to the UFS outside Weir. The resolution adjusts the
+   * operation, which is then retried.
+   */
   async #resolve(pending: PendingWriteback, obstacle: UfsObstacle): Promise<void> {
     const { op } = pending;
     const { reader, logger, resync } = this.#options;
@@ -269,7 +273,7 @@ export class WritebackAttempts {
     }
     // If a heavily fragmented file is being written, it can change before the worker has fetched
     // its whole layout, so the upload would never succeed. Drop the upload, which lets compaction
-    // defragment the file. open-file-writeback.ts queues it again later.
+    // defragment the file. open-file-writeback.ts queues a new upload later.
     const isTooQuick = error.code === "Stale" && hasMovedOn(reader, op);
     if (isTooQuick || (error.code === "NameTooLong" && isObjectDelete(reader, op))) {
       this.#propose([pending], [done(op, {})]).catch(() => this.#pause(pending));
@@ -332,8 +336,8 @@ export class WritebackAttempts {
   }
 
   /**
-   * An upload may leave a hidden copy of the object that it replaced. This deletes that copy. If it
-   * fails, the next write or age-based cleanup does so.
+   * Deletes the hidden copy of the replaced object that an upload may leave in the UFS. If the
+   * deletion fails, the next write or age-based cleanup removes the copy.
    */
   #forgetReplaced(op: WritebackOp, mount: Mount, { action }: WritebackWork): void {
     if (action.kind !== "persist") return;
@@ -366,7 +370,7 @@ export class WritebackAttempts {
     const { propose, leaderTerm, reader, clock } = this.#options;
     for (const pending of ended) pending.phase = "done";
     await propose(commands, leaderTerm.signal).catch((thrown: unknown) => {
-      // Back off, because a full or busy log would reject an immediate retry too.
+      // Back off, because a Raft log that is full or busy would reject an immediate retry too.
       const soonestMs = clock.monotonicMs() + initialBackoffMs;
       for (const pending of ended) pending.notBeforeMs = Math.max(pending.notBeforeMs, soonestMs);
       throw thrown;
@@ -379,7 +383,7 @@ export class WritebackAttempts {
   }
 }
 
-/** Whether a file that is open for writing has changed since its persist was queued. */
+/** Returns whether a file that is open for writing has changed since its upload was queued. */
 function hasMovedOn(reader: StateReader, op: WritebackOp): boolean {
   if (op.action.kind !== "persist" || !takesLaterVersion(reader, op)) return false;
   return inodeOf(reader, op.action.inode)?.version !== op.action.version;

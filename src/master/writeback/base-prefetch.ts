@@ -1,7 +1,7 @@
 /**
  * Caches a file's UFS object as soon as the file is partly modified. The next upload needs the
- * unmodified bytes anyway. Fetching them early means that Weir can still save its version in full,
- * as a conflict copy, if someone replaces the object outside Weir before the upload.
+ * unmodified bytes anyway. Fetching them early means that Weir can still save the complete modified
+ * file, as a conflict copy, if someone replaces the object outside Weir before the upload.
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { layoutPageExtents } from "../../rpc/protocol/namespace.ts";

@@ -1,7 +1,8 @@
 /**
  * Delays the write-back of files that change often. Files are uploaded whole, so a burst of appends
  * would otherwise cause one full upload per append. The first change is uploaded at once. Later
- * ones wait until the file has been unchanged for `delayMs`, and only the latest is uploaded.
+ * changes wait until the file has been unchanged for `delayMs`, and only the latest version is
+ * uploaded.
  *
  * Delays are not replicated, so a new leader starts all delayed uploads immediately.
  *
@@ -81,7 +82,8 @@ export class WritebackDelay {
   #queued(op: WritebackOp): void {
     const { action } = op;
     if (action.kind === "persist") {
-      // A file has one upload per hard link. Delay only the first, since the others wait for it.
+      // A file has one upload per hard link. Delaying the primary link's upload is enough, because
+      // the other uploads wait for it.
       if (action.primary) this.#changed(op, action);
       return;
     }

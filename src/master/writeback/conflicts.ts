@@ -16,8 +16,8 @@ import { pendingWritebackOps } from "../reads/listings.ts";
 const pageLength = 1000;
 
 /**
- * Builds the command that resolves a conflict. It lists the affected queued operations, so that the
- * state machine does not have to scan a long queue.
+ * Builds the command that resolves a conflict. The command lists the affected queued operations, so
+ * that the state machine does not have to scan a long queue.
  */
 export async function conflictCommand(
   reader: StateReader,

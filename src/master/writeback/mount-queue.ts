@@ -6,7 +6,7 @@
  * 1. An operation waits for all earlier ones on the same path, an ancestor or a descendant. A
  *    permanently failed operation blocks others only if it is a rename or a deletion.
  * 2. Operations are loaded from the metastore until `lookAhead` of them can run. Blocked and failed
- *    ones do not count. Retries may use at most half of the concurrency limit.
+ *    operations do not count. Retries may use at most half of the concurrency limit.
  * 3. File deletions and small operations run in batches, and count less toward `lookAhead`. An
  *    operation that could not run in a batch runs individually from then on.
  * 4. Uploads of the same file run in order, even if they use different paths.
@@ -23,8 +23,8 @@ const checksPerCount = 8;
 /** Up to this many operations are kept in memory without checking heap usage. */
 const alwaysHeld = 4096;
 /**
- * Scanning the delayed operations for due ones takes linear time, so wait 1 ms between scans for
- * every 500 of them.
+ * Finding the delayed operations that are due requires scanning them all. To limit that cost, the
+ * pause between scans is 1 ms for every this many delayed operations.
  */
 const pausedPerRestMs = 500;
 /** When deciding whether enough work is loaded, this many batched operations count as one. */
@@ -52,7 +52,7 @@ export interface PendingWriteback {
   notBeforeMs: number;
   /** Monotonic start time of the latest attempt. */
   beganMs: number;
-  /** The current backoff. Zero resets it to the initial value. */
+  /** The current retry delay. If it is zero, the next failure uses the initial backoff. */
   pauseMs: number;
   /** True for an operation that can be batched. */
   isBatchable: boolean;
@@ -65,7 +65,10 @@ type ReadyIds = SortedIds<WritebackOpId> | Set<WritebackOpId>;
 export class MountQueue {
   /** All loaded operations, in id order. */
   readonly #pending = new Map<WritebackOpId, PendingWriteback>();
-  /** Orders operations whose paths overlap. Omits permanently failed ones that block no others. */
+  /**
+   * Orders operations whose paths overlap. A permanently failed operation is left out unless it
+   * still blocks later operations (see `blocksOthers`).
+   */
   readonly #order = new PathOrder<WritebackOpId>();
   /**
    * Operations that can start now, in four queues: ordinary first attempts, file deletions to
@@ -152,8 +155,9 @@ export class MountQueue {
   }
 
   /**
-   * Returns up to `max` failing operations, round-robin, for the caller to check for obsolescence.
-   * Includes only those that await a retry, or that failed permanently and block nothing.
+   * Returns up to `max` failing operations, so that the caller can check whether later changes have
+   * made them obsolete. Successive calls rotate through all of them. Only operations that await a
+   * retry, or that failed permanently and block nothing, are returned.
    */
   nextStuck(max: number): PendingWriteback[] {
     const batch: PendingWriteback[] = [];
@@ -201,7 +205,10 @@ export class MountQueue {
     this.#order.delete(id);
   }
 
-  /** Starts ready operations, oldest first, until `max` are in flight. Skips `barred` ones. */
+  /**
+   * Starts ready operations, oldest first, until `max` are in flight. Skips the operations in
+   * `barred`.
+   */
   startReady(now: number, max: number, barred: ReadonlySet<WritebackOpId>): PendingWriteback[] {
     if (this.#isBlocked) this.#detachAttributeChanges();
     let retrySlots = Math.ceil(max / 2);
@@ -249,8 +256,8 @@ export class MountQueue {
       if (barred.has(id)) continue;
       ready.delete(id);
       const pending = this.#pending.get(id)!;
-      // Check for blockers again: since this operation became ready, the paths of an earlier one
-      // may have changed to overlap with it.
+      // Check for blockers again. After this operation became ready, an earlier operation's paths
+      // may have changed so that the two now overlap.
       if (!this.#order.isFree(id)) {
         pending.phase = "waiting";
         continue;
@@ -358,8 +365,9 @@ export class MountQueue {
 
   /**
    * Lets a directory's chmod or touch run without waiting for operations inside that directory.
-   * Normally it waits, so that they do not overwrite its mtime. But if one of them keeps failing,
-   * that would block the attribute change and every later operation in the directory.
+   * Normally the attribute change waits, so that those operations do not overwrite the mtime that
+   * it sets. But an operation that keeps failing would then block the attribute change, and with it
+   * every later operation in the directory.
    */
   #detachAttributeChanges(): void {
     let left = lookAhead;

@@ -3,7 +3,8 @@
  * ends, which for a log may be days away.
  *
  * A UFS only accepts whole files, so the interval grows with the size: it is at least the upload
- * time at `bytesPerSecond`. A file that grows faster is a bulk copy and is persisted at its end.
+ * time at `bytesPerSecond`. A file that grows faster than that rate is assumed to be a bulk copy,
+ * and is persisted only when the write ends.
  *
  * The timers are in the leader's memory and restart after a leader change.
  */
@@ -50,7 +51,8 @@ export function persistOpenFiles(options: LeaderContext): Promise<void> {
         batch.map(({ inode }) => ({ kind: "persist", inode })),
         leaderTerm.signal,
       );
-      // Reset only after success, so that a failed proposal is retried in the next scan.
+      // Restart the files' intervals only after the proposal has succeeded, so that the next scan
+      // retries a failed proposal.
       for (const { file } of batch) file.sinceMs = clock.monotonicMs();
     };
     for await (const inode of leasedInodes(reader)) {

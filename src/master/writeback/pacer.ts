@@ -5,9 +5,9 @@
  * replicated.
  *
  * Invariants
- * 1. An operation's start is delayed by at most `maxHoldMs`. Once it is older than `maxDelayMs`,
- *    its commands wait only if it is in a batch with others, so delays do not accumulate along a
- *    chain of dependent operations.
+ * 1. An operation's start is delayed by at most `maxHoldMs`. Once an operation is older than
+ *    `maxDelayMs`, its Raft commands are delayed only if it shares a batch with other operations,
+ *    so delays do not accumulate along a chain of dependent operations.
  * 2. All delays end when the burst pauses, or when a caller waits for write-back.
  */
 import type { Clock } from "../../lib/clock.ts";
@@ -20,8 +20,8 @@ const minQuietMs = 250;
 const maxHoldMs = 2000;
 const maxDelayMs = 5000;
 /**
- * A batch that is older than `maxDelayMs` may still delay its Raft commands by this much for each
- * operation after the first.
+ * A batch of n operations may delay its Raft commands by n - 1 times this value, even if the batch
+ * is already older than `maxDelayMs`.
  */
 const delayPerOpMs = 25;
 /**
@@ -62,7 +62,10 @@ export class WritebackPacer {
     return this.#count >= burstOps;
   }
 
-  /** Id of the first delayed operation, or Infinity. It and all later ones must not start yet. */
+  /**
+   * Id of the first delayed operation, or Infinity if there is none. Operations with this id or
+   * higher must not start yet.
+   */
   get heldFrom(): number {
     return this.#held[0] ?? Infinity;
   }

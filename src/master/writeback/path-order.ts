@@ -1,8 +1,8 @@
 /**
  * Orders write-back operations by path: each waits for all earlier ones on the same path, an
  * ancestor or a descendant. Millions may queue up behind a failing operation, so scanning them all
- * is too slow. Instead, each registers with the newest operation that blocks it, and is rechecked
- * when that one is removed.
+ * is too slow. Instead, each operation registers with the newest operation that blocks it, and is
+ * rechecked when that blocker is removed.
  *
  * Invariant: every operation is registered with a blocker, awaits a recheck in `#unchecked`, or has
  * been found ready to start.
@@ -83,7 +83,10 @@ export class PathOrder<Id extends number> {
     return this.#unchecked.length > 0;
   }
 
-  /** Returns the operations found unblocked since the last call. Some may have been deleted. */
+  /**
+   * Returns the operations that have been found unblocked since the last call. The result may
+   * include operations that were removed in the meantime.
+   */
   takeFree(maxChecks = defaultMaxChecks): Id[] {
     const free = this.#free;
     this.#free = [];

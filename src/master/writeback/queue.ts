@@ -82,8 +82,8 @@ export class WritebackQueue {
   readonly #queues = new Map<MountId, MountState>();
   readonly #attempts: WritebackAttempts;
   /**
-   * Whether a scheduling pass is pending. Starts as true, so that none runs during the startup
-   * delay.
+   * Whether a scheduling round is pending. It starts as true, so that no round is scheduled during
+   * the startup delay.
    */
   #roundPlanned = true;
   #cancelTimer: (() => void) | undefined;
@@ -303,7 +303,8 @@ export class WritebackQueue {
     const { clock, endingElsewhere } = this.#options;
     const now = clock.monotonicMs();
     const ending = endingElsewhere();
-    // Poll, because no event signals the end of an earlier leader's operations.
+    // Poll, because no event signals when workers finish the operations that an earlier leader
+    // started.
     let nextMs = ending === undefined || ending.size > 0 ? now + fencePauseMs : Infinity;
     for (const [mount, queue] of this.#queues) {
       nextMs = Math.min(nextMs, this.#start(queue, now, ending), this.#startSuperseded(queue, now));

@@ -18,7 +18,10 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { PendingWriteback } from "./mount-queue.ts";
 import { attemptOf, done, laterVersion, workOf, type WritebackWork } from "./task-builder.ts";
 
-/** A log entry groups up to 128 commands, so this limit leaves room for a few from clients. */
+/**
+ * Maximum operations per batch. A log entry groups up to 128 commands, so this limit lets a few
+ * client commands share the batch's entry.
+ */
 export const opsPerBatch = 120;
 /**
  * Operations above these limits are not batched. This bounds a batch's duration, its memory use on
@@ -109,7 +112,8 @@ async function prepare(
 }
 
 /**
- * A group of operations to send to one worker. `prefer` lists the workers that have all its data.
+ * A group of operations to send to one worker. `prefer` lists the workers that have the data for
+ * all of these operations.
  */
 interface Share {
   readonly members: Prepared[];

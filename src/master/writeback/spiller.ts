@@ -3,8 +3,9 @@
  * temporary (staging) objects in the UFS. Also tells blocked writers whether waiting will help.
  * Runs for one leader term.
  *
- * Spilled bytes cross the network three times (up, down, and up again for write-back). So nothing
- * is spilled while workers have space, or if the block file is about to be freed anyway.
+ * Spilled bytes cross the network three times: to the staging object, back to a worker, and to the
+ * UFS again for write-back. Therefore nothing is spilled while workers have space, or if the block
+ * file is about to be freed anyway.
  */
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
@@ -31,7 +32,10 @@ const uploadsAtOnce = 4;
  */
 const deferMs = 2 * earlyGraceMs;
 const maxDeferred = 100_000;
-/** Blocked writers are told that space is coming only if at least this much is being freed. */
+/**
+ * A writer that is blocked by full workers is told to wait only if at least this many bytes are
+ * being freed.
+ */
 const minProgressBytes = 1024 * 1024;
 const progressLifetimeMs = 2000;
 
@@ -141,8 +145,8 @@ export class Spiller {
     if (isGarbage ? this.#defers(id, "reclaim") : this.#awaitsWriteback(id, file, blockFile)) {
       return "wait";
     }
-    // Do not move these to the UFS. MUST_CACHE files must stay on workers, and lineage
-    // checkpointing decides when job outputs are persisted.
+    // Never spill MUST_CACHE files, which must stay on workers, or job outputs, which are persisted
+    // when lineage checkpointing decides.
     if (file.writeType === "MUST_CACHE" || file.lineageId !== undefined) return "keep";
     if (mountOf(reader, file.mountId)?.readOnly !== false) return "keep";
     return stagingOf(reader, id) === undefined ? "spill" : "keep";

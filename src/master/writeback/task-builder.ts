@@ -201,7 +201,8 @@ function anywhere(action: UfsAction): WritebackWork {
 
 /**
  * Returns the hidden UFS path to which a deleted file is moved so that it stays readable. `must` is
- * set if a client has it open or a job needs it. Otherwise the UFS moves it only if that is cheap.
+ * set if a client has it open or a job needs it. Without `must`, the file is moved only if the UFS
+ * can do so cheaply.
  */
 function asideOf(
   { isNeeded }: TaskContext,

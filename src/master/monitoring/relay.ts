@@ -5,7 +5,7 @@
  * Invariants
  * 1. A registration belongs to one connection and ends with it. Only that connection can answer its
  *    calls.
- * 2. A process can register only in the role that its certificate names.
+ * 2. A process can register only in the role that its certificate names, unless that role is admin.
  */
 import { createHash } from "node:crypto";
 import { type Clock, sleepOn } from "../../lib/clock.ts";

@@ -19,8 +19,9 @@ import { requireEdge } from "./links.ts";
 /** Maximum number of path components, which is the most that an S3 key can have. */
 const maxLevels = 512;
 /**
- * A command may always create or prune this many directory levels. It may go further only while its
- * log entry is within `maxEntryChanges`, which bounds the time to apply the entry.
+ * A command may always create or prune this many directory levels. It may go further only if its
+ * log entry has made at most `maxEntryChanges` changes by then, which bounds the time to apply the
+ * entry.
  */
 const cheapLevels = 16;
 const maxEntryChanges = 10_000;

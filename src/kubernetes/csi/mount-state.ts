@@ -83,7 +83,8 @@ export class MountState {
     const hasSameAddresses = old.addresses === next.addresses;
     const knownCas = this.#read("config/ca.crt");
     const sharesCa = certificatesIn(volume.ca).some((each) => knownCas.includes(each));
-    const isSameCluster = old.name === next.name && (hasSameAddresses || sharesCa);
+    // During a CA rotation the old and the new bundle overlap.
+    const isSameCluster = old.name === next.name && sharesCa;
     if (isSameCluster && volume.user === user) this.#setCredentials(volume);
     const refused = (what: string) =>
       new WeirError(

@@ -55,6 +55,9 @@ export class Mounts {
         await this.#remove(mount);
         this.#checkLimit(volume);
         mount.create(volume, key);
+      } else if (!mount.serves(volume, key)) {
+        const reason = "the credentials were renewed while this request waited";
+        throw new WeirError("Unavailable", `Cannot mount "${volume.path}": ${reason}`);
       }
       mount.addTarget(target);
       try {

@@ -116,8 +116,12 @@ describe("A pod with checksummed files on a volume [needs: kubernetes]", functio
 
   it("continues during an upgrade of the CSI driver", async () => {
     await driver.upgrade(imageValues(nextImage()));
-    const [pod] = await system.pods(driver.selector("csi"));
-    assert.equal(pod!.spec!.containers[0]!.image, nextImage());
+    await until("the driver to run the new image", async () => {
+      const pods = await system.pods(driver.selector("csi"));
+      return (
+        pods.length > 0 && pods.every(({ spec }) => spec!.containers[0]!.image === nextImage())
+      );
+    });
     await assertProgress();
   });
 

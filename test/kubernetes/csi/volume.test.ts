@@ -140,7 +140,7 @@ describe("a running CSI mount", () => {
   it(
     "ignores the credentials of another cluster",
     withMount((mount) => {
-      for (const secrets of [{ clusterName: "test" }, { masters: "b:1", "ca.crt": pem("other") }]) {
+      for (const secrets of [{ clusterName: "test" }, { "ca.crt": pem("other") }]) {
         assert.throws(() => mount.renew(renewed(secrets)), /Cannot change the cluster/);
         assert.ok(mount.serves(first, "key"));
       }

@@ -25,7 +25,7 @@ async function wait(
     const file = { inode, nlink: 1, version: 2, size: 1, persistence: "pending", ...status };
     return {
       ...{ storedVersion: 0, error: undefined, quietMs: 0, ...rest },
-      status: file as FileStatus,
+      status: { kind: "file", ...file } as FileStatus,
     };
   };
   let isOver = false;

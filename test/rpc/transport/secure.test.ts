@@ -46,6 +46,7 @@ describe("Secure RPC", function () {
   let ours: Awaited<ReturnType<typeof createAuthority>>;
   let theirs: typeof ours;
   let server: RpcServer;
+  let hangingCalls: number;
   let presented: string[];
   let failures: WeirError[];
   const opened: { close(): unknown }[] = [];
@@ -89,7 +90,10 @@ describe("Secure RPC", function () {
       },
     });
     made.handle(zeros, ({ size }) => ({ body: Buffer.alloc(size) }));
-    made.handle(hang, (_, { signal }) => once(signal, "abort"));
+    made.handle(hang, (_, { signal }) => {
+      hangingCalls++;
+      return once(signal, "abort");
+    });
     opened.push(made);
     return made;
   }
@@ -124,7 +128,7 @@ describe("Secure RPC", function () {
   });
   after(() => rmSync(root, { recursive: true }));
   beforeEach(async () => {
-    [presented, failures] = [[], []];
+    [presented, failures, hangingCalls] = [[], [], 0];
     server = await serve(await files("master", { ca: ours.certificate }));
   });
   afterEach(() => Promise.all(opened.splice(0).map((each) => each.close())));
@@ -256,7 +260,12 @@ describe("Secure RPC", function () {
         limits,
       );
     await assert.rejects(send(0, 2 ** 20), { code: "TooLarge" });
-    await assert.rejects(Promise.all([1, 2, 3, 4, 5].map(() => send(15e6, 0))), { code: "Busy" });
+    // Send one at a time, or the separate limit on incomplete requests could be reached first.
+    for (const count of [1, 2, 3, 4]) {
+      send(15e6, 0).catch(() => undefined);
+      await eventually("the call to run", () => hangingCalls === count);
+    }
+    await assert.rejects(send(15e6, 0), { code: "Busy" });
     await ask(clientOf(await user("bob")));
   });
 

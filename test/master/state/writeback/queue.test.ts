@@ -855,7 +855,8 @@ describe("mounts", () => {
     const session = machine.openSession();
     const file = machine.at("/m/x").id;
     const { writeId } = machine.done({ kind: "lease", inode: file }, session);
-    machine.done(unmount);
+    machine.refused("Busy", unmount);
+    machine.done({ ...unmount, force: [] });
     assert.ok(!machine.exists("/m"));
     assert.deepEqual(writeback(machine), []);
     machine.mkdir("/d", { writeType: "MUST_CACHE" });

@@ -184,7 +184,8 @@ describe("worker", () => {
     const config = configOf("one");
     const dataDir = join(root.path, "file");
     await writeFile(dataDir, "");
-    const worker = { ...config.worker, tiers: config.worker.tiers.slice(0, 1), dataDir };
+    const tiers = [{ ...config.worker.tiers[0]!, medium: "MEM" as const }];
+    const worker = { ...config.worker, tiers, dataDir };
     await assert.rejects(startWorker({ ...config, worker }, silentLogger), {
       code: "ConfigInvalid",
       message: /Hint: set worker.dataDir/,

@@ -24,6 +24,7 @@ import { restoreSaved } from "../../src/worker/tiers/saved-memory.ts";
 import { withTempDir } from "../support/temp-dir.ts";
 import { collect } from "../worker/tools.ts";
 import { derivedValues, secret } from "./derived-values.ts";
+import { externalRecords } from "./external-records.ts";
 import { blockFiles, openTier, restore } from "./golden-directories.ts";
 import { golden } from "./golden.ts";
 import { fixturesOf, releases } from "./releases.ts";
@@ -80,6 +81,10 @@ describe("the current format (see docs/operations/upgrades.md before changing it
   it("keeps metastore keys, reserved names, hashes and signatures", async () => {
     assertUnchanged(await derivedValues(), frozen("derived.json"));
   });
+
+  it("keeps the records that it leaves in a UFS, on hosts and with clients", async () => {
+    assert.deepEqual(plain(await externalRecords()), frozen("external.json"));
+  }).timeout(60_000);
 });
 
 for (const version of new Set([...Object.values(releases), formatVersion])) {

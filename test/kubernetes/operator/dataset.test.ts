@@ -5,6 +5,7 @@ import { affinityFor, levelsOf } from "../../../src/kubernetes/operator/dataset/
 import {
   hiddenOptions,
   requireAllowedUri,
+  requireSafeEndpoint,
 } from "../../../src/kubernetes/operator/dataset/mount.ts";
 import { withoutCredentials } from "../../../src/rpc/protocol/credentials.ts";
 import { knownOptions } from "../../../src/ufs/open.ts";
@@ -20,6 +21,18 @@ describe("A Dataset", () => {
     for (const uri of ["s3://photos-2", ...escapes.map((path) => `file:///data/a/${path}`)]) {
       assert.throws(() => requireAllowedUri(uri, allowed), { code: "NotPermitted" }, uri);
     }
+  });
+
+  it("cannot send the workers' Entra ID token to its own endpoint", () => {
+    const endpoint = "https://example.com";
+    for (const options of [{ endpoint }, { endpoint, anonymous: "false" }]) {
+      assert.throws(() => requireSafeEndpoint("az://logs", options), { code: "NotPermitted" });
+    }
+    for (const own of [{ accountKey: "k" }, { sasToken: "t" }, { anonymous: "true" }]) {
+      requireSafeEndpoint("az://logs", { endpoint, ...own });
+    }
+    requireSafeEndpoint("az://logs", { account: "contoso" });
+    requireSafeEndpoint("s3://photos", { endpoint });
   });
 
   it("rates nodes relative to the best one", () => {

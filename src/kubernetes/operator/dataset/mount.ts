@@ -45,6 +45,7 @@ export async function ensureMount(pass: DatasetPass, admin: Admin): Promise<void
   // Objects that other programs wrote would otherwise be root's, and pods could not change them.
   const ids = /^(s3|az):/.test(uri) && { uid: String(owner.uid), gid: String(owner.gid) };
   const options = { ...ids, ...resource.spec.options, ...credentials };
+  requireSafeEndpoint(uri, options);
   let mount = await findMount(client, resource);
   if (mount === undefined) {
     requireAllowedUri(uri, allowedUris);
@@ -84,6 +85,24 @@ export function requireAllowedUri(uri: string, allowed: readonly string[]): void
   throw new WeirError(
     "NotPermitted",
     `Cannot mount ${uri}: the cluster does not allow it. Hint: add it to the cluster's datasets.allowedUris`,
+  );
+}
+
+/**
+ * An Entra ID token is valid for all storage that the workers can access, so the owner of an
+ * endpoint that received it could bypass the allowed URIs.
+ * @throws WeirError `NotPermitted`
+ */
+export function requireSafeEndpoint(
+  uri: string,
+  options: Record<string, string | undefined>,
+): void {
+  const { endpoint, accountKey, sasToken, anonymous } = options;
+  if (!/^az:/.test(uri) || endpoint === undefined) return;
+  if ((accountKey ?? sasToken) !== undefined || anonymous === "true") return;
+  throw new WeirError(
+    "NotPermitted",
+    `Cannot mount ${uri}: the endpoint would receive the workers' Entra ID token. Hint: remove the option endpoint, or add accountKey or sasToken to the Secret`,
   );
 }
 

@@ -49,6 +49,7 @@ export class Replicas {
    */
   async persist(path: string, options: { wait?: boolean } = {}): Promise<number> {
     let files = 0;
+    const skipped = new Set<InodeId>();
     const busy = new Map<InodeId, () => Promise<unknown>>();
     for await (const { path: each, status } of this.#paths.walk(path, { namesOnly: true })) {
       if (status.kind === "file") files++;
@@ -57,14 +58,17 @@ export class Replicas {
       const request = () =>
         this.#paths.execute({ kind: "persist", inode: status.inode }, operation);
       await request().catch((error: unknown) => {
-        if (!hasCode(error, "Busy")) throw error;
-        busy.set(status.inode, request);
+        // Another user's directory is persisted with the first entry below it.
+        const isForeign = status.kind === "directory" && hasCode(error, "PermissionDenied");
+        if (isForeign) skipped.add(status.inode);
+        else if (hasCode(error, "Busy")) busy.set(status.inode, request);
+        else throw error;
       });
     }
     if (options.wait === true) {
       for await (const { status } of this.#paths.walk(path, { namesOnly: true })) {
         if (!needsWriteback(status) || status.attributesPending === true) continue;
-        if (busy.has(status.inode)) continue;
+        if (busy.has(status.inode) || skipped.has(status.inode)) continue;
         await this.#paths.inodes.waitPersisted(status.inode);
       }
     }

@@ -2,7 +2,7 @@
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { permission } from "../../rpc/posix/access.ts";
+import { isOwner, permission } from "../../rpc/posix/access.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Caller, DataJob } from "../../rpc/protocol/namespace.ts";
 import type { Inode } from "../state/core/model.ts";
@@ -132,9 +132,12 @@ export class FileActions {
     const { id: inode } = node;
     const { what } = this.#job;
     const isRead = what === "load" || what === "replicate";
-    if (
-      !may(this.#options.reader, this.#caller, node, isRead ? permission.read : permission.write)
-    ) {
+    const isAllowed =
+      (what === "persist" && isOwner(this.#caller, node)) ||
+      may(this.#options.reader, this.#caller, node, isRead ? permission.read : permission.write);
+    if (!isAllowed) {
+      // Another user's directory is persisted with the first entry below it.
+      if (node.kind === "directory") return;
       const reason = `the caller may not ${isRead ? "read" : "write"} it`;
       throw new WeirError("PermissionDenied", `Cannot ${what} inode ${inode}: ${reason}`);
     }

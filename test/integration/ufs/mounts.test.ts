@@ -226,6 +226,22 @@ describe("A cluster with several UFS mounts [needs: s3]", function () {
     });
   }
 
+  it("persists a user's files below a directory of another user", async () => {
+    const ufs = join(directory, "users");
+    await mkdir(ufs);
+    await client.mounts.add("/users", `file://${ufs}`);
+    await client.policies.set("/users", { writeType: "MUST_CACHE" });
+    for (const name of ["empty", "full"]) await client.mkdir(`/users/${name}`);
+    await client.writeFile("/users/full/own", [Buffer.from("x")]);
+    await client.setAttributes("/users/full/own", { uid: 4321 });
+    await client
+      .as({ uid: 4321, gid: 4321, groups: [] })
+      .replicas.persist("/users", { wait: true });
+    assert.deepEqual(await readdir(ufs, { recursive: true }), ["full", "full/own"]);
+    await client.replicas.persist("/users", { wait: true });
+    await client.mounts.remove("/users");
+  });
+
   it("requires force to unmount unpersisted data, also from the command line", async () => {
     await mkdir(join(directory, "three"));
     await client.mounts.add("/three", `file://${join(directory, "three")}`);

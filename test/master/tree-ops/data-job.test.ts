@@ -276,6 +276,46 @@ describe("data jobs", () => {
     assert.deepEqual({ done, failed, movedBytes }, { done: 2, failed: 1, movedBytes: 10 });
   });
 
+  /** Completes write-back operations until the job ends. */
+  const persisted = (id: TreeOpId) =>
+    eventually("the end", () => {
+      fixture.machine.settle();
+      return stateOf(id).state === "done" ? stateOf(id) : undefined;
+    });
+
+  it("persist the caller's read-only entries below another user's directory", async () => {
+    const { machine } = fixture;
+    const writeType = "MUST_CACHE";
+    const { inode } = machine.mkdir("/other", { writeType, uid: 1, mode: 0o755 });
+    machine.mkdir("/other/empty", { writeType, uid: 1, mode: 0o755 });
+    machine.mkdir("/other/own", { writeType, uid: 7, mode: 0o555 });
+    machine.create("/other/file", { writeType, uid: 7, mode: 0o444 });
+    leaderTerm();
+    const job = { what: "persist", pattern: undefined, bytesPerSecond: undefined } as const;
+    const caller = { uid: 7, gid: 7, groups: [] };
+    const started = machine.runAs(caller, { kind: "startDataJob", inode, job });
+    assert.ok(started.ok);
+    assert.deepEqual((await persisted(started.id as TreeOpId)).failures, []);
+    assert.deepEqual(
+      ["empty", "own", "file"].map((name) => machine.at(`/other/${name}`).persistence),
+      ["none", "persisted", "persisted"],
+    );
+  });
+
+  it("persist every name of a symbolic link", async () => {
+    const { machine } = fixture;
+    machine.settle();
+    const link = { fileKind: "symlink", target: "x", writeType: "MUST_CACHE" } as const;
+    const { inode } = machine.create("/t/first", link);
+    machine.done({ kind: "link", inode, parent: machine.at("/t").id, name: "second" });
+    leaderTerm();
+    const id = start("/t", { what: "persist" });
+    await eventually("write-back to be queued", () => machine.inode(inode).persistOp);
+    const paths = machine.pending().map(({ action }) => "path" in action && action.path);
+    assert.deepEqual(paths, ["t/first", "t/second"]);
+    await persisted(id);
+  });
+
   it("wait for all block reports", async () => {
     stored(["/t/a/1"], [workers[0]!]);
     isInformed = false;

@@ -47,7 +47,7 @@ import {
   persistByWriteType,
   persistFile,
   queueAttributes,
-  queueCreate,
+  queueCreateAll,
   ufsMayHold,
 } from "../writeback/queue.ts";
 
@@ -326,7 +326,7 @@ export function persist(context: Context, command: CommandOf<"persist">): Comman
     context.notes.events.push({ kind: "persistRequested", inode: inode.id });
   } else if (inode.kind !== "directory" && inode.kind !== "symlink") {
     refuse("NotSupported", `a UFS cannot store a ${inode.kind}`);
-  } else if (!inode.mountPoint && !ufsMayHold(inode)) queueCreate(context, inode);
+  } else if (!inode.mountPoint && !ufsMayHold(inode)) queueCreateAll(context, inode);
   return statusResult(context, inode.id);
 }
 

@@ -241,6 +241,14 @@ export function queueCreate(context: Context, node: Inode): void {
   patchInode(context, node.id, { persistence: "pending", persistOp: op });
 }
 
+/** Like `queueCreate`, but also for the additional hard links of a symbolic link. */
+export function queueCreateAll(context: Context, node: Inode): void {
+  const names = linksOf(context.state, node.id);
+  requireEntryBudget(context, names.length);
+  queueCreate(context, node);
+  for (const link of names.slice(1)) queueHardLink(context, node, link);
+}
+
 /** Maximum number of operations queued by one log entry, to bound its apply time. */
 export const maxWritebackOps = 10_000;
 

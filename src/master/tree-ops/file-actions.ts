@@ -7,7 +7,7 @@ import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Caller, DataJob } from "../../rpc/protocol/namespace.ts";
 import type { Inode } from "../state/core/model.ts";
 import { isUnfinished } from "../state/writeback/superseded.ts";
-import { inodeOf, may } from "../state/core/queries.ts";
+import { inodeOf, isUncomputed, may } from "../state/core/queries.ts";
 import { isUnpersisted } from "../state/quotas/usage.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { BulkLoader } from "../replication/bulk-loader.ts";
@@ -109,6 +109,8 @@ export class FileActions {
   /** Empty files, directories and symbolic links have no data to cache, but can be persisted. */
   #appliesTo(node: Inode): boolean {
     if (node.kind === "file" && node.size > 0) return true;
+    // The upload of a placeholder waits for its lineage job, which may never succeed.
+    if (node.kind === "file" && isUncomputed(this.#options.reader, node)) return false;
     return this.#job.what === "persist" && isUnpersisted(node);
   }
 

@@ -12,6 +12,7 @@ import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { blocksInRange } from "../../../src/master/replication/under-replicated-ranges.ts";
 import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import { eventually } from "../../support/eventually.ts";
+import { recording } from "../state/lineage/jobs-fixture.ts";
 import { blockSizeBytes } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 
@@ -314,6 +315,13 @@ describe("data jobs", () => {
     const paths = machine.pending().map(({ action }) => "path" in action && action.path);
     assert.deepEqual(paths, ["t/first", "t/second"]);
     await persisted(id);
+  });
+
+  it("do not persist the placeholder of a job that has not succeeded", async () => {
+    fixture.machine.done(recording(["out"]));
+    leaderTerm();
+    assert.equal((await persisted(start("/", { what: "persist" }))).failed, 0);
+    assert.equal(fixture.machine.at("/out").persistence, "none");
   });
 
   it("wait for all block reports", async () => {

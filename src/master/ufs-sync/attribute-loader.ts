@@ -165,7 +165,10 @@ export class AttributeLoader {
     );
   }
 
-  /** Syncs an inode whose UFS object has changed, so that its size matches the new attributes. */
+  /**
+   * Syncs an inode whose UFS object has changed since it was listed. Otherwise the inode would
+   * combine the old object's size with the new object's owner and mode.
+   */
   async #syncIfChanged(inode: Inode, entry: UfsEntry | undefined): Promise<void> {
     const { reader, syncName, leaderTerm } = this.#options;
     const isSame =

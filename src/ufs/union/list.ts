@@ -1,9 +1,12 @@
 /**
  * Merges the listings of a union's layers, page by page.
  *
- * Invariant: no name is skipped, because a merged page ends no later than the page of any layer
- * that has more entries. Escaped names (lib/escaped-names.ts) sort differently in some layers, so
- * they may appear in two pages, and the caller must look up which layer provides them.
+ * Invariant: no name is skipped. If a layer has further pages, the merged page does not go past the
+ * last name received from that layer.
+ *
+ * Escaped names (lib/escaped-names.ts) sort differently in some layers, so two layers may return
+ * the same name in different pages. One page then does not show which layer takes precedence, and
+ * the caller must look the name up.
  */
 import { isEscaped, mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import { escapedSortKey } from "../object-store/names.ts";

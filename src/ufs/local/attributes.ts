@@ -18,8 +18,8 @@ const fileBits = 0o1777;
 const directoryBits = 0o3777;
 
 /**
- * Returns the mode that an entry gets in the UFS. A worker that is not root owns all that it writes,
- * and keeps the owner's permission to read and search, so that it can load the data again.
+ * Returns the mode that an entry gets in the UFS. A worker that is not root owns all that it
+ * writes, and keeps the owner's permission to read and search, so that it can load the data again.
  */
 export function storedMode(mode: number, { isDirectory }: { isDirectory: boolean }): number {
   const [allowed, needed] = isDirectory ? [directoryBits, 0o500] : [fileBits, 0o400];

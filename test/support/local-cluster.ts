@@ -300,7 +300,11 @@ export class ControlledProcess {
         return undefined;
       },
       timeoutMs,
-    );
+    ).catch(async (cause: unknown) => {
+      // The log is deleted with the test's directory, so the report has to include it.
+      const end = (await this.log()).slice(-2000);
+      throw new Error(`${(cause as Error).message}\n${end}`, { cause });
+    });
   }
 
   /** Sends a signal without waiting for its effect. */

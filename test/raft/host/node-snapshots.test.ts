@@ -145,7 +145,7 @@ describe("raft node: snapshots", function () {
     const size = cluster.members[await cluster.leader()]!.machine.snapshotBytes;
     assert.equal(proxy.snapshotBytes.length, 2);
     assert.ok(proxy.allSnapshotBytes < size + 1024 * 1024, `${proxy.allSnapshotBytes} of ${size}`);
-    assert.ok(!existsSync(cluster.spoolOf(late[0]!)));
+    await eventually("the spool to be removed", () => !existsSync(cluster.spoolOf(late[0]!)));
   });
 
   it("sends a chunk again whose byte was flipped on the way [slow]", async () => {

@@ -275,6 +275,9 @@ class LevelMetastore implements Metastore {
 
   async load(ranges: readonly ScanRange[]): Promise<void> {
     this.#assertOpen();
+    // Otherwise `#rowsOf` would block the event loop for each of these rows that is not cached.
+    const reading = this.readAhead(ranges.flatMap(({ soleKey }) => soleKey ?? []));
+    if (reading !== undefined) await reading;
     const known = await scanNearbyRanges(ranges, (range, limit) => this.iterate(range, limit));
     const pin = (range: ScanRange) =>
       this.#pins.pin(range, async () => known.get(range) ?? (await this.#rowsOf(range)));

@@ -7,7 +7,7 @@ import { connect, type NatsConnection } from "nats";
 import { natsOptions } from "../src/blocks/nats/access.ts";
 import { type Config, loadConfig } from "../src/lib/config/config.ts";
 import { loadCredentials, loadSecret } from "../src/security/tls/credentials.ts";
-import { NatsAccount } from "../src/security/nats/account.ts";
+import { NatsAccount } from "../src/security/nats-logins/account.ts";
 
 /**
  * `send` requests messages, `take` receives them, and `taken` returns the count received. The

@@ -17,7 +17,7 @@ import * as library from "@aws-sdk/client-s3";
 import { WeirClient } from "../src/client/client.ts";
 import { WeirError } from "../src/lib/errors.ts";
 import { silentLogger } from "../src/lib/logger.ts";
-import { RpcClient } from "../src/rpc/transport/client.ts";
+import { RpcClient } from "../src/rpc/tcp/client.ts";
 import { masterApi } from "../src/rpc/protocol/master-api.ts";
 import { workerApi } from "../src/rpc/protocol/worker-api.ts";
 import { ControlledProcess, LocalCluster } from "../test/support/local-cluster.ts";

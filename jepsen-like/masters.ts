@@ -1,5 +1,5 @@
 /** The harness's direct queries to the masters. */
-import type { RpcClient } from "../src/rpc/transport/client.ts";
+import type { RpcClient } from "../src/rpc/tcp/client.ts";
 import { masterApi } from "../src/rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../src/rpc/discovery/master-connection.ts";
 import { eventually } from "../test/support/eventually.ts";

@@ -18,7 +18,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { loadConfig } from "../../src/lib/config/config.ts";
-import { natsServerConfig } from "../../src/security/nats/config.ts";
+import { natsServerConfig } from "../../src/security/nats-logins/config.ts";
 import { WeirError } from "../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../src/lib/ids.ts";
 import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";

@@ -10,7 +10,7 @@ import type { InodeId, Position, SessionId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";
 import { unwrap } from "../../src/rpc/protocol/command-result.ts";
-import { endless } from "../../src/rpc/posix/locks.ts";
+import { endless } from "../../src/rpc/inode-rules/locks.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../test/support/eventually.ts";
 import {

@@ -2,7 +2,7 @@
 import type { Config } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
 import { type MasterView, viewCluster } from "../client/monitoring/cluster-view.ts";
-import { RpcClient } from "../rpc/transport/client.ts";
+import { RpcClient } from "../rpc/tcp/client.ts";
 import { silentLogger } from "../lib/logger.ts";
 import { loadCredentials } from "../security/tls/credentials.ts";
 

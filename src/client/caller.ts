@@ -1,6 +1,6 @@
 /** The caller's identity, for requests and client-side permission checks. */
 import type { SecurityConfig } from "../lib/config/config.ts";
-import { isMember } from "../rpc/posix/access.ts";
+import { isMember } from "../rpc/inode-rules/access.ts";
 import type { Caller } from "../rpc/protocol/namespace.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { Credentials, TokenUser } from "../security/tls/credentials.ts";

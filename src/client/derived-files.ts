@@ -19,7 +19,7 @@ import type {
   XattrMode,
 } from "./file-system.ts";
 import type { InodeId } from "../lib/ids.ts";
-import type { FileLock, LockRange, RequestedLock } from "../rpc/posix/locks.ts";
+import type { FileLock, LockRange, RequestedLock } from "../rpc/inode-rules/locks.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { PathPlace } from "./path-names.ts";
 

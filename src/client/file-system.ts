@@ -4,8 +4,8 @@
  * WeirError, which `errnoOf` maps to an errno.
  */
 import type { InodeId } from "../lib/ids.ts";
-import type { FileLock, LockRange, RequestedLock } from "../rpc/posix/locks.ts";
-import type { Xattr } from "../rpc/posix/xattr.ts";
+import type { FileLock, LockRange, RequestedLock } from "../rpc/inode-rules/locks.ts";
+import type { Xattr } from "../rpc/inode-rules/xattr.ts";
 import type {
   Caller,
   FileKind,

@@ -1,7 +1,7 @@
 /** The `FileSystem` implementation that talks to a Weir cluster. Each instance acts as one user. */
 import { undefinedOn } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
-import type { FileLock, LockRange, RequestedLock } from "../rpc/posix/locks.ts";
+import type { FileLock, LockRange, RequestedLock } from "../rpc/inode-rules/locks.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { ChangeListener } from "./metadata/change-feed.ts";

@@ -4,7 +4,7 @@ import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { rootInodeId } from "../lib/ids.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
-import type { Method } from "../rpc/transport/method.ts";
+import type { Method } from "../rpc/tcp/method.ts";
 import type { FileStatus } from "../rpc/protocol/namespace.ts";
 import { processCaller } from "./caller.ts";
 import type { Connection } from "./connection.ts";

@@ -42,7 +42,7 @@ export type {
   MountInfo,
   WorkerInfo,
 } from "../rpc/protocol/namespace.ts";
-export type { Acl, AclEntry, AclTag } from "../rpc/posix/acl.ts";
+export type { Acl, AclEntry, AclTag } from "../rpc/inode-rules/acl.ts";
 export type { AccessLists } from "./metadata/acls.ts";
 export type { WriteFileOptions } from "./client.ts";
 export type { FileHandle, RenameOptions } from "./file-system.ts";

@@ -15,8 +15,8 @@ import {
   type RelayedResult,
   relayPollMs,
 } from "../rpc/protocol/process-api.ts";
-import { RpcClient } from "../rpc/transport/client.ts";
-import type { Method } from "../rpc/transport/method.ts";
+import { RpcClient } from "../rpc/tcp/client.ts";
+import type { Method } from "../rpc/tcp/method.ts";
 import { type DiagnosticsOptions, type DiagnosticsServer, serveDiagnostics } from "./service.ts";
 
 const retryMs = 1000;

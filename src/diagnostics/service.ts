@@ -8,7 +8,7 @@ import { processLog } from "../lib/logger.ts";
 import { packageVersion } from "../lib/package.ts";
 import type { Monitor } from "../metrics/monitor.ts";
 import { processApi, type ProcessEntry } from "../rpc/protocol/process-api.ts";
-import type { Method } from "../rpc/transport/method.ts";
+import type { Method } from "../rpc/tcp/method.ts";
 import type { AuditLog } from "../security/audit-log.ts";
 import type { Credentials } from "../security/tls/credentials.ts";
 import { disksOf } from "./disks.ts";

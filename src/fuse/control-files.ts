@@ -16,7 +16,7 @@ import { type InodeId, rootInodeId, rootMountId } from "../lib/ids.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { Activity } from "./activity.ts";
 import { DerivedFiles } from "../client/derived-files.ts";
-import { timestampAt } from "../rpc/posix/relatime.ts";
+import { timestampAt } from "../rpc/inode-rules/relatime.ts";
 
 const directoryName = ".weir";
 /** Control files use the highest inode numbers, which the namespace never reaches. */

@@ -12,7 +12,7 @@ import type { Config } from "../lib/config/config.ts";
 import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../lib/ids.ts";
 import { readAcls } from "../client/metadata/acls.ts";
-import { isMember, mayAccess } from "../rpc/posix/access.ts";
+import { isMember, mayAccess } from "../rpc/inode-rules/access.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import { DerivedFiles } from "../client/derived-files.ts";
 import { SavedState } from "./saved-state.ts";

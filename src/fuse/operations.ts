@@ -22,12 +22,12 @@ import type {
 } from "../client/file-system.ts";
 import { hasCode, WeirError, undefinedOn } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
-import { permission } from "../rpc/posix/access.ts";
-import type { FileLock, LockRange, RequestedLock } from "../rpc/posix/locks.ts";
+import { permission } from "../rpc/inode-rules/access.ts";
+import type { FileLock, LockRange, RequestedLock } from "../rpc/inode-rules/locks.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import { deviceOf, nodeKindOf, type BlockCapacity } from "./attributes.ts";
 import type { PathPlace } from "../client/path-names.ts";
-import { timestampAt } from "../rpc/posix/relatime.ts";
+import { timestampAt } from "../rpc/inode-rules/relatime.ts";
 
 const permissionMask = 0o7777;
 

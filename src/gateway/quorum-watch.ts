@@ -9,7 +9,7 @@ import { WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
-import type { RpcClient } from "../rpc/transport/client.ts";
+import type { RpcClient } from "../rpc/tcp/client.ts";
 
 export type QuorumState = "present" | "electing" | "lost";
 

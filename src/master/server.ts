@@ -15,7 +15,7 @@ import { openThreadedFiles } from "../journal/files.ts";
 import { openJournal } from "../journal/journal.ts";
 import { RaftNode } from "../raft/host/node.ts";
 import { withSealedCredentials } from "../rpc/protocol/credentials.ts";
-import { RpcServer } from "../rpc/transport/server.ts";
+import { RpcServer } from "../rpc/tcp/server.ts";
 import { checkRestored } from "./backup/restore.ts";
 import { ChangeFeed } from "./reads/change-feed.ts";
 import { authorize } from "./auth/gate.ts";

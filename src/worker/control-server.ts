@@ -9,7 +9,7 @@ import { type BlockClient, blockFileName } from "../blocks/types.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
-import type { RpcServer } from "../rpc/transport/server.ts";
+import type { RpcServer } from "../rpc/tcp/server.ts";
 import { workerApi } from "../rpc/protocol/worker-api.ts";
 import type { BlockLoader } from "./read/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";

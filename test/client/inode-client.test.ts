@@ -19,7 +19,7 @@ import type { CommandResult } from "../../src/rpc/protocol/command-result.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
 import type { Extent, FileLayout, FileStatus } from "../../src/rpc/protocol/namespace.ts";
-import { RpcServer } from "../../src/rpc/transport/server.ts";
+import { RpcServer } from "../../src/rpc/tcp/server.ts";
 import { MemoryBlocks } from "../support/fakes/memory-blocks.ts";
 import { Weir } from "../../src/client/sdk.ts";
 import type { WeirClient } from "../../src/client/client.ts";

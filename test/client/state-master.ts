@@ -15,7 +15,7 @@ import { inodeOf, statusOf } from "../../src/master/state/core/queries.ts";
 import type { Command, Request } from "../../src/rpc/protocol/commands.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import type { FileLayout } from "../../src/rpc/protocol/namespace.ts";
-import { RpcServer } from "../../src/rpc/transport/server.ts";
+import { RpcServer } from "../../src/rpc/tcp/server.ts";
 import { ManualClock } from "../support/manual-clock.ts";
 import { blockSizeBytes, Machine, requestOf } from "../master/state/machine-fixture.ts";
 

@@ -9,7 +9,7 @@ import {
 import { systemClock } from "../../src/lib/clock.ts";
 import type { WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import type { RpcClient } from "../../src/rpc/transport/client.ts";
+import type { RpcClient } from "../../src/rpc/tcp/client.ts";
 import { workerApi } from "../../src/rpc/protocol/worker-api.ts";
 import type { MemoryBlocks } from "../support/fakes/memory-blocks.ts";
 import { StuckDisk } from "../support/stuck-disk.ts";

@@ -10,7 +10,7 @@ import { TokenKeys } from "../../src/master/auth/token-keys.ts";
 import * as keys from "../../src/master/state/core/keys.ts";
 import { BlockTokens, locationDigest } from "../../src/security/block-tokens.ts";
 import { secretFingerprint } from "../../src/security/tls/credentials.ts";
-import { NatsAccount } from "../../src/security/nats/account.ts";
+import { NatsAccount } from "../../src/security/nats-logins/account.ts";
 
 export const secret = createSecretKey(Buffer.from("the cluster secret of the golden fixtures"));
 

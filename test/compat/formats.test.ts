@@ -18,7 +18,7 @@ import { openMetastore } from "../../src/master/metastore/level-store.ts";
 import { hashRow } from "../../src/master/metastore/state-hash.ts";
 import { rowWithChecksum } from "../../src/master/metastore/row-checksum.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
-import { decodeBody, encodeBody } from "../../src/rpc/transport/wire.ts";
+import { decodeBody, encodeBody } from "../../src/rpc/tcp/wire.ts";
 import { workerUuid } from "../../src/worker/identity.ts";
 import { restoreSaved } from "../../src/worker/tiers/saved-memory.ts";
 import { withTempDir } from "../support/temp-dir.ts";

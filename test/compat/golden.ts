@@ -13,7 +13,7 @@ import {
   encodeBody,
   encodeFrame,
   type Frame,
-} from "../../src/rpc/transport/wire.ts";
+} from "../../src/rpc/tcp/wire.ts";
 import * as samples from "./samples.ts";
 
 interface Golden {

@@ -103,10 +103,10 @@ export const sessionMutants: readonly Mutant[] = [
   },
   {
     name: "grants a read lock that conflicts with a write lock",
-    file: "src/rpc/posix/locks.ts",
+    file: "src/rpc/inode-rules/locks.ts",
     find: "(lock.isExclusive || other.isExclusive) &&",
     replace: "lock.isExclusive &&",
-    suites: ["test/rpc/posix/locks.test.ts"],
+    suites: ["test/rpc/inode-rules/locks.test.ts"],
   },
   {
     name: "allows writes under a lock lost with the session",

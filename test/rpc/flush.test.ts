@@ -4,7 +4,7 @@ import { silentLogger as logger } from "../../src/lib/logger.ts";
 import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
 import { flush } from "../../src/rpc/flush.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
-import { RpcServer } from "../../src/rpc/transport/server.ts";
+import { RpcServer } from "../../src/rpc/tcp/server.ts";
 
 describe("flush", function () {
   this.timeout(30_000);

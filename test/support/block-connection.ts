@@ -6,7 +6,7 @@ import { silentLogger as logger } from "../../src/lib/logger.ts";
 import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import type { Credentials } from "../../src/security/tls/credentials.ts";
-import type { NatsLogin } from "../../src/security/nats/account.ts";
+import type { NatsLogin } from "../../src/security/nats-logins/account.ts";
 
 /** Gets a client's NATS login from the masters. */
 export function natsLoginOf(config: Config, credentials: Credentials): Promise<NatsLogin> {

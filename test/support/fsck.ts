@@ -3,7 +3,7 @@ import { systemClock } from "../../src/lib/clock.ts";
 import { hasCode, type WeirError } from "../../src/lib/errors.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { checkOffline } from "../../src/master/fsck/offline.ts";
-import type { RpcClient } from "../../src/rpc/transport/client.ts";
+import type { RpcClient } from "../../src/rpc/tcp/client.ts";
 import type { Finding } from "../../src/rpc/protocol/fsck-items.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";

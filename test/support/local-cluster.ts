@@ -25,7 +25,7 @@ import { freePorts } from "./free-ports.ts";
 import { damageAtTheEnd } from "./fsck.ts";
 import { ensureCredentials } from "../../src/security/tls/authority.ts";
 import { type Credentials, loadCredentials } from "../../src/security/tls/credentials.ts";
-import { natsServerConfig } from "../../src/security/nats/config.ts";
+import { natsServerConfig } from "../../src/security/nats-logins/config.ts";
 import type { CertificateRole } from "../../src/security/principal.ts";
 
 const repository = fileURLToPath(new URL("../..", import.meta.url));

@@ -8,7 +8,7 @@ import type { InodeId, WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import type { Infer } from "../../src/lib/codec/schema.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
-import { RpcServer } from "../../src/rpc/transport/server.ts";
+import { RpcServer } from "../../src/rpc/tcp/server.ts";
 import type {
   BlockFileReport,
   heartbeat,

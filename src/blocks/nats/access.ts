@@ -1,7 +1,7 @@
 /** NATS connection settings: server addresses, TLS and login. */
 import { type ConnectionOptions, jwtAuthenticator, type TlsOptions } from "nats";
 import type { Credentials } from "../../security/tls/credentials.ts";
-import type { NatsLogin } from "../../security/nats/account.ts";
+import type { NatsLogin } from "../../security/nats-logins/account.ts";
 import { clientTlsOptions } from "../../security/tls/tls.ts";
 
 export interface NatsAccess {

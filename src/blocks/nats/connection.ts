@@ -10,7 +10,7 @@ import { errors, type Msg, type NatsConnection, nuid, type Subscription } from "
 import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import type { NatsLogin } from "../../security/nats/account.ts";
+import type { NatsLogin } from "../../security/nats-logins/account.ts";
 import { type CreditOptions, CreditPool } from "../credit.ts";
 import { encodeMessage, type Header, headerReserveBytes } from "../messages.ts";
 import { type NatsAccess, natsOptions } from "./access.ts";

@@ -7,7 +7,7 @@ import {
   type AclTag,
   aclTags,
   isNamed,
-} from "../../rpc/posix/acl.ts";
+} from "../../rpc/inode-rules/acl.ts";
 
 /** One parsed ACL entry. An entry that is to be removed has no `permissions`. */
 interface ParsedEntry {

@@ -222,7 +222,7 @@ async function prepare(from: {
   const tierDirs = config.worker.tiers.flatMap((tier) => tier.directories);
   if (tierDirs.some((each) => dirname(each) === layout.memory)) makePrivateDirectory(layout.memory);
   await ensureCredentials(layout.certs, config.clusterName);
-  const { natsServerConfig } = await import("../../security/nats/config.ts");
+  const { natsServerConfig } = await import("../../security/nats-logins/config.ts");
   const listen = `127.0.0.1:${ports.nats}`;
   replaceFile(layout.natsConfig, await natsServerConfig(config, { listen }));
   replaceFile(layout.config, text);

@@ -10,7 +10,7 @@
 import { hasCode, toWeirError, WeirError, undefinedOn } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { Method } from "../../rpc/transport/method.ts";
+import type { Method } from "../../rpc/tcp/method.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Paths } from "../paths.ts";
 import { join } from "node:path/posix";

@@ -10,7 +10,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { RequestedLock } from "../../rpc/posix/locks.ts";
+import type { RequestedLock } from "../../rpc/inode-rules/locks.ts";
 import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { ReservedInode } from "../commit/operations.ts";
 import type {

@@ -5,8 +5,8 @@
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
-import { permission } from "../../rpc/posix/access.ts";
-import type { FileLock, RequestedLock } from "../../rpc/posix/locks.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
+import type { FileLock, RequestedLock } from "../../rpc/inode-rules/locks.ts";
 import { type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
 import { DerivedFiles } from "../derived-files.ts";
 import type { Capacity, DirectoryEntry } from "../file-system.ts";

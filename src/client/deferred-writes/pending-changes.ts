@@ -7,7 +7,7 @@ import { lru } from "../../lib/collections/lru.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { timestampAt } from "../../rpc/posix/relatime.ts";
+import { timestampAt } from "../../rpc/inode-rules/relatime.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { BufferedFile } from "./buffered-file.ts";
 import { CountedMap, type Effects, Overlay } from "./overlay.ts";

@@ -10,7 +10,7 @@
  *    send the change to the masters and wait for the result.
  */
 import type { InodeId } from "../../lib/ids.ts";
-import { isDeniedBySticky, permission } from "../../rpc/posix/access.ts";
+import { isDeniedBySticky, permission } from "../../rpc/inode-rules/access.ts";
 import type { DeferralTerms } from "../../rpc/protocol/directory-leases.ts";
 import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Operation } from "../commit/operations.ts";

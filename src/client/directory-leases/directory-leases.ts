@@ -8,7 +8,7 @@
  */
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { mayAccess, permission } from "../../rpc/posix/access.ts";
+import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import type { LeaseMode } from "../../rpc/protocol/directory-leases.ts";
 import { type Caller, type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
 import { isSmallSize } from "../prefetch/small-file.ts";

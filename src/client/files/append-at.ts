@@ -9,8 +9,8 @@
 import { randomUUID } from "node:crypto";
 import { WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { permission } from "../../rpc/posix/access.ts";
-import { endless } from "../../rpc/posix/locks.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
+import { endless } from "../../rpc/inode-rules/locks.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { FileHandle } from "../file-system.ts";
 import type { InodeClient } from "../inode-client.ts";

@@ -11,7 +11,7 @@
 import { toWeirError, WeirError, withOutcomeUnknown, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
-import { laterOf } from "../../rpc/posix/relatime.ts";
+import { laterOf } from "../../rpc/inode-rules/relatime.ts";
 import type { DraftKind, DraftOutcome } from "../write/draft.ts";
 import { FileReader, type ReadSources } from "../read/file-reader.ts";
 import type {

@@ -8,7 +8,7 @@
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
-import { permission } from "../../rpc/posix/access.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { needsEmptying } from "../write/draft.ts";
 import { makeFileHost } from "./file-host.ts";

@@ -1,7 +1,7 @@
 /** Replaces a file atomically, and reads a single version of it, as an object store does. */
 import { randomUUID } from "node:crypto";
 import { hasCode, undefinedOn, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
-import type { Xattr } from "../../rpc/posix/xattr.ts";
+import type { Xattr } from "../../rpc/inode-rules/xattr.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
 import type { FileHandle } from "../file-system.ts";

@@ -19,7 +19,7 @@ import {
   type LockRange,
   type RequestedLock,
   type OwnRange,
-} from "../../rpc/posix/locks.ts";
+} from "../../rpc/inode-rules/locks.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { InodeMetadata } from "../metadata/inode-metadata.ts";

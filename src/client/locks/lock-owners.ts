@@ -15,7 +15,7 @@ import {
   partsWithin,
   withLock,
   withoutRange,
-} from "../../rpc/posix/locks.ts";
+} from "../../rpc/inode-rules/locks.ts";
 
 type Owner = Pick<LockRange, "family" | "owner">;
 

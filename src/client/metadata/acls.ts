@@ -7,7 +7,7 @@ import {
   decodeAcl,
   defaultAclName,
   encodeAcl,
-} from "../../rpc/posix/acl.ts";
+} from "../../rpc/inode-rules/acl.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { InodeClient } from "../inode-client.ts";
 

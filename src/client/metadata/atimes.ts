@@ -7,7 +7,7 @@ import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { type ClientCommand, maxAtimes } from "../../rpc/protocol/client-commands.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import { needsAtimeUpdate, timestampAt } from "../../rpc/posix/relatime.ts";
+import { needsAtimeUpdate, timestampAt } from "../../rpc/inode-rules/relatime.ts";
 
 const flushIntervalMs = 5000;
 

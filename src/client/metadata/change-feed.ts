@@ -15,7 +15,7 @@ import { type InodeId, type Position, rootInodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { RpcClient } from "../../rpc/transport/client.ts";
+import type { RpcClient } from "../../rpc/tcp/client.ts";
 
 export interface ChangeListener {
   /** Called with the changes that were committed at log index `index`. */

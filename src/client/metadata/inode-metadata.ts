@@ -7,10 +7,10 @@
 import type { Config } from "../../lib/config/config.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
-import { mayAccess, permission } from "../../rpc/posix/access.ts";
+import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
-import type { Method } from "../../rpc/transport/method.ts";
+import type { Method } from "../../rpc/tcp/method.ts";
 import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { callerToMasters } from "../caller.ts";
 import type { DirectoryEntry } from "../file-system.ts";

@@ -5,12 +5,12 @@ import type { Config } from "../../lib/config/config.ts";
 import { type ErrorCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { silentLogger } from "../../lib/logger.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
-import { RpcClient } from "../../rpc/transport/client.ts";
+import { RpcClient } from "../../rpc/tcp/client.ts";
 import type { Election } from "../../rpc/protocol/master/cluster.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import type { MountInfo, WorkerInfo } from "../../rpc/protocol/namespace.ts";
-import type { Method } from "../../rpc/transport/method.ts";
+import type { Method } from "../../rpc/tcp/method.ts";
 import { type Credentials, loadCredentials } from "../../security/tls/credentials.ts";
 
 export interface MasterView {

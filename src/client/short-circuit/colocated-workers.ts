@@ -12,7 +12,7 @@ import type { Clock } from "../../lib/clock.ts";
 import { DiskCalls } from "../../lib/os/disk-calls.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
-import type { RpcClient } from "../../rpc/transport/client.ts";
+import type { RpcClient } from "../../rpc/tcp/client.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import { rootOfMountNamespace } from "../../lib/os/mount-namespace.ts";
 import type { TrustHistory } from "../../security/tier-trust.ts";

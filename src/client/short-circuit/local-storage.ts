@@ -17,7 +17,7 @@ import type { Logger } from "../../lib/logger.ts";
 import { smallFileBytes } from "../../lib/os/memory-file.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { type BlockRead, type BlockFileId, blockFileName } from "../../blocks/types.ts";
-import type { Method } from "../../rpc/transport/method.ts";
+import type { Method } from "../../rpc/tcp/method.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { LocalFile } from "../file-system.ts";
 import { LocalBlockFile } from "./local-block-file.ts";

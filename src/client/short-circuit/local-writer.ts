@@ -15,7 +15,7 @@ import { type BlockFileId, blockFileName, type BlockFileWriter } from "../../blo
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
-import type { Method } from "../../rpc/transport/method.ts";
+import type { Method } from "../../rpc/tcp/method.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import { WritableTierFile } from "./tier-file.ts";
 import type { ColocatedWorker } from "./colocated-workers.ts";

@@ -15,7 +15,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
 import type { FileStatus, Timestamp } from "../../rpc/protocol/namespace.ts";
-import { laterOf, timestampAt } from "../../rpc/posix/relatime.ts";
+import { laterOf, timestampAt } from "../../rpc/inode-rules/relatime.ts";
 import { BlockFileUpload } from "./block-file-upload.ts";
 import { Draft, type DraftOutcome } from "./draft.ts";
 import type { Loan } from "../file-system.ts";

@@ -8,7 +8,7 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { endless, type LockRange, type RequestedLock } from "../../rpc/posix/locks.ts";
+import { endless, type LockRange, type RequestedLock } from "../../rpc/inode-rules/locks.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
 import { SavedState, type SavedTable } from "../saved-state.ts";

@@ -6,7 +6,7 @@
  */
 import { hasCode, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { withoutSetId } from "../../rpc/posix/access.ts";
+import { withoutSetId } from "../../rpc/inode-rules/access.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
 

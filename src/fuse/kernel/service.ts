@@ -50,8 +50,8 @@ import type {
 import { type SavedHandle, SavedHandles } from "./saved-handles.ts";
 import { OpenRetries } from "./open-retries.ts";
 import { appends, openFlag, outHeader, syncsData } from "./protocol/structures.ts";
-import { permission } from "../../rpc/posix/access.ts";
-import { timestampAt } from "../../rpc/posix/relatime.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
+import { timestampAt } from "../../rpc/inode-rules/relatime.ts";
 
 /** Flags of open(2). */
 const accessMode = 0o3;

@@ -4,7 +4,7 @@ import type { WeirClient } from "../../client/client.ts";
 import { fromText, type PathPlace, toText } from "../../client/path-names.ts";
 import { hasCode, undefinedOn } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
-import { mayAccess, permission } from "../../rpc/posix/access.ts";
+import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { S3Error } from "./errors.ts";
 import { isText } from "./listing/directory-cursor.ts";

@@ -18,7 +18,7 @@ import {
   isSignedBy,
   remainingMs,
 } from "../../security/tls/certificates.ts";
-import { natsConfigText } from "../../security/nats/config.ts";
+import { natsConfigText } from "../../security/nats-logins/config.ts";
 import { type CertificateRole, certificateRoles } from "../../security/principal.ts";
 
 /** The keys and values of one Secret. */

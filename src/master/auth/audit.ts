@@ -10,7 +10,7 @@ import { redactUri } from "../../lib/redact-uri.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
-import type { CallOutcome } from "../../rpc/transport/server.ts";
+import type { CallOutcome } from "../../rpc/tcp/server.ts";
 import { type AuditCategory, type AuditLog, isDenial } from "../../security/audit-log.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { pathOf } from "../state/core/queries.ts";

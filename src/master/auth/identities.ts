@@ -13,7 +13,7 @@ import type { SecurityConfig } from "../../lib/config/config.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { UserFiles, UserGroups } from "../../lib/os/user-files.ts";
-import { isMember } from "../../rpc/posix/access.ts";
+import { isMember } from "../../rpc/inode-rules/access.ts";
 import type { Command, Request } from "../../rpc/protocol/commands.ts";
 import { type Caller, maxGroups } from "../../rpc/protocol/namespace.ts";
 import { SystemGroups } from "./system-groups.ts";

@@ -4,7 +4,7 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
-import { isOwner, permission } from "../../rpc/posix/access.ts";
+import { isOwner, permission } from "../../rpc/inode-rules/access.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
 import { immutableHint, isMarkedImmutable } from "../state/policies/immutable.ts";
 import type { Inode } from "../state/core/model.ts";

@@ -2,7 +2,7 @@
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
-import type { CallContext } from "../../rpc/transport/server.ts";
+import type { CallContext } from "../../rpc/tcp/server.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
 import { type MasterParts, readBarrier } from "../handlers/context.ts";
 import type { PointReader } from "../metastore/types.ts";

@@ -8,8 +8,8 @@ import {
   defaultAclName,
   isEquivalentToMode,
   modeOfAcl,
-} from "../../rpc/posix/acl.ts";
-import { xattrBytesOf } from "../../rpc/posix/xattr.ts";
+} from "../../rpc/inode-rules/acl.ts";
+import { xattrBytesOf } from "../../rpc/inode-rules/xattr.ts";
 import { nameOfXattr } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import { type CheckContext, recordOf, formatKey } from "./check-context.ts";

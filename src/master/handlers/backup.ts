@@ -4,8 +4,8 @@
  */
 import type { BackupItem } from "../../rpc/protocol/backup-items.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
-import { maxMessageBytes } from "../../rpc/transport/wire.ts";
+import type { RpcServer } from "../../rpc/tcp/server.ts";
+import { maxMessageBytes } from "../../rpc/tcp/wire.ts";
 import { quoted } from "../../lib/truncate-text.ts";
 import { isInodeKey } from "../state/core/keys.ts";
 import { clusterOf } from "../state/core/queries.ts";

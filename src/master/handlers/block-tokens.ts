@@ -5,11 +5,11 @@
  */
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { SessionId, WriteId } from "../../lib/ids.ts";
-import { permission } from "../../rpc/posix/access.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Caller, FileLayout, FileStatus } from "../../rpc/protocol/namespace.ts";
-import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
+import type { CallContext, RpcServer } from "../../rpc/tcp/server.ts";
 import { type BlockToken, type Grant, locationDigest } from "../../security/block-tokens.ts";
 import type { Principal } from "../../security/principal.ts";
 import {

@@ -2,7 +2,7 @@
 import { hasCode } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
+import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { clusterOf, inodeCount } from "../state/core/queries.ts";
 import type { MasterParts } from "./context.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";

@@ -19,7 +19,7 @@ import type { PauseMonitor } from "../runtime/pause-monitor.ts";
 import type { MasterChecks } from "../problems/master-checks.ts";
 import type { Proposer } from "../runtime/proposer.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
-import type { CallContext } from "../../rpc/transport/server.ts";
+import type { CallContext } from "../../rpc/tcp/server.ts";
 import { abortable } from "../runtime/signals.ts";
 import type { Inode } from "../state/core/model.ts";
 import type { TokenKeys } from "../auth/token-keys.ts";

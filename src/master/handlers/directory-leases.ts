@@ -13,7 +13,7 @@ import {
 } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
-import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
+import type { CallContext, RpcServer } from "../../rpc/tcp/server.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
 import { isKnownOwner } from "../auth/session-owners.ts";
 import { ownRequest } from "../runtime/proposer.ts";

@@ -10,7 +10,7 @@ import {
   isMemoryOnly,
 } from "../../rpc/protocol/durability.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
+import type { RpcServer } from "../../rpc/tcp/server.ts";
 import type { Inode } from "../state/core/model.ts";
 import {
   blockFileOf,

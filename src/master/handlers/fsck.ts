@@ -7,7 +7,7 @@ import { sleep } from "../../lib/clock.ts";
 import { type InodeId, indexOfPosition, type WorkerId, type WriteId } from "../../lib/ids.ts";
 import type { Finding, FsckItem } from "../../rpc/protocol/fsck-items.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
+import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { hints } from "../fsck/finding.ts";
 import { runCheck } from "../fsck/run-check.ts";
 import { blockFileUse, workersOf } from "../state/core/queries.ts";

@@ -5,7 +5,7 @@
  */
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
-import type { CallContext } from "../../rpc/transport/server.ts";
+import type { CallContext } from "../../rpc/tcp/server.ts";
 import { abortable } from "../runtime/signals.ts";
 import { readClaims, recallsFor } from "../state/directory-leases/claims.ts";
 import { hasOtherHolders } from "../state/directory-leases/table.ts";

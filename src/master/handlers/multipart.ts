@@ -2,7 +2,7 @@
 import { decode } from "../../lib/codec/schema.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { multipartPageSize, uploadSummary } from "../../rpc/protocol/multipart.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
+import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { partsPage } from "../reads/multipart.ts";
 import { uploadNameKey, uploadNameRange } from "../state/core/keys.ts";
 import { roomIn, uploadOf } from "../state/multipart/rows.ts";

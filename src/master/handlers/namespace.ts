@@ -3,8 +3,8 @@ import { sleepOn } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId, type Position } from "../../lib/ids.ts";
 import { quoted } from "../../lib/truncate-text.ts";
-import { permission } from "../../rpc/posix/access.ts";
-import { isHeld, firstConflictingLock } from "../../rpc/posix/locks.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
+import { isHeld, firstConflictingLock } from "../../rpc/inode-rules/locks.ts";
 import { viewerOf } from "../lineage/visibility.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import {
@@ -13,7 +13,7 @@ import {
   maxNameBytes,
   type WriteType,
 } from "../../rpc/protocol/namespace.ts";
-import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
+import type { CallContext, RpcServer } from "../../rpc/tcp/server.ts";
 import { statusForOpen } from "../state/policies/immutable.ts";
 import { locksOf } from "../state/locks/locks.ts";
 import {

@@ -1,8 +1,8 @@
 /** The RPC handler that issues NATS logins to clients. It needs no leader. */
 import { WeirError } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
-import { NatsAccount } from "../../security/nats/account.ts";
+import type { RpcServer } from "../../rpc/tcp/server.ts";
+import { NatsAccount } from "../../security/nats-logins/account.ts";
 import type { MasterParts } from "./context.ts";
 
 /**

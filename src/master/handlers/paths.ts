@@ -3,7 +3,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileReplicas } from "../../rpc/protocol/namespace.ts";
 import { noPolicy } from "../../rpc/protocol/path-policy.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
+import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { ttlClockKey } from "../state/core/keys.ts";
 import { stateClock } from "../state/core/model.ts";
 import { effectiveOf, ownPolicy } from "../state/policies/path-policies.ts";

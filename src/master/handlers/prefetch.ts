@@ -1,7 +1,7 @@
 /** RPC handlers that load files into worker caches before a client reads them. */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
-import { permission } from "../../rpc/posix/access.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
 import {
   isPartitionSize,
   maxBulkLoadFiles,
@@ -9,7 +9,7 @@ import {
   partitionSamples,
 } from "../../rpc/protocol/bulk-reads.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
+import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { requireAccess, requireReachable } from "../auth/read-permissions.ts";
 import { partitionsAfter } from "../reads/partition-walk.ts";
 import { mountOf, primaryLinkOf } from "../state/core/queries.ts";

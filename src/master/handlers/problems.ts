@@ -5,7 +5,7 @@
 import type { InodeId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
+import type { RpcServer } from "../../rpc/tcp/server.ts";
 import type { Mount } from "../state/core/model.ts";
 import {
   canBeRecomputed,

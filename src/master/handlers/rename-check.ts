@@ -10,7 +10,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { maxKeyBytes } from "../../lib/s3-limits.ts";
 import { longestExchangeName } from "../../lib/reserved-names.ts";
-import { permission } from "../../rpc/posix/access.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
 import type { Link } from "../state/core/model.ts";

@@ -11,7 +11,7 @@ import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Command, Request } from "../../rpc/protocol/commands.ts";
 import { rejectInlineCredentials, withSealedCredentials } from "../../rpc/protocol/credentials.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
+import type { CallContext, RpcServer } from "../../rpc/tcp/server.ts";
 import { pendingAttributesOf } from "../state/mounts/pending-attributes.ts";
 import { directoriesToLoad, unknownNames } from "../state/mounts/preload.ts";
 import { primaryLinkOf, sessionOf, writebackOpOf } from "../state/core/queries.ts";

@@ -4,10 +4,10 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { permission } from "../../rpc/posix/access.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
+import type { RpcServer } from "../../rpc/tcp/server.ts";
 import type { Inode } from "../state/core/model.ts";
 import { syncIntervalOf } from "../state/mounts/sync-interval.ts";
 import { noCounts } from "../ufs-sync/directory-sync.ts";

@@ -3,7 +3,7 @@ import { decode } from "../../lib/codec/schema.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
+import type { CallContext, RpcServer } from "../../rpc/tcp/server.ts";
 import { isAccessKeyId } from "../../security/principal.ts";
 import { newAccessKeyId, newTokenId } from "../auth/token-keys.ts";
 import { findS3Key, requireTokenKeys, verifyToken } from "../auth/tokens.ts";

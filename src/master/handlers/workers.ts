@@ -3,7 +3,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { indexOfPosition, type WorkerId } from "../../lib/ids.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
+import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { writebackLeasePart } from "../../rpc/protocol/tasks.ts";
 import { secretFingerprint } from "../../security/tls/credentials.ts";
 import { blockFileKey, inodeKey } from "../state/core/keys.ts";

@@ -2,7 +2,7 @@
 import type { WritebackOpId } from "../../lib/ids.ts";
 import type { WritebackEntry } from "../../rpc/protocol/master/storage.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
+import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type Mount, type WritebackOp, writebackOp } from "../state/core/model.ts";
 import { inodeOf, mountsOf, pathOf, statusOf, ufsPathOf } from "../state/core/queries.ts";

@@ -5,7 +5,7 @@
 import { type DiagnosticsOptions, serveDiagnostics } from "../../diagnostics/service.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { ProcessEntry } from "../../rpc/protocol/process-api.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
+import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { hasRole } from "../../security/principal.ts";
 import type { MasterParts } from "../handlers/context.ts";
 import { workersOf } from "../state/core/queries.ts";

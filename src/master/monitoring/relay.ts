@@ -18,8 +18,8 @@ import {
   type RelayedResult,
   relayPollMs,
 } from "../../rpc/protocol/process-api.ts";
-import type { Method } from "../../rpc/transport/method.ts";
-import type { CallContext } from "../../rpc/transport/server.ts";
+import type { Method } from "../../rpc/tcp/method.ts";
+import type { CallContext } from "../../rpc/tcp/server.ts";
 import { hasRole } from "../../security/principal.ts";
 import { abortable } from "../runtime/signals.ts";
 

@@ -18,7 +18,7 @@ import {
   type FileStatus,
   type LineageInfo,
 } from "../../rpc/protocol/namespace.ts";
-import { maxXattrs } from "../../rpc/posix/xattr.ts";
+import { maxXattrs } from "../../rpc/inode-rules/xattr.ts";
 import { type PathPolicy, pathPolicy } from "../../rpc/protocol/path-policy.ts";
 import { isInodeUnused, type BlockFileName } from "../state/content/block-files.ts";
 import { soleExtentRows, decodeExtent, extentsFrom } from "../state/content/extent-rows.ts";

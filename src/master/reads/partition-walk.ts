@@ -5,7 +5,7 @@
  * directory would miss partitions.
  */
 import type { InodeId } from "../../lib/ids.ts";
-import { permission } from "../../rpc/posix/access.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Inode } from "../state/core/model.ts";

@@ -1,6 +1,6 @@
 /** Reads the extended attributes that lookups and listings return together with a status. */
 import { WeirError } from "../../lib/errors.ts";
-import { maxXattrNameBytes, maxXattrs, type Xattr } from "../../rpc/posix/xattr.ts";
+import { maxXattrNameBytes, maxXattrs, type Xattr } from "../../rpc/inode-rules/xattr.ts";
 import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PointReader, StateReader } from "../metastore/types.ts";
 import { xattrRefusal } from "../state/access/xattr-permissions.ts";

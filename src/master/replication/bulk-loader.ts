@@ -11,7 +11,7 @@
 import { timeoutSignal } from "../../lib/clock.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import { maxBulkFileBytes, maxBulkLoadFiles } from "../../rpc/protocol/bulk-reads.ts";
-import { permission } from "../../rpc/posix/access.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Layouts } from "../reads/layouts.ts";

@@ -15,7 +15,7 @@ import type { Logger } from "../../lib/logger.ts";
 import { RateLimitedCalls } from "../../lib/event-loop.ts";
 import type { RaftStatus } from "../../raft/host/node.ts";
 import type { Election } from "../../rpc/protocol/master/cluster.ts";
-import { notLeader } from "../../rpc/transport/wire.ts";
+import { notLeader } from "../../rpc/tcp/wire.ts";
 import { abortError } from "./signals.ts";
 
 const maxElections = 50;

@@ -13,7 +13,7 @@
 import { maxCommandsPerEntry, type Position, positionOf } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command, EntryPayload, CommandOf, Request } from "../../rpc/protocol/commands.ts";
-import { isLater } from "../../rpc/posix/relatime.ts";
+import { isLater } from "../../rpc/inode-rules/relatime.ts";
 import { ufsAttempt } from "./writeback/base-versions.ts";
 import { dismissConflicts, ufsConflict } from "./writeback/conflicts.ts";
 import {

@@ -2,7 +2,7 @@
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { isOwner, permission } from "../../rpc/posix/access.ts";
+import { isOwner, permission } from "../../rpc/inode-rules/access.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Caller, DataJob } from "../../rpc/protocol/namespace.ts";
 import type { Inode } from "../state/core/model.ts";

@@ -12,7 +12,7 @@
 import { sleepOn } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId, TreeOpId } from "../../lib/ids.ts";
-import { permission } from "../../rpc/posix/access.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
 import type { TreeOp } from "../state/core/model.ts";
 import { edgeOf, inodeOf, may, treeOpOf } from "../state/core/queries.ts";
 import type { LoadAttributes } from "../ufs-sync/attribute-loader.ts";

@@ -18,7 +18,7 @@ import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { MountId, WorkerId } from "../../lib/ids.ts";
 import { batchConcurrency, opsOf, type Task, type TaskResult } from "../../rpc/protocol/tasks.ts";
-import { notLeader } from "../../rpc/transport/wire.ts";
+import { notLeader } from "../../rpc/tcp/wire.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { abortError } from "../runtime/signals.ts";
 import type { Poll, WorkerRegistry } from "./registry.ts";

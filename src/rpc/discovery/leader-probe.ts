@@ -3,7 +3,7 @@
  * reason to fail over, because the leader may just be slow.
  */
 import { sleep } from "../../lib/clock.ts";
-import type { RpcClient } from "../transport/client.ts";
+import type { RpcClient } from "../tcp/client.ts";
 import { masterApi } from "../protocol/master-api.ts";
 
 /** Long-poll time: how long a master waits to learn of another leader before it responds. */

@@ -9,12 +9,12 @@ import { backoffMs } from "../../lib/backoff.ts";
 import { sleep, type Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { RpcClient } from "../transport/client.ts";
+import { RpcClient } from "../tcp/client.ts";
 import type { SessionId } from "../../lib/ids.ts";
-import type { Method } from "../transport/method.ts";
+import type { Method } from "../tcp/method.ts";
 import type { Caller } from "../protocol/namespace.ts";
 import { otherLeader } from "./leader-probe.ts";
-import { isRemote, leaderAddressOf } from "../transport/wire.ts";
+import { isRemote, leaderAddressOf } from "../tcp/wire.ts";
 import type { Credentials } from "../../security/tls/credentials.ts";
 
 const firstPauseMs = 5;

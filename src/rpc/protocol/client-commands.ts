@@ -20,7 +20,7 @@ import {
 } from "../../lib/codec/schema.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
 import { leaseMode, leaseRelease } from "./directory-leases.ts";
-import { lockRange, requestedLock } from "../posix/locks.ts";
+import { lockRange, requestedLock } from "../inode-rules/locks.ts";
 import { multipartCommands, uploadCompletion } from "./multipart.ts";
 import {
   dataJob,

@@ -15,7 +15,7 @@ import {
   text,
   unsigned,
 } from "../../lib/codec/schema.ts";
-import { method } from "../transport/method.ts";
+import { method } from "../tcp/method.ts";
 import { inodeId } from "./ids.ts";
 import { caller, timestamp } from "./namespace.ts";
 

@@ -18,7 +18,7 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
-import { modeChange } from "../posix/mode-change.ts";
+import { modeChange } from "../inode-rules/mode-change.ts";
 import { lineageId, inodeId, mountId, workerId, writeId } from "./ids.ts";
 import { jobCode } from "./lineage/job-code.ts";
 import { blockToken } from "../../security/block-tokens.ts";

@@ -12,7 +12,7 @@ import {
   word,
 } from "../../lib/codec/schema.ts";
 import { logLevels } from "../../lib/log-buffer.ts";
-import { method } from "../transport/method.ts";
+import { method } from "../tcp/method.ts";
 import { caller } from "./namespace.ts";
 
 const level = word(...logLevels);

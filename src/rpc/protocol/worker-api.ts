@@ -14,7 +14,7 @@ import {
   text,
   unsigned,
 } from "../../lib/codec/schema.ts";
-import { method } from "../transport/method.ts";
+import { method } from "../tcp/method.ts";
 import { diskTrouble, tierUsage } from "./namespace.ts";
 import { blockFileId as blockFile } from "./ids.ts";
 import { processApi } from "./process-api.ts";

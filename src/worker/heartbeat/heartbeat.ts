@@ -13,7 +13,7 @@ import { sleep, systemClock } from "../../lib/clock.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
-import type { RpcClient } from "../../rpc/transport/client.ts";
+import type { RpcClient } from "../../rpc/tcp/client.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
 import type { MisplacedPins } from "../../rpc/protocol/namespace.ts";

@@ -7,7 +7,7 @@ import { checksumOfChecksums } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { maxBulkFileBytes, maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
-import type { RpcServer } from "../../rpc/transport/server.ts";
+import type { RpcServer } from "../../rpc/tcp/server.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 

@@ -15,7 +15,7 @@ import {
   unitBytes,
   chunkChecksumsOf,
 } from "../../lib/codec/chunk-checksums.ts";
-import type { CallContext, RpcServer } from "../../rpc/transport/server.ts";
+import type { CallContext, RpcServer } from "../../rpc/tcp/server.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { BlockFileWriters, LentBlockFile } from "../storage/sink.ts";
 import type { BlockLeases } from "./leases.ts";

@@ -7,7 +7,7 @@ import {
   withEntries,
   withoutEntries,
 } from "../../../src/cli/format/acl-text.ts";
-import { type Acl, validateAcl, aclOfMode } from "../../../src/rpc/posix/acl.ts";
+import { type Acl, validateAcl, aclOfMode } from "../../../src/rpc/inode-rules/acl.ts";
 
 const plain = { isDefault: false, isRemoval: false };
 

@@ -9,7 +9,7 @@ import { type ErrorCode, hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { locksOf, maxHeld } from "../../../src/master/state/locks/locks.ts";
-import { endless } from "../../../src/rpc/posix/locks.ts";
+import { endless } from "../../../src/rpc/inode-rules/locks.ts";
 import { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
 import { eventually } from "../../support/eventually.ts";
 import { MemoryBlocks } from "../../support/fakes/memory-blocks.ts";

@@ -4,7 +4,7 @@ import { ChangeFeed } from "../../../src/client/metadata/change-feed.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import type { RpcClient } from "../../../src/rpc/transport/client.ts";
+import type { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
 

@@ -11,7 +11,7 @@ import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts
 import type { CommandResult } from "../../../src/rpc/protocol/command-result.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
-import { RpcServer } from "../../../src/rpc/transport/server.ts";
+import { RpcServer } from "../../../src/rpc/tcp/server.ts";
 
 const inode = 3 as InodeId;
 const release: ClientCommand = { kind: "release", inode };

@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { WritableTierFile } from "../../../src/client/short-circuit/tier-file.ts";
 import { ColocatedWorker } from "../../../src/client/short-circuit/colocated-workers.ts";
 import { DiskCalls } from "../../../src/lib/os/disk-calls.ts";
-import type { RpcClient } from "../../../src/rpc/transport/client.ts";
+import type { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 
 describe("a tier file written directly by a client", () => {

@@ -1,7 +1,7 @@
 /** Tests the codec against requests and replies captured from Linux 6.18 on x86-64. */
 import assert from "node:assert/strict";
 import type { InodeId, SessionId } from "../../../src/lib/ids.ts";
-import { endless } from "../../../src/rpc/posix/locks.ts";
+import { endless } from "../../../src/rpc/inode-rules/locks.ts";
 import { negotiate } from "../../../src/fuse/kernel/protocol/negotiation.ts";
 import {
   attrReply,

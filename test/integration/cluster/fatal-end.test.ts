@@ -8,7 +8,7 @@ import { promisify } from "node:util";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { RpcClient } from "../../../src/rpc/transport/client.ts";
+import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import {
   createCommand,

@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { CacheSurvey } from "../../../src/client/monitoring/cache-survey.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { RpcClient } from "../../../src/rpc/transport/client.ts";
+import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
 import { eventually } from "../../support/eventually.ts";

@@ -11,7 +11,7 @@ import { promisify } from "node:util";
 import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
-import { RpcClient } from "../../../src/rpc/transport/client.ts";
+import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import { loadCredentials } from "../../../src/security/tls/credentials.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";

@@ -7,7 +7,7 @@ import type * as Rest from "../../../src/gateway/http/schemas/processes.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import type { Registration } from "../../../src/rpc/protocol/process-api.ts";
-import { RpcClient } from "../../../src/rpc/transport/client.ts";
+import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import { type Credentials, loadCredentials } from "../../../src/security/tls/credentials.ts";
 import { eventually } from "../../support/eventually.ts";
 import { startGateway, type TestGateway } from "../../support/gateway.ts";

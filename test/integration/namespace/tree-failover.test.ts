@@ -8,7 +8,7 @@ import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import { parseModeChange } from "../../../src/rpc/posix/mode-change.ts";
+import { parseModeChange } from "../../../src/rpc/inode-rules/mode-change.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { createCommand, TestSession } from "../support/master-cluster.ts";

@@ -34,9 +34,9 @@ import {
 } from "../../../src/rpc/protocol/client-commands.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
-import { RpcClient } from "../../../src/rpc/transport/client.ts";
-import { authenticate, type Method, type StreamMethod } from "../../../src/rpc/transport/method.ts";
-import { encodeBody, encodeFrame, isRemote } from "../../../src/rpc/transport/wire.ts";
+import { RpcClient } from "../../../src/rpc/tcp/client.ts";
+import { authenticate, type Method, type StreamMethod } from "../../../src/rpc/tcp/method.ts";
+import { encodeBody, encodeFrame, isRemote } from "../../../src/rpc/tcp/wire.ts";
 import type { Credentials } from "../../../src/security/tls/credentials.ts";
 import { connectTo } from "../../../src/security/tls/tls.ts";
 import { openBlockConnection } from "../../support/block-connection.ts";

@@ -20,7 +20,7 @@ import { serveDirectory } from "../../support/servers/static-server.ts";
 import { configOfUser } from "../../support/users.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
-import { RpcClient } from "../../../src/rpc/transport/client.ts";
+import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 
 describe("A secure cluster on its host", () => {
   const canary = randomUUID();

@@ -12,7 +12,7 @@ import type { Config } from "../../../src/lib/config/config.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
-import { RpcClient } from "../../../src/rpc/transport/client.ts";
+import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import { ensureCredentials } from "../../../src/security/tls/authority.ts";
 import { loadCredentials } from "../../../src/security/tls/credentials.ts";
 import { eventually } from "../../support/eventually.ts";

@@ -15,7 +15,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import type { Infer } from "../../../src/lib/codec/schema.ts";
 import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts";
 import { type CommandResult, unwrap } from "../../../src/rpc/protocol/command-result.ts";
-import type { RpcClient } from "../../../src/rpc/transport/client.ts";
+import type { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
 import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";

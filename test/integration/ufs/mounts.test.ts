@@ -10,7 +10,7 @@ import { CreateBucketCommand, S3Client } from "@aws-sdk/client-s3";
 import { WeirClient } from "../../../src/client/client.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { RpcClient } from "../../../src/rpc/transport/client.ts";
+import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import { eventually } from "../../support/eventually.ts";
 import { damageIn } from "../../support/fsck.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";

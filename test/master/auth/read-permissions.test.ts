@@ -9,13 +9,13 @@ import { serveCluster } from "../../../src/master/handlers/cluster.ts";
 import { serveLineage } from "../../../src/master/handlers/lineage/lineage.ts";
 import { serveNamespace } from "../../../src/master/handlers/namespace.ts";
 import { servePaths } from "../../../src/master/handlers/paths.ts";
-import { permission } from "../../../src/rpc/posix/access.ts";
+import { permission } from "../../../src/rpc/inode-rules/access.ts";
 import { insecurePrincipal } from "../../../src/security/principal.ts";
-import { accessAclName, type Acl, encodeAcl } from "../../../src/rpc/posix/acl.ts";
+import { accessAclName, type Acl, encodeAcl } from "../../../src/rpc/inode-rules/acl.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import type { Method } from "../../../src/rpc/transport/method.ts";
+import type { Method } from "../../../src/rpc/tcp/method.ts";
 import type { Caller } from "../../../src/rpc/protocol/namespace.ts";
-import type { RpcServer } from "../../../src/rpc/transport/server.ts";
+import type { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import { Machine } from "../state/machine-fixture.ts";
 
 const ann: Caller = { uid: 1, gid: 10, groups: [50] };

@@ -9,7 +9,7 @@ import { encodeChunk } from "../../../src/master/metastore/snapshot/chunk-codec.
 import { StateHash } from "../../../src/master/metastore/state-hash.ts";
 import type { KeyValue } from "../../../src/master/metastore/types.ts";
 import type { BackupItem } from "../../../src/rpc/protocol/backup-items.ts";
-import { encodeBody, maxMessageBytes } from "../../../src/rpc/transport/wire.ts";
+import { encodeBody, maxMessageBytes } from "../../../src/rpc/tcp/wire.ts";
 import { backupItem } from "../../../src/rpc/protocol/backup-items.ts";
 
 const row = (key: string, bytes: number): KeyValue => [key, new Uint8Array(bytes).fill(7)];

@@ -4,7 +4,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { RecallTimers } from "../../../src/master/directory-leases/recall-timers.ts";
 import { LeaseRecalls } from "../../../src/master/directory-leases/recalls.ts";
 import type { LeaseRecall } from "../../../src/rpc/protocol/directory-leases.ts";
-import { notLeader } from "../../../src/rpc/transport/wire.ts";
+import { notLeader } from "../../../src/rpc/tcp/wire.ts";
 import { MemoryMetastore } from "../../support/fakes/memory-metastore.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 

@@ -17,7 +17,7 @@ import type { Found } from "../../../src/master/fsck/finding.ts";
 import * as keys from "../../../src/master/state/core/keys.ts";
 import { codeReferences } from "../../../src/master/state/job-code.ts";
 import * as model from "../../../src/master/state/core/model.ts";
-import { type Acl, accessAclName, encodeAcl } from "../../../src/rpc/posix/acl.ts";
+import { type Acl, accessAclName, encodeAcl } from "../../../src/rpc/inode-rules/acl.ts";
 import type { CheckName } from "../../../src/rpc/protocol/fsck-items.ts";
 import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import { noUsage } from "../../../src/master/state/quotas/usage.ts";

@@ -5,7 +5,7 @@ import type { MasterParts } from "../../../src/master/handlers/context.ts";
 import { serveSessions } from "../../../src/master/handlers/sessions.ts";
 import type { CommandResult } from "../../../src/rpc/protocol/command-result.ts";
 import type { Command, Request } from "../../../src/rpc/protocol/commands.ts";
-import type { RpcServer } from "../../../src/rpc/transport/server.ts";
+import type { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import { requestOf } from "../state/machine-fixture.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";
 import { insecurePrincipal } from "../../../src/security/principal.ts";

@@ -6,7 +6,7 @@ import type { MasterParts } from "../../../src/master/handlers/context.ts";
 import { Releases } from "../../../src/master/workers/releases.ts";
 import { serveWorkers } from "../../../src/master/handlers/workers.ts";
 import { type Heartbeat, WorkerRegistry } from "../../../src/master/workers/registry.ts";
-import type { RpcServer } from "../../../src/rpc/transport/server.ts";
+import type { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import type { HeartbeatReply } from "../../../src/rpc/protocol/tasks.ts";
 import { ObservedMachine } from "../support/leader-fixture.ts";
 import { ManualClock } from "../../support/manual-clock.ts";

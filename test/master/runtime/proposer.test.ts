@@ -5,7 +5,7 @@ import { type InodeId, type Position, positionOf, type SessionId } from "../../.
 import type { Leadership } from "../../../src/master/runtime/leadership.ts";
 import type { Proposer } from "../../../src/master/runtime/proposer.ts";
 import type { Request } from "../../../src/rpc/protocol/commands.ts";
-import { leaderAddressOf } from "../../../src/rpc/transport/wire.ts";
+import { leaderAddressOf } from "../../../src/rpc/tcp/wire.ts";
 import { type ManualClock, turn } from "../../support/manual-clock.ts";
 import { ProposerFixture } from "../support/proposer-fixture.ts";
 

@@ -52,11 +52,11 @@ import {
   defaultAclName,
   isEquivalentToMode,
   modeOfAcl,
-} from "../../../src/rpc/posix/acl.ts";
-import { isHeld, firstConflictingLock } from "../../../src/rpc/posix/locks.ts";
+} from "../../../src/rpc/inode-rules/acl.ts";
+import { isHeld, firstConflictingLock } from "../../../src/rpc/inode-rules/locks.ts";
 import { uploadPart } from "../../../src/rpc/protocol/multipart.ts";
 import { maxHeld } from "../../../src/master/state/locks/locks.ts";
-import { maxXattrBytes, maxXattrs, xattrBytesOf } from "../../../src/rpc/posix/xattr.ts";
+import { maxXattrBytes, maxXattrs, xattrBytesOf } from "../../../src/rpc/inode-rules/xattr.ts";
 import { accumulate, noUsage, type Sum, weightOf } from "../../../src/master/state/quotas/usage.ts";
 import {
   bitsOf,

@@ -12,7 +12,7 @@ import {
 import { contentOf, rangesOf } from "../../../src/master/state/ranges.ts";
 import { closeStepLimit } from "../../../src/master/state/sessions/commands.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
-import { endless } from "../../../src/rpc/posix/locks.ts";
+import { endless } from "../../../src/rpc/inode-rules/locks.ts";
 import { commitCommand, createCommand, extentsOver, leader, Machine } from "./machine-fixture.ts";
 
 describe("prefetching for an entry", () => {

@@ -7,9 +7,9 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { struct, text } from "../../../src/lib/codec/schema.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
-import { method } from "../../../src/rpc/transport/method.ts";
-import { RpcServer } from "../../../src/rpc/transport/server.ts";
-import { notLeader } from "../../../src/rpc/transport/wire.ts";
+import { method } from "../../../src/rpc/tcp/method.ts";
+import { RpcServer } from "../../../src/rpc/tcp/server.ts";
+import { notLeader } from "../../../src/rpc/tcp/wire.ts";
 import { eventually } from "../../support/eventually.ts";
 
 const who = method("who", struct({}), struct({ name: text }));

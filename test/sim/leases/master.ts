@@ -19,7 +19,7 @@ import { Proposer } from "../../../src/master/runtime/proposer.ts";
 import { clockOf } from "../../../src/master/state/core/queries.ts";
 import { contentOf } from "../../../src/master/state/ranges.ts";
 import type { Input, RaftCore } from "../../../src/raft/core.ts";
-import type { RpcServer } from "../../../src/rpc/transport/server.ts";
+import type { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import { insecurePrincipal } from "../../../src/security/principal.ts";
 import { makeCore } from "../../raft/support/core-cluster.ts";
 import { NamespaceMachine } from "../namespace-machine.ts";

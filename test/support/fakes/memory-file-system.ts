@@ -24,10 +24,10 @@ import {
   firstConflictingLock,
   withLock,
   withoutRange,
-} from "../../../src/rpc/posix/locks.ts";
+} from "../../../src/rpc/inode-rules/locks.ts";
 import type { FileKind, FileStatus, Timestamp } from "../../../src/rpc/protocol/namespace.ts";
-import { accessAclName, decodeAcl, modeOfAcl } from "../../../src/rpc/posix/acl.ts";
-import { namespaceOf } from "../../../src/rpc/posix/xattr.ts";
+import { accessAclName, decodeAcl, modeOfAcl } from "../../../src/rpc/inode-rules/acl.ts";
+import { namespaceOf } from "../../../src/rpc/inode-rules/xattr.ts";
 
 interface Node {
   status: FileStatus;

@@ -28,7 +28,7 @@ import { liveHoldersOf, workerOf } from "../../../src/master/state/core/queries.
 import type { CommandResult } from "../../../src/rpc/protocol/command-result.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../../src/rpc/transport/server.ts";
+import type { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import type { HeartbeatReply } from "../../../src/rpc/protocol/tasks.ts";
 import { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import { BlockFileWriters } from "../../../src/worker/storage/sink.ts";

@@ -39,7 +39,7 @@ export function registerNatsConfig(group: Command, context: CliContext): void {
       const { clusterName, security } = configOf(context, options);
       const { listen, routes, routeListen } = options;
       const pathOf = (directory = security.certsDir) => resolve(context.cwd, directory);
-      const { natsServerConfig } = await import("../../../security/nats/config.ts");
+      const { natsServerConfig } = await import("../../../security/nats-logins/config.ts");
       const text = await natsServerConfig(
         { clusterName, security: { ...security, certsDir: pathOf(options.dir) } },
         {

@@ -3,7 +3,7 @@ import { fromText } from "../../../client/path-names.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { AccessLists } from "../../../client/metadata/acls.ts";
 import type { WeirClient } from "../../../client/client.ts";
-import type { Acl } from "../../../rpc/posix/acl.ts";
+import type { Acl } from "../../../rpc/inode-rules/acl.ts";
 import {
   aclLines,
   baseEntries,

@@ -1,7 +1,7 @@
 /** `weir fs mkdir|mv|rm`, with the options of the POSIX tools. */
 import type { WeirClient } from "../../../client/client.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
-import { changedMode, parseModeChange } from "../../../rpc/posix/mode-change.ts";
+import { changedMode, parseModeChange } from "../../../rpc/inode-rules/mode-change.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
 import { attempt, forEachOperand, ignoreMissing } from "../../attempt.ts";

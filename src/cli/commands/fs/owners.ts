@@ -1,7 +1,7 @@
 /** `weir fs chmod|chown|chgrp`: change permissions and ownership. */
 import type { WeirClient } from "../../../client/client.ts";
 import { sleep } from "../../../lib/clock.ts";
-import { changedMode, parseModeChange } from "../../../rpc/posix/mode-change.ts";
+import { changedMode, parseModeChange } from "../../../rpc/inode-rules/mode-change.ts";
 import type { TreeChange, TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
 import {
   type CliContext,

@@ -2,7 +2,7 @@
  * Encodes FUSE replies. Pure. Each reply reserves space for a header that `seal` fills in, so file
  * data can be read directly into place.
  */
-import { endless, type FileLock } from "../../../rpc/posix/locks.ts";
+import { endless, type FileLock } from "../../../rpc/inode-rules/locks.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import type { FileStatus, Timestamp } from "../../../rpc/protocol/namespace.ts";
 import {
@@ -14,7 +14,7 @@ import {
 } from "../../attributes.ts";
 import { writeNode } from "../nodes.ts";
 import { attributes, type LockType, lockTypes, outHeader, output } from "./structures.ts";
-import { timestampAt } from "../../../rpc/posix/relatime.ts";
+import { timestampAt } from "../../../rpc/inode-rules/relatime.ts";
 
 /** A reply whose header is not yet filled in. */
 export interface KernelResponse {

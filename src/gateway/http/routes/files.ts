@@ -1,7 +1,7 @@
 /**
  * REST routes for file metadata: stat, list, block locations, mkdir, rename, attributes and delete.
  */
-import { timestampAt } from "../../../rpc/posix/relatime.ts";
+import { timestampAt } from "../../../rpc/inode-rules/relatime.ts";
 import type { Api } from "../api.ts";
 import { fileInfoOf, locationsOf, parseMode } from "../file-info.ts";
 import { fromApiPath, toApiPath } from "../paths.ts";

@@ -18,7 +18,7 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
-import { maxXattrValueBytes, type Xattr } from "../../../rpc/posix/xattr.ts";
+import { maxXattrValueBytes, type Xattr } from "../../../rpc/inode-rules/xattr.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { type Checksum, checksumAlgorithms } from "../checksums.ts";
 import { isStoredHeader, type ObjectMetadata, type TextMap } from "./metadata.ts";

@@ -1,7 +1,7 @@
 /** Serves a job's code snapshot to the workers. */
 import { WeirError } from "../../../lib/errors.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../../rpc/transport/server.ts";
+import type { RpcServer } from "../../../rpc/tcp/server.ts";
 import { lineageOf } from "../../state/core/queries.ts";
 import { codeFilesOf } from "../../state/job-code.ts";
 import { type MasterParts, readBarrier } from "../context.ts";

@@ -5,7 +5,7 @@ import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import { layoutPageExtents } from "../../../rpc/protocol/namespace.ts";
 import { unwrap } from "../../../rpc/protocol/command-result.ts";
-import type { RpcServer } from "../../../rpc/transport/server.ts";
+import type { RpcServer } from "../../../rpc/tcp/server.ts";
 import { shownPath } from "../../lineage/attempt-verdict.ts";
 import type { Lineage } from "../../state/core/model.ts";
 import { lineageOf } from "../../state/core/queries.ts";

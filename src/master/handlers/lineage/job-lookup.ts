@@ -5,7 +5,7 @@ import { validateJobPaths } from "../../../rpc/protocol/lineage/job-validation.t
 import type { OutputChanges } from "../../../rpc/protocol/lineage/status.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import { ownsJob } from "../../../rpc/protocol/namespace.ts";
-import type { RpcServer } from "../../../rpc/transport/server.ts";
+import type { RpcServer } from "../../../rpc/tcp/server.ts";
 import { maySee, viewerOf, visibleLineage } from "../../lineage/visibility.ts";
 import type { TimeSlice } from "../../runtime/time-slice.ts";
 import { lineageOf } from "../../state/core/queries.ts";

@@ -1,10 +1,10 @@
 /** RPC handlers for inspecting and running recorded jobs, and for recovering lost files. */
 import { WeirError } from "../../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
-import { permission } from "../../../rpc/posix/access.ts";
+import { permission } from "../../../rpc/inode-rules/access.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { Caller, LineageInfo } from "../../../rpc/protocol/namespace.ts";
-import type { RpcServer } from "../../../rpc/transport/server.ts";
+import type { RpcServer } from "../../../rpc/tcp/server.ts";
 import { inodeOf, lineageInfoOf, lineageOf, may } from "../../state/core/queries.ts";
 import { graphOf, maxNodes, nodeOf } from "../../lineage/graph.ts";
 import { type Inspection, jobStatuses, newestJobs } from "../../lineage/job-statuses.ts";

@@ -4,7 +4,7 @@
  */
 import { WeirError } from "../../../lib/errors.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../../rpc/transport/server.ts";
+import type { RpcServer } from "../../../rpc/tcp/server.ts";
 import { viewerOf, visibleLineage } from "../../lineage/visibility.ts";
 import { entriesOf, pathBelow } from "../../state/lineage/outputs.ts";
 import { confirmedLeader, type MasterParts, readBarrier } from "../context.ts";

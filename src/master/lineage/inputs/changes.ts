@@ -1,6 +1,6 @@
 /** Compares the files that a job read with the files that its inputs select now. */
 import type { LineageId } from "../../../lib/ids.ts";
-import { permission } from "../../../rpc/posix/access.ts";
+import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { InputChanges, InputFile } from "../../../rpc/protocol/lineage/inputs.ts";
 import type { Lineage } from "../../state/core/model.ts";
 import { inodeOf, isUncomputed, may } from "../../state/core/queries.ts";

@@ -7,7 +7,7 @@ import { sleepOn } from "../../../lib/clock.ts";
 import { batchesOf } from "../../../lib/collections/batches.ts";
 import { hasCode, knownCode, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
-import { permission } from "../../../rpc/posix/access.ts";
+import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import {
   type InputChanges,

@@ -13,7 +13,7 @@ import { type ErrorCode, WeirError } from "../../../lib/errors.ts";
 import { compileGlob, compileGlobAbove } from "../../../lib/glob.ts";
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { quoted } from "../../../lib/truncate-text.ts";
-import { permission } from "../../../rpc/posix/access.ts";
+import { permission } from "../../../rpc/inode-rules/access.ts";
 import { maxJobPathBytes } from "../../../rpc/protocol/lineage/job-validation.ts";
 import { type InputFile, maxInputFiles, splitGlob } from "../../../rpc/protocol/lineage/inputs.ts";
 import type { LineageInput } from "../../../rpc/protocol/namespace.ts";

@@ -7,7 +7,7 @@ import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { buildGraph, type LineageNode } from "../../../lineage/planning/graph.ts";
 import { type Plan, planRecovery, type PlanStep } from "../../../lineage/planning/plan.ts";
 import type { InputFile } from "../../../rpc/protocol/lineage/inputs.ts";
-import { permission } from "../../../rpc/posix/access.ts";
+import { permission } from "../../../rpc/inode-rules/access.ts";
 import {
   type Caller,
   type FileLayout,

@@ -18,7 +18,7 @@ import {
   setGroupId,
   setUserId,
   withoutSetId,
-} from "../../../rpc/posix/access.ts";
+} from "../../../rpc/inode-rules/access.ts";
 import type { FileKind } from "../../../rpc/protocol/namespace.ts";
 import { type Context, requireMutable, refuse } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";

@@ -4,7 +4,7 @@
  * the client's kernel has already checked the permissions along the path.
  */
 import { type InodeId, rootInodeId, type SessionId } from "../../../lib/ids.ts";
-import { permission } from "../../../rpc/posix/access.ts";
+import { permission } from "../../../rpc/inode-rules/access.ts";
 import { type Caller, ownsJob } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";

@@ -1,5 +1,5 @@
 /** Commands for extended attributes (xattr(7)), including ACLs (acl(5)). */
-import { chmodMode } from "../../../rpc/posix/access.ts";
+import { chmodMode } from "../../../rpc/inode-rules/access.ts";
 import {
   accessAclName,
   type Acl,
@@ -7,7 +7,7 @@ import {
   encodeAcl,
   isEquivalentToMode,
   modeOfAcl,
-} from "../../../rpc/posix/acl.ts";
+} from "../../../rpc/inode-rules/acl.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import {
@@ -16,7 +16,7 @@ import {
   maxXattrValueBytes,
   namespaceOf,
   type Xattr,
-} from "../../../rpc/posix/xattr.ts";
+} from "../../../rpc/inode-rules/xattr.ts";
 import {
   type Context,
   requireAtMost,

@@ -1,9 +1,9 @@
 /** Access rules for extended attributes, following Linux's xattr(7) and acl(5). */
-import { isOwner, permission } from "../../../rpc/posix/access.ts";
-import { defaultAclName } from "../../../rpc/posix/acl.ts";
+import { isOwner, permission } from "../../../rpc/inode-rules/access.ts";
+import { defaultAclName } from "../../../rpc/inode-rules/acl.ts";
 import type { ErrorCode } from "../../../lib/errors.ts";
 import type { Caller } from "../../../rpc/protocol/namespace.ts";
-import { namespaceOf } from "../../../rpc/posix/xattr.ts";
+import { namespaceOf } from "../../../rpc/inode-rules/xattr.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
 import { may } from "../core/queries.ts";

@@ -15,9 +15,9 @@ import {
   defaultAclName,
   encodeAcl,
   inheritedAcl,
-} from "../../../rpc/posix/acl.ts";
+} from "../../../rpc/inode-rules/acl.ts";
 import type { FileKind } from "../../../rpc/protocol/namespace.ts";
-import { maxXattrBytes, maxXattrs, xattrBytesOf } from "../../../rpc/posix/xattr.ts";
+import { maxXattrBytes, maxXattrs, xattrBytesOf } from "../../../rpc/inode-rules/xattr.ts";
 import { type Context, refuse } from "../core/context.ts";
 import { xattrKey, xattrRange } from "../core/keys.ts";
 import { accessAclBit, defaultAclBit, type Inode, xattrValue } from "../core/model.ts";

@@ -6,7 +6,7 @@ import type { SessionId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
-import { laterOf } from "../../../rpc/posix/relatime.ts";
+import { laterOf } from "../../../rpc/inode-rules/relatime.ts";
 import {
   holdInode,
   requireHolders,

@@ -58,7 +58,7 @@ import {
 import { commandResult } from "../../../rpc/protocol/command-result.ts";
 import { conflictKind } from "../../../rpc/protocol/conflicts.ts";
 import { inodeId, mountId, sessionId, workerId, writeId } from "../../../rpc/protocol/ids.ts";
-import { fileLock } from "../../../rpc/posix/locks.ts";
+import { fileLock } from "../../../rpc/inode-rules/locks.ts";
 import { mountTarget } from "../../../rpc/protocol/tasks.ts";
 import { storedToken, user } from "../../../rpc/protocol/users.ts";
 
@@ -394,7 +394,7 @@ export type Inode = Infer<typeof inode>;
 export const accessAclBit = 1;
 export const defaultAclBit = 2;
 
-/** `xattr/<inode>/<name>`. ACLs are stored in validated binary form (rpc/posix/acl.ts). */
+/** `xattr/<inode>/<name>`. ACLs are stored in validated binary form (rpc/inode-rules/acl.ts). */
 export const xattrValue = bytes;
 
 /** `edge/<parent>/<name>`: a directory entry. */

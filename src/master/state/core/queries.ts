@@ -15,8 +15,13 @@ import {
   type WorkerId,
   type WriteId,
 } from "../../../lib/ids.ts";
-import { mayAccess, permission } from "../../../rpc/posix/access.ts";
-import { accessAclName, type Acl, decodeAcl, defaultAclName } from "../../../rpc/posix/acl.ts";
+import { mayAccess, permission } from "../../../rpc/inode-rules/access.ts";
+import {
+  accessAclName,
+  type Acl,
+  decodeAcl,
+  defaultAclName,
+} from "../../../rpc/inode-rules/acl.ts";
 import {
   type Caller,
   type DataPolicyInfo,

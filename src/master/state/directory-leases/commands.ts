@@ -6,7 +6,7 @@
  * rather than dropped.
  */
 import type { InodeId, SessionId } from "../../../lib/ids.ts";
-import { defaultAclName } from "../../../rpc/posix/acl.ts";
+import { defaultAclName } from "../../../rpc/inode-rules/acl.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command, CommandOf } from "../../../rpc/protocol/commands.ts";
 import {

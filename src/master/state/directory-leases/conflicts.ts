@@ -5,7 +5,7 @@
  */
 import { type InodeId, rootInodeId } from "../../../lib/ids.ts";
 import type { Schema } from "../../../lib/codec/schema.ts";
-import { accessAclName } from "../../../rpc/posix/acl.ts";
+import { accessAclName } from "../../../rpc/inode-rules/acl.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command, Request } from "../../../rpc/protocol/commands.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";

@@ -1,7 +1,7 @@
 /** Decides which directory lease a session can be granted. */
 import { type InodeId, rootInodeId } from "../../../lib/ids.ts";
 import { maxKeyBytes } from "../../../lib/s3-limits.ts";
-import { permission } from "../../../rpc/posix/access.ts";
+import { permission } from "../../../rpc/inode-rules/access.ts";
 import { type LeaseMode, maxLeasesPerSession } from "../../../rpc/protocol/directory-leases.ts";
 import { maxNameBytes } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";

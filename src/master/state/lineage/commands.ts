@@ -9,7 +9,7 @@
  *    from everyone else.
  */
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
-import { permission } from "../../../rpc/posix/access.ts";
+import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { occupiedOutputReason } from "../../../rpc/protocol/lineage/job-outputs.ts";

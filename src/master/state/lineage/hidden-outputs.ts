@@ -8,7 +8,7 @@
  */
 import { type InodeId, type LineageId, rootInodeId } from "../../../lib/ids.ts";
 import { hiddenOutputPrefix } from "../../../lib/reserved-names.ts";
-import { setGroupId } from "../../../rpc/posix/access.ts";
+import { setGroupId } from "../../../rpc/inode-rules/access.ts";
 import type { JobOwner, LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import type { PathPolicy } from "../../../rpc/protocol/path-policy.ts";
 import { putNewRights, rightsOfNew } from "../access/xattrs.ts";

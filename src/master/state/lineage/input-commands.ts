@@ -12,7 +12,7 @@
  */
 import { compileGlob } from "../../../lib/glob.ts";
 import type { LineageId } from "../../../lib/ids.ts";
-import { permission } from "../../../rpc/posix/access.ts";
+import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { inputPageFiles, splitGlob } from "../../../rpc/protocol/lineage/inputs.ts";

@@ -1,7 +1,7 @@
 /** Copies owners, modes and ACLs from a job's old outputs to the new outputs that replace them. */
 import type { InodeId } from "../../../lib/ids.ts";
-import { permission } from "../../../rpc/posix/access.ts";
-import { accessAclName, defaultAclName } from "../../../rpc/posix/acl.ts";
+import { permission } from "../../../rpc/inode-rules/access.ts";
+import { accessAclName, defaultAclName } from "../../../rpc/inode-rules/acl.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { maxOutputBatch } from "../../../rpc/protocol/lineage/job-outputs.ts";

@@ -11,7 +11,7 @@
  */
 import type { LineageId, WritebackOpId } from "../../../lib/ids.ts";
 import { exchangePath } from "../../../lib/reserved-names.ts";
-import { permission } from "../../../rpc/posix/access.ts";
+import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import { requireRemovable, requireWriteIn, requireWriteOrOwn } from "../access/permissions.ts";

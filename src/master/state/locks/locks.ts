@@ -10,7 +10,7 @@
  * 3. A session's `waits` lists all its byte-range waits, for deadlock detection.
  */
 import type { InodeId, SessionId } from "../../../lib/ids.ts";
-import { permission } from "../../../rpc/posix/access.ts";
+import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import {
@@ -22,7 +22,7 @@ import {
   partsWithin,
   withLock,
   withoutRange,
-} from "../../../rpc/posix/locks.ts";
+} from "../../../rpc/inode-rules/locks.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse, requireAtMost, requireInode } from "../core/context.ts";
 import { lockerKey, lockKey, sessionKey } from "../core/keys.ts";

@@ -11,7 +11,7 @@ import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { Command, CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
-import { laterOf } from "../../../rpc/posix/relatime.ts";
+import { laterOf } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInode } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";

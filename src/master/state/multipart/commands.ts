@@ -11,7 +11,7 @@
  *    exist at the same time.
  */
 import { maxKeyBytes } from "../../../lib/s3-limits.ts";
-import { accessAclName } from "../../../rpc/posix/acl.ts";
+import { accessAclName } from "../../../rpc/inode-rules/acl.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import {

@@ -2,7 +2,7 @@
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import { setGroupId } from "../../../rpc/posix/access.ts";
+import { setGroupId } from "../../../rpc/inode-rules/access.ts";
 import type { FileKind, Timestamp, WriteType } from "../../../rpc/protocol/namespace.ts";
 import { noPolicy, type PathPolicy } from "../../../rpc/protocol/path-policy.ts";
 import { exchange } from "./exchange.ts";

@@ -5,7 +5,7 @@
  *
  * Invariant: an `unpublished` inode has no link, and the session that created it has it open.
  */
-import { encodeAcl, accessAclName } from "../../../rpc/posix/acl.ts";
+import { encodeAcl, accessAclName } from "../../../rpc/inode-rules/acl.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { requireWriteIn } from "../access/permissions.ts";

@@ -5,7 +5,7 @@
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { maxAtimes } from "../../../rpc/protocol/client-commands.ts";
-import { isLater, needsAtimeUpdate, minus } from "../../../rpc/posix/relatime.ts";
+import { isLater, needsAtimeUpdate, minus } from "../../../rpc/inode-rules/relatime.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { type Context, patchInode, refuse, requireAtMost } from "../core/context.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";

@@ -7,7 +7,7 @@
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
-import { laterOf } from "../../../rpc/posix/relatime.ts";
+import { laterOf } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
 import { ownPolicy, ttlAppliesTo, type Ttl } from "./path-policies.ts";

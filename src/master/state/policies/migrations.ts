@@ -11,7 +11,7 @@
  */
 import type { TreeOpId } from "../../../lib/ids.ts";
 import type { Timestamp, TreeWork } from "../../../rpc/protocol/namespace.ts";
-import { isLater } from "../../../rpc/posix/relatime.ts";
+import { isLater } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Context } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";

@@ -12,11 +12,11 @@
  * As with any tree walk, entries that are moved concurrently may be visited or missed.
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import { isOwner, permission } from "../../../rpc/posix/access.ts";
+import { isOwner, permission } from "../../../rpc/inode-rules/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { maxTreeStep } from "../../../rpc/protocol/leader-commands.ts";
-import { changedMode, validateModeChange } from "../../../rpc/posix/mode-change.ts";
+import { changedMode, validateModeChange } from "../../../rpc/inode-rules/mode-change.ts";
 import type { TreeChange, TreeWork } from "../../../rpc/protocol/namespace.ts";
 import {
   type Context,

@@ -10,7 +10,7 @@
 import type { InodeId, TreeOpId } from "../../../lib/ids.ts";
 import { type FilesDone, maxFailures } from "../../../rpc/protocol/leader-commands.ts";
 import type { Timestamp, TreeWork } from "../../../rpc/protocol/namespace.ts";
-import { isLater } from "../../../rpc/posix/relatime.ts";
+import { isLater } from "../../../rpc/inode-rules/relatime.ts";
 import { type Context, refuse, allocateId } from "../core/context.ts";
 import { treeDirectoryKey, treeOpIdsKey, treeOpKey } from "../core/keys.ts";
 import { type TreeOp, treeDirectory, treeOp, treeOpIds } from "../core/model.ts";

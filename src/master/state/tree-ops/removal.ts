@@ -10,7 +10,7 @@
  * 2. A step removes nothing from a directory that has been moved out of the tree.
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import { isDeniedBySticky, permission } from "../../../rpc/posix/access.ts";
+import { isDeniedBySticky, permission } from "../../../rpc/inode-rules/access.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { TreeWork } from "../../../rpc/protocol/namespace.ts";

@@ -13,7 +13,7 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
-import { method } from "../../transport/method.ts";
+import { method } from "../../tcp/method.ts";
 import { inodeId, lineageId, writeId } from "../ids.ts";
 import { attemptOutput } from "../leader-commands.ts";
 import { fileLayout } from "../namespace.ts";

@@ -17,7 +17,7 @@ import { backupItem } from "../backup-items.ts";
 import { leaseRecall } from "../directory-leases.ts";
 import { fsckItem } from "../fsck-items.ts";
 import { inodeId as inode } from "../ids.ts";
-import { method, streamMethod } from "../../transport/method.ts";
+import { method, streamMethod } from "../../tcp/method.ts";
 import { nothing, optionalCaller } from "./fields.ts";
 
 const namedAddress = { name: text, host: text, raftPort: unsigned(), rpcPort: unsigned() };

@@ -17,7 +17,7 @@ import {
 import { inodeId as inode, writeId } from "../ids.ts";
 import { inputChanges } from "../lineage/inputs.ts";
 import { jobStatus, lossImpact, outputChanges, recoveryInfo } from "../lineage/status.ts";
-import { method } from "../../transport/method.ts";
+import { method } from "../../tcp/method.ts";
 import { lineageInfo, lineageNode, lineageOutput, recoveryBound } from "../namespace.ts";
 import { codeFile } from "../lineage/job-code.ts";
 import { appliedIndex, nothing, optionalCaller } from "./fields.ts";

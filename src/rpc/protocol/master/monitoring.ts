@@ -1,6 +1,6 @@
 /** The master's RPC methods that list processes and collect their statistics. */
 import { list, struct, unsigned } from "../../../lib/codec/schema.ts";
-import { method } from "../../transport/method.ts";
+import { method } from "../../tcp/method.ts";
 import { processEntry, registration, relayedCall, relayedResult } from "../process-api.ts";
 import { trafficReport, trafficSample } from "../traffic.ts";
 import { appliedIndex, nothing } from "./fields.ts";

@@ -13,8 +13,8 @@ import {
 } from "../../../lib/codec/schema.ts";
 import { leaseGrant, leaseMode } from "../directory-leases.ts";
 import { blockFileId, inodeId as inode, sessionId as session, writeId } from "../ids.ts";
-import { fileLock } from "../../posix/locks.ts";
-import { method } from "../../transport/method.ts";
+import { fileLock } from "../../inode-rules/locks.ts";
+import { method } from "../../tcp/method.ts";
 import { fileLayout, fileStatus } from "../namespace.ts";
 import { blockToken } from "../../../security/block-tokens.ts";
 import { consistency, appliedIndex, optionalCaller, holder } from "./fields.ts";

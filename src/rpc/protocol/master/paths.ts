@@ -14,7 +14,7 @@ import {
 import { conflictInfo } from "../conflicts.ts";
 import { inodeId as inode, workerId } from "../ids.ts";
 import { problem } from "../problems.ts";
-import { method } from "../../transport/method.ts";
+import { method } from "../../tcp/method.ts";
 import {
   cacheState,
   dataPolicyInfo,

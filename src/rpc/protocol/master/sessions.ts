@@ -13,7 +13,7 @@ import { clientCommand } from "../client-commands.ts";
 import { commandResult } from "../command-result.ts";
 import { leaseGrant, leaseRecall } from "../directory-leases.ts";
 import { sessionId as session } from "../ids.ts";
-import { method } from "../../transport/method.ts";
+import { method } from "../../tcp/method.ts";
 import { postOpAttributes } from "../namespace.ts";
 import { formatMark } from "../../../lib/codec/format-version.ts";
 import { blockToken } from "../../../security/block-tokens.ts";

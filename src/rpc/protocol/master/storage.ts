@@ -14,7 +14,7 @@ import {
   word,
 } from "../../../lib/codec/schema.ts";
 import { inodeId as inode } from "../ids.ts";
-import { method } from "../../transport/method.ts";
+import { method } from "../../tcp/method.ts";
 import { fileStatus, mountInfo, spaceOutlook, workerInfo, writeType } from "../namespace.ts";
 import { consistency, appliedIndex, nothing, optionalCaller } from "./fields.ts";
 

@@ -10,7 +10,7 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
-import { method } from "../../transport/method.ts";
+import { method } from "../../tcp/method.ts";
 import { caller } from "../namespace.ts";
 import { userFields, userInfo } from "../users.ts";
 import { nothing, optionalCaller } from "./fields.ts";

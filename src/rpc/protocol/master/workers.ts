@@ -10,7 +10,7 @@ import {
   unsigned,
 } from "../../../lib/codec/schema.ts";
 import { inodeId as inode } from "../ids.ts";
-import { method } from "../../transport/method.ts";
+import { method } from "../../tcp/method.ts";
 import { medium, stagedObject } from "../namespace.ts";
 import { heartbeat, heartbeatReply, mountTarget, taskResult } from "../tasks.ts";
 import { formatMark } from "../../../lib/codec/format-version.ts";

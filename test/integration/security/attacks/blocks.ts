@@ -7,7 +7,7 @@ import { WeirError } from "../../../../src/lib/errors.ts";
 import type { WorkerId } from "../../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../../src/lib/logger.ts";
 import { workerApi } from "../../../../src/rpc/protocol/worker-api.ts";
-import { RpcClient } from "../../../../src/rpc/transport/client.ts";
+import { RpcClient } from "../../../../src/rpc/tcp/client.ts";
 import { firstReadOf, openRawBlocks, readText } from "../../../support/raw-blocks.ts";
 import type { Attack, Scene } from "../attack.ts";
 

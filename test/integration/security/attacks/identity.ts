@@ -6,7 +6,7 @@ import type { ClientCommand } from "../../../../src/rpc/protocol/client-commands
 import { unwrap } from "../../../../src/rpc/protocol/command-result.ts";
 import { masterApi } from "../../../../src/rpc/protocol/master-api.ts";
 import type { Caller } from "../../../../src/rpc/protocol/namespace.ts";
-import { RpcClient } from "../../../../src/rpc/transport/client.ts";
+import { RpcClient } from "../../../../src/rpc/tcp/client.ts";
 import { createCommand } from "../../support/master-cluster.ts";
 import type { Attack, Scene } from "../attack.ts";
 

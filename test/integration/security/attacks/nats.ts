@@ -7,7 +7,7 @@ import { WeirClient } from "../../../../src/client/client.ts";
 import { bufferChecksumOf } from "../../../../src/lib/codec/chunk-checksums.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
 import { loadSecret } from "../../../../src/security/tls/credentials.ts";
-import { NatsAccount } from "../../../../src/security/nats/account.ts";
+import { NatsAccount } from "../../../../src/security/nats-logins/account.ts";
 import { natsLoginOf, openBlockConnection } from "../../../support/block-connection.ts";
 import { eventually } from "../../../support/eventually.ts";
 import type { Attack, Scene } from "../attack.ts";

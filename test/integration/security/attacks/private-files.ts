@@ -2,7 +2,7 @@
 import { WeirError } from "../../../../src/lib/errors.ts";
 import type { InodeId } from "../../../../src/lib/ids.ts";
 import { masterApi } from "../../../../src/rpc/protocol/master-api.ts";
-import type { RpcClient } from "../../../../src/rpc/transport/client.ts";
+import type { RpcClient } from "../../../../src/rpc/tcp/client.ts";
 import type { Attack, Scene } from "../attack.ts";
 import { accepts, execute } from "./identity.ts";
 

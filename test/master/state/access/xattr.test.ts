@@ -10,11 +10,11 @@ import {
   aclOfMode,
   defaultAclName,
   encodeAcl,
-} from "../../../../src/rpc/posix/acl.ts";
+} from "../../../../src/rpc/inode-rules/acl.ts";
 import type { CommandResult } from "../../../../src/rpc/protocol/command-result.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Caller } from "../../../../src/rpc/protocol/namespace.ts";
-import { maxXattrBytes, maxXattrs } from "../../../../src/rpc/posix/xattr.ts";
+import { maxXattrBytes, maxXattrs } from "../../../../src/rpc/inode-rules/xattr.ts";
 import { createCommand, Machine, requestOf } from "../machine-fixture.ts";
 
 type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;

@@ -5,7 +5,7 @@ import {
   leaseSummaryOf,
   recallOf,
 } from "../../../../src/master/state/directory-leases/table.ts";
-import { aclOfMode, defaultAclName, encodeAcl } from "../../../../src/rpc/posix/acl.ts";
+import { aclOfMode, defaultAclName, encodeAcl } from "../../../../src/rpc/inode-rules/acl.ts";
 import type { Command, Request } from "../../../../src/rpc/protocol/commands.ts";
 import { contendedMs, type LeaseMode } from "../../../../src/rpc/protocol/directory-leases.ts";
 import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";

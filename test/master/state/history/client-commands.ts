@@ -9,9 +9,9 @@ import {
   aclOfMode,
   defaultAclName,
   encodeAcl,
-} from "../../../../src/rpc/posix/acl.ts";
+} from "../../../../src/rpc/inode-rules/acl.ts";
 import type { ClientCommand } from "../../../../src/rpc/protocol/client-commands.ts";
-import { endless } from "../../../../src/rpc/posix/locks.ts";
+import { endless } from "../../../../src/rpc/inode-rules/locks.ts";
 import type {
   Extent,
   FileKind,

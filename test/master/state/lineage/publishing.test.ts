@@ -15,7 +15,7 @@ import {
   aclOfMode,
   defaultAclName,
   encodeAcl,
-} from "../../../../src/rpc/posix/acl.ts";
+} from "../../../../src/rpc/inode-rules/acl.ts";
 import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 import { checkRows } from "../../../support/check-rows.ts";
 import { cacheOnly, Machine, nameOf, parentOf } from "../machine-fixture.ts";

@@ -7,7 +7,7 @@ import { lockKey, sessionKey } from "../../../../src/master/state/core/keys.ts";
 import { locksOf, maxHeld } from "../../../../src/master/state/locks/locks.ts";
 import { session } from "../../../../src/master/state/core/model.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
-import { endless } from "../../../../src/rpc/posix/locks.ts";
+import { endless } from "../../../../src/rpc/inode-rules/locks.ts";
 import { leader, Machine } from "../machine-fixture.ts";
 
 type Lock = Extract<Command, { kind: "lock" }>;

@@ -8,7 +8,7 @@ import {
   type WritebackOpId,
 } from "../../../../src/lib/ids.ts";
 import { mountInfoOf, mountOf, mountsOf } from "../../../../src/master/state/core/queries.ts";
-import { accessAclName, aclOfMode, encodeAcl } from "../../../../src/rpc/posix/acl.ts";
+import { accessAclName, aclOfMode, encodeAcl } from "../../../../src/rpc/inode-rules/acl.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { MountLayer } from "../../../../src/rpc/protocol/namespace.ts";
 import {

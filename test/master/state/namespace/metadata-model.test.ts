@@ -13,7 +13,7 @@ import {
   aclOfMode,
   defaultAclName,
   encodeAcl,
-} from "../../../../src/rpc/posix/acl.ts";
+} from "../../../../src/rpc/inode-rules/acl.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { FileKind } from "../../../../src/rpc/protocol/namespace.ts";
 import { followInMemory } from "../history/another-master.ts";

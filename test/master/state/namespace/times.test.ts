@@ -3,11 +3,11 @@ import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
 import type { Inode } from "../../../../src/master/state/core/model.ts";
-import { accessAclName, aclOfMode, encodeAcl } from "../../../../src/rpc/posix/acl.ts";
+import { accessAclName, aclOfMode, encodeAcl } from "../../../../src/rpc/inode-rules/acl.ts";
 import { maxAtimes } from "../../../../src/rpc/protocol/client-commands.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Caller, Timestamp } from "../../../../src/rpc/protocol/namespace.ts";
-import { isLater, needsAtimeUpdate, minus } from "../../../../src/rpc/posix/relatime.ts";
+import { isLater, needsAtimeUpdate, minus } from "../../../../src/rpc/inode-rules/relatime.ts";
 import {
   commitCommand,
   createCommand,

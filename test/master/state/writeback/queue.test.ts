@@ -25,7 +25,7 @@ import { resolvePath } from "../../../../src/master/state/namespace/path-walk.ts
 import { blockFilesOf, extentsOf, garbageBefore } from "../../../../src/master/reads/listings.ts";
 import { withSource } from "../../../../src/master/state/content/extents.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
-import { parseModeChange } from "../../../../src/rpc/posix/mode-change.ts";
+import { parseModeChange } from "../../../../src/rpc/inode-rules/mode-change.ts";
 import {
   blockSizeBytes,
   commitCommand,

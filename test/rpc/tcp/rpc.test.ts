@@ -5,16 +5,16 @@ import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { frameHeader, FrameReader } from "../../../src/lib/codec/framing.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { bytes, struct, text, unsigned } from "../../../src/lib/codec/schema.ts";
-import { RpcClient } from "../../../src/rpc/transport/client.ts";
-import { method, streamMethod } from "../../../src/rpc/transport/method.ts";
-import { type CallContext, RpcServer } from "../../../src/rpc/transport/server.ts";
+import { RpcClient } from "../../../src/rpc/tcp/client.ts";
+import { method, streamMethod } from "../../../src/rpc/tcp/method.ts";
+import { type CallContext, RpcServer } from "../../../src/rpc/tcp/server.ts";
 import {
   decodeFrame,
   encodeFrame,
   leaderAddressOf,
   maxMessageBytes,
   notLeader,
-} from "../../../src/rpc/transport/wire.ts";
+} from "../../../src/rpc/tcp/wire.ts";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { eventually } from "../../support/eventually.ts";
 

@@ -11,16 +11,11 @@ import { loadConfig } from "../../../src/lib/config/config.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
-import type { FrameConnection } from "../../../src/rpc/transport/connection.ts";
-import { authenticate, type Method, method } from "../../../src/rpc/transport/method.ts";
-import { RpcServer } from "../../../src/rpc/transport/server.ts";
-import { maxConnectionsPerUser, UserBudgets } from "../../../src/rpc/transport/user-budgets.ts";
-import {
-  encodeBody,
-  encodeFrame,
-  maxMessageBytes,
-  notLeader,
-} from "../../../src/rpc/transport/wire.ts";
+import type { FrameConnection } from "../../../src/rpc/tcp/connection.ts";
+import { authenticate, type Method, method } from "../../../src/rpc/tcp/method.ts";
+import { RpcServer } from "../../../src/rpc/tcp/server.ts";
+import { maxConnectionsPerUser, UserBudgets } from "../../../src/rpc/tcp/user-budgets.ts";
+import { encodeBody, encodeFrame, maxMessageBytes, notLeader } from "../../../src/rpc/tcp/wire.ts";
 import { createAuthority, issueCertificate } from "../../../src/security/tls/authority.ts";
 import { Credentials } from "../../../src/security/tls/credentials.ts";
 import { maxPending } from "../../../src/security/tls/listener.ts";

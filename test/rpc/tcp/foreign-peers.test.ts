@@ -6,10 +6,10 @@ import { sleep } from "../../../src/lib/clock.ts";
 import { frameHeader } from "../../../src/lib/codec/framing.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { bytes, struct, unsigned } from "../../../src/lib/codec/schema.ts";
-import { RpcClient } from "../../../src/rpc/transport/client.ts";
-import { method } from "../../../src/rpc/transport/method.ts";
-import { RpcServer } from "../../../src/rpc/transport/server.ts";
-import { encodeBody, encodeFrame, maxMessageBytes } from "../../../src/rpc/transport/wire.ts";
+import { RpcClient } from "../../../src/rpc/tcp/client.ts";
+import { method } from "../../../src/rpc/tcp/method.ts";
+import { RpcServer } from "../../../src/rpc/tcp/server.ts";
+import { encodeBody, encodeFrame, maxMessageBytes } from "../../../src/rpc/tcp/wire.ts";
 import { eventually } from "../../support/eventually.ts";
 
 const length = method("length", struct({ body: bytes }), struct({ value: unsigned() }));

@@ -12,7 +12,7 @@ import {
   isEquivalentToMode,
   maxAclEntries,
   modeOfAcl,
-} from "../../../src/rpc/posix/acl.ts";
+} from "../../../src/rpc/inode-rules/acl.ts";
 
 const permissions = fc.integer({ min: 0, max: 7 });
 const ids = fc.uniqueArray(fc.integer({ min: 0, max: 0xffff_fffe }), { maxLength: 5 });

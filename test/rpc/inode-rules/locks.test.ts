@@ -9,7 +9,7 @@ import {
   firstConflictingLock,
   withLock,
   withoutRange,
-} from "../../../src/rpc/posix/locks.ts";
+} from "../../../src/rpc/inode-rules/locks.ts";
 
 const byteCount = 12;
 const owners = ["p", "q", "r"] as const;

@@ -8,8 +8,8 @@ import {
   isOwner,
   mayAccess,
   withoutSetId,
-} from "../../../src/rpc/posix/access.ts";
-import { type Acl, type AclEntry, aclOfMode, modeOfAcl } from "../../../src/rpc/posix/acl.ts";
+} from "../../../src/rpc/inode-rules/access.ts";
+import { type Acl, type AclEntry, aclOfMode, modeOfAcl } from "../../../src/rpc/inode-rules/acl.ts";
 import type { Caller } from "../../../src/rpc/protocol/namespace.ts";
 
 const owner: Caller = { uid: 1, gid: 10, groups: [] };

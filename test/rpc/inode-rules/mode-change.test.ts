@@ -5,7 +5,7 @@ import {
   validateModeChange,
   modeChange,
   parseModeChange,
-} from "../../../src/rpc/posix/mode-change.ts";
+} from "../../../src/rpc/inode-rules/mode-change.ts";
 import { decode, encode } from "../../../src/lib/codec/schema.ts";
 
 /** Expression, old mode and new mode, for a file unless marked. Matches GNU chmod with umask 0. */

@@ -14,7 +14,7 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { type InodeId, rootInodeId } from "../src/lib/ids.ts";
 import { masterApi } from "../src/rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../src/rpc/leader-discovery/master-connection.ts";
 import { buildForBench } from "./build.ts";
 import {
   ListingWorker,

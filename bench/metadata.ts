@@ -15,7 +15,7 @@ import { silentLogger } from "../src/lib/logger.ts";
 import type { ClientCommand } from "../src/rpc/protocol/client-commands.ts";
 import { type CommandResult, unwrap } from "../src/rpc/protocol/command-result.ts";
 import { masterApi } from "../src/rpc/protocol/master-api.ts";
-import { MasterConnection } from "../src/rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../src/rpc/leader-discovery/master-connection.ts";
 import type { Method } from "../src/rpc/tcp/method.ts";
 import { eventually } from "../test/support/eventually.ts";
 import { type LocalCluster, withCluster } from "../test/support/local-cluster.ts";

@@ -4,7 +4,7 @@
  */
 import { readFileSync } from "node:fs";
 import { connect, type NatsConnection } from "nats";
-import { natsOptions } from "../src/blocks/nats/access.ts";
+import { natsOptions } from "../src/blocks/nats-connection/access.ts";
 import { type Config, loadConfig } from "../src/lib/config/config.ts";
 import { loadCredentials, loadSecret } from "../src/security/tls/credentials.ts";
 import { NatsAccount } from "../src/security/nats-logins/account.ts";

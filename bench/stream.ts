@@ -12,7 +12,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import type { NatsConnection } from "nats";
 import { createBlockClient } from "../src/blocks/client.ts";
-import type { BlockConnection } from "../src/blocks/nats/connection.ts";
+import type { BlockConnection } from "../src/blocks/nats-connection/connection.ts";
 import type { BlockClient, BlockRead, BlockFileId } from "../src/blocks/types.ts";
 import { WeirClient } from "../src/client/client.ts";
 import { WeirError } from "../src/lib/errors.ts";

@@ -2,7 +2,7 @@
 import { Session } from "../src/client/session/session.ts";
 import { systemClock } from "../src/lib/clock.ts";
 import { silentLogger } from "../src/lib/logger.ts";
-import { MasterConnection } from "../src/rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../src/rpc/leader-discovery/master-connection.ts";
 import { clientStart } from "./client-start.ts";
 import { type MastersWorkloadName, mastersWorkloads } from "./masters-workloads.ts";
 import { loadCredentials } from "../src/security/tls/credentials.ts";

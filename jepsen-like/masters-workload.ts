@@ -7,7 +7,10 @@ import { type ErrorCode, hasCode, knownCode, WeirError } from "../src/lib/errors
 import { type InodeId, rootInodeId } from "../src/lib/ids.ts";
 import type { ClientCommand } from "../src/rpc/protocol/client-commands.ts";
 import { masterApi } from "../src/rpc/protocol/master-api.ts";
-import type { CallOptions, MasterConnection } from "../src/rpc/discovery/master-connection.ts";
+import type {
+  CallOptions,
+  MasterConnection,
+} from "../src/rpc/leader-discovery/master-connection.ts";
 import type { Method } from "../src/rpc/tcp/method.ts";
 import type { FileStatus } from "../src/rpc/protocol/namespace.ts";
 import type { ClientStart } from "./client-start.ts";

@@ -1,7 +1,7 @@
 /** The harness's direct queries to the masters. */
 import type { RpcClient } from "../src/rpc/tcp/client.ts";
 import { masterApi } from "../src/rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../src/rpc/leader-discovery/master-connection.ts";
 import { eventually } from "../test/support/eventually.ts";
 import { damageIn } from "../test/support/fsck.ts";
 

@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { systemClock } from "../src/lib/clock.ts";
 import type { Config } from "../src/lib/config/config.ts";
 import { silentLogger } from "../src/lib/logger.ts";
-import { MasterConnection } from "../src/rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../src/rpc/leader-discovery/master-connection.ts";
 import { LocalCluster, type LocalClusterOptions } from "../test/support/local-cluster.ts";
 import { runClient } from "./clients.ts";
 import { Proxies } from "./cluster/proxies.ts";

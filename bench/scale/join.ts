@@ -1,7 +1,7 @@
 /** The part of `scale` in which a new member gets a snapshot. */
 import { setTimeout as sleep } from "node:timers/promises";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
 import { MasterCluster, TestSession } from "../../test/integration/support/master-cluster.ts";
 import { eventually } from "../../test/support/eventually.ts";
 import { type Longest, noPauses, PauseWatch } from "./pause-watch.ts";

@@ -1,5 +1,5 @@
 /** Measures the leader during each phase of `scale` and collects the figures. */
-import type { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
 import { MasterCluster } from "../../test/integration/support/master-cluster.ts";
 import { compare, type Figure, figure, type Peer, shown } from "../figure.ts";
 import type { BenchOptions } from "../main.ts";

@@ -23,7 +23,7 @@ import { WeirError } from "../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../src/lib/ids.ts";
 import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
 import {
   createCommand,
   MasterCluster,

@@ -1,7 +1,7 @@
 /** Master replacement and leadership transfer. */
 import { join } from "node:path";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
 import { eventually } from "../../test/support/eventually.ts";
 import type { ControlledProcess } from "../../test/support/local-cluster.ts";
 import type { Strikes, Struck } from "../nemesis.ts";

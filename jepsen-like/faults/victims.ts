@@ -1,6 +1,6 @@
 /** Fault targets and their random selection. */
 import type { Random } from "../../src/lib/clock.ts";
-import type { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
 import type { LocalCluster } from "../../test/support/local-cluster.ts";
 import type { Names, Surroundings } from "../cluster/surroundings.ts";
 import type { Struck } from "../nemesis.ts";

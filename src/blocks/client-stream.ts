@@ -5,7 +5,7 @@
  */
 import { knownCode, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
-import type { BlockConnection, Inbox } from "./nats/connection.ts";
+import type { BlockConnection, Inbox } from "./nats-connection/connection.ts";
 import {
   decodeMessage,
   encodeMessage,

@@ -1,7 +1,7 @@
 /** The block protocol client: reads blocks from workers and writes to replication chains. */
 import { setMaxListeners } from "node:events";
 import type { Logger } from "../lib/logger.ts";
-import type { BlockConnection } from "./nats/connection.ts";
+import type { BlockConnection } from "./nats-connection/connection.ts";
 import { readBatch } from "./read/read-batch.ts";
 import { readBlock } from "./read/read-stream.ts";
 import type { BlockClient } from "./types.ts";

@@ -1,6 +1,6 @@
 /** The worker end of a read or write stream: responses, keep-alives and shutdown. */
 import { WeirError } from "../lib/errors.ts";
-import type { BlockConnection } from "./nats/connection.ts";
+import type { BlockConnection } from "./nats-connection/connection.ts";
 import { encodeMessage, type Header, type Message } from "./messages.ts";
 
 /** Idle timeout for clients, which send a keep-alive every second. */

@@ -9,8 +9,8 @@ import type { Logger } from "../lib/logger.ts";
 import { rateLimited } from "../lib/rate-limited-logger.ts";
 import type { BlockToken } from "../security/block-tokens.ts";
 import { createBlockClient } from "./client.ts";
-import type { BlockConnection } from "./nats/connection.ts";
-import type { CreditPool } from "./credit.ts";
+import type { BlockConnection } from "./nats-connection/connection.ts";
+import type { CreditPool } from "./flow-control/credit.ts";
 import {
   decodeMessage,
   encodeMessage,
@@ -26,7 +26,7 @@ import { serveRead } from "./read/serve-read.ts";
 import { serveWrite } from "./write/serve-write.ts";
 import { ServerStream } from "./server-stream.ts";
 import type { BlockService } from "./types.ts";
-import { UserStreams } from "./user-streams.ts";
+import { UserStreams } from "./flow-control/user-streams.ts";
 import { PutServer } from "./write/put.ts";
 
 export interface ServeBlocksOptions {

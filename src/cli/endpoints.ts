@@ -2,7 +2,7 @@
 import { hostname } from "node:os";
 import { listProcesses } from "../client/monitoring/process-list.ts";
 import type { Config } from "../lib/config/config.ts";
-import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 
 export interface Addresses {
   /** The base URL for each protocol. They are absent if no gateway is known. */

@@ -7,7 +7,7 @@ import { hasCode, WeirError, undefinedOn } from "../lib/errors.ts";
 import type { InodeId, SessionId } from "../lib/ids.ts";
 import { permission } from "../rpc/inode-rules/access.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import type { Caller, FileKind, FileStatus, WriteType } from "../rpc/protocol/namespace.ts";
 import type { Problem } from "../rpc/protocol/problems.ts";
 import { type AccessLists, readAcls, writeAcls } from "./metadata/acls.ts";

@@ -1,10 +1,10 @@
 /** Sets up a client's master connection, session, change feed and block transport. */
 import { createBlockClient } from "../blocks/client.ts";
-import { connectBlocks } from "../blocks/nats/connection.ts";
+import { connectBlocks } from "../blocks/nats-connection/connection.ts";
 import { systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
-import { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { Caller } from "../rpc/protocol/namespace.ts";
 import { defaultCaller, permittedCaller } from "./caller.ts";

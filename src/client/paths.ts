@@ -3,7 +3,7 @@ import type { Config } from "../lib/config/config.ts";
 import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { rootInodeId } from "../lib/ids.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import type { Method } from "../rpc/tcp/method.ts";
 import type { FileStatus } from "../rpc/protocol/namespace.ts";
 import { processCaller } from "./caller.ts";

@@ -5,7 +5,7 @@ import type { Config } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { InodeId, WriteId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
-import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import type { Caller } from "../rpc/protocol/namespace.ts";
 import { Atimes } from "./metadata/atimes.ts";
 import { AwakeClock } from "./session/awake-clock.ts";

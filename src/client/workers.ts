@@ -4,7 +4,7 @@ import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import { RpcClient } from "../rpc/tcp/client.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import type { WorkerInfo } from "../rpc/protocol/namespace.ts";
 import { workerApi } from "../rpc/protocol/worker-api.ts";
 

@@ -1,6 +1,6 @@
 /** The readiness check of a FUSE mount. */
 import { hasCode } from "../lib/errors.ts";
-import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 
 /** Timeout of the check. It is below one second, the default timeout of a Kubernetes probe. */

@@ -3,7 +3,7 @@ import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { Monitor } from "../metrics/monitor.ts";
 import type { HttpExchange } from "../metrics/requests.ts";
-import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import type { ClientPool } from "./client-pool.ts";
 import type { QuorumWatch } from "./quorum-watch.ts";
 import type { TokenVerifier } from "./token-verifier.ts";

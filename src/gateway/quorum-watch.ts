@@ -7,7 +7,7 @@ import { sleep, systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
-import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { RpcClient } from "../rpc/tcp/client.ts";
 

@@ -11,7 +11,7 @@ import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
 import { Monitor } from "../metrics/monitor.ts";
 import { httpObserver } from "../metrics/requests.ts";
-import { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import { loadCredentials } from "../security/tls/credentials.ts";
 import { ClientPool } from "./client-pool.ts";
 import { buildApp } from "./http/app.ts";

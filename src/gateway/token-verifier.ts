@@ -8,7 +8,7 @@ import { LRUCache } from "lru-cache";
 import { type Clock, systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import { hasCode, undefinedOn, WeirError } from "../lib/errors.ts";
-import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { RpcClient } from "../rpc/tcp/client.ts";
 import { isRemote } from "../rpc/tcp/wire.ts";

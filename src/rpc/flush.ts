@@ -4,7 +4,7 @@ import { toWeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { DirtyFiles, FlushProgress } from "./protocol/durability.ts";
 import { masterApi } from "./protocol/master-api.ts";
-import type { MasterConnection } from "./discovery/master-connection.ts";
+import type { MasterConnection } from "./leader-discovery/master-connection.ts";
 
 const pollMs = 100;
 const leaderCheckMs = 1000;

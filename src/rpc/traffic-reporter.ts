@@ -2,7 +2,7 @@
  * Reports to the masters, once a second, how much this process's traffic counters have increased.
  * Failed reports are not retried, so traffic may be missed but is never counted twice.
  */
-import type { MasterConnection } from "./discovery/master-connection.ts";
+import type { MasterConnection } from "./leader-discovery/master-connection.ts";
 import { masterApi } from "./protocol/master-api.ts";
 import { type Traffic, trafficKeys, trafficOf, type TrafficReport } from "./protocol/traffic.ts";
 

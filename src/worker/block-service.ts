@@ -14,7 +14,7 @@ import {
   type BlockPut,
 } from "../blocks/types.ts";
 import { WeirError } from "../lib/errors.ts";
-import type { BlockLoader } from "./read/block-loader.ts";
+import type { BlockLoader } from "./ufs-load/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
 import type { StagedObject } from "../rpc/protocol/namespace.ts";

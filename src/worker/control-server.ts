@@ -11,7 +11,7 @@ import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { RpcServer } from "../rpc/tcp/server.ts";
 import { workerApi } from "../rpc/protocol/worker-api.ts";
-import type { BlockLoader } from "./read/block-loader.ts";
+import type { BlockLoader } from "./ufs-load/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
 import { readReplicas } from "./read/layout-source.ts";

@@ -3,7 +3,7 @@ import { toWeirError } from "../lib/errors.ts";
 import type { Metrics } from "../metrics/registry.ts";
 import type { UfsObserver } from "../ufs/timed.ts";
 import type { WorkerBlockService } from "./block-service.ts";
-import type { BlockLoader } from "./read/block-loader.ts";
+import type { BlockLoader } from "./ufs-load/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
 import type { TaskExecutor } from "./tasks/executor.ts";

@@ -6,7 +6,7 @@ import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import { flush, whileLeaderAnswers } from "../rpc/flush.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
 import type { BlockFile } from "./storage/block-file.ts";

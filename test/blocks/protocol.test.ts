@@ -4,8 +4,11 @@ import { setMaxListeners } from "node:events";
 import { crc32 } from "node:zlib";
 import { connect } from "nats";
 import { createBlockClient } from "../../src/blocks/client.ts";
-import { type BlockConnection, connectBlocks } from "../../src/blocks/nats/connection.ts";
-import type { CreditOptions } from "../../src/blocks/credit.ts";
+import {
+  type BlockConnection,
+  connectBlocks,
+} from "../../src/blocks/nats-connection/connection.ts";
+import type { CreditOptions } from "../../src/blocks/flow-control/credit.ts";
 import { encodeMessage, workerSubject } from "../../src/blocks/messages.ts";
 import { serveBlocks } from "../../src/blocks/server.ts";
 import type { BlockClient, BlockRead, BlockFileId } from "../../src/blocks/types.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { connect } from "nats";
 import { createBlockClient } from "../../src/blocks/client.ts";
-import { connectBlocks } from "../../src/blocks/nats/connection.ts";
+import { connectBlocks } from "../../src/blocks/nats-connection/connection.ts";
 import { workerSubject } from "../../src/blocks/messages.ts";
 import { serveBlocks } from "../../src/blocks/server.ts";
 import type { InodeId, WorkerId, WriteId } from "../../src/lib/ids.ts";

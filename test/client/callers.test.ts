@@ -10,7 +10,7 @@ import { type ErrorCode, hasCode } from "../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { accessAclName, type Acl, encodeAcl } from "../../src/rpc/inode-rules/acl.ts";
-import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
 import type { Caller } from "../../src/rpc/protocol/namespace.ts";
 import { MemoryBlocks } from "../support/fakes/memory-blocks.ts";
 import { blockSizeBytes } from "../master/state/machine-fixture.ts";

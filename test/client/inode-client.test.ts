@@ -17,7 +17,7 @@ import { silentLogger } from "../../src/lib/logger.ts";
 import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../src/rpc/protocol/command-result.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
-import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
 import type { Extent, FileLayout, FileStatus } from "../../src/rpc/protocol/namespace.ts";
 import { RpcServer } from "../../src/rpc/tcp/server.ts";
 import { MemoryBlocks } from "../support/fakes/memory-blocks.ts";

@@ -6,7 +6,7 @@ import { TokenVerifier } from "../../src/gateway/token-verifier.ts";
 import type { ClusterSecret } from "../../src/lib/config/cluster-secret.ts";
 import type { Config } from "../../src/lib/config/config.ts";
 import { TokenKeys } from "../../src/master/auth/token-keys.ts";
-import type { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
 
 /** Returns a verifier whose first revocation check has been sent, but not answered. */
 async function duringFirstCheck() {

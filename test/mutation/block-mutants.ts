@@ -18,10 +18,10 @@ export const blockMutants: readonly Mutant[] = [
   },
   {
     name: "leaves a sender waiting for credit after its stream ends",
-    file: "src/blocks/credit.ts",
+    file: "src/blocks/flow-control/credit.ts",
     find: "    this.#error ??= error;\n    this.#wake?.();",
     replace: "    this.#error ??= error;",
-    suites: ["test/blocks/credit.test.ts"],
+    suites: ["test/blocks/flow-control/credit.test.ts"],
   },
   {
     name: "times out later within a write chain than at the writer",

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { systemClock } from "../../src/lib/clock.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
-import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
 import { flush } from "../../src/rpc/flush.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { RpcServer } from "../../src/rpc/tcp/server.ts";

@@ -1,9 +1,9 @@
 /** Raw access to a cluster's NATS server, below the client library. */
-import { BlockConnection } from "../../src/blocks/nats/connection.ts";
+import { BlockConnection } from "../../src/blocks/nats-connection/connection.ts";
 import { systemClock } from "../../src/lib/clock.ts";
 import type { Config } from "../../src/lib/config/config.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
-import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import type { Credentials } from "../../src/security/tls/credentials.ts";
 import type { NatsLogin } from "../../src/security/nats-logins/account.ts";

@@ -6,7 +6,7 @@ import { checkOffline } from "../../src/master/fsck/offline.ts";
 import type { RpcClient } from "../../src/rpc/tcp/client.ts";
 import type { Finding } from "../../src/rpc/protocol/fsck-items.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
-import { MasterConnection } from "../../src/rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
 import type { Credentials } from "../../src/security/tls/credentials.ts";
 
 /** Faults can legitimately lose data and leave orphaned replicas for a while. */

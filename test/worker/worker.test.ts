@@ -4,7 +4,10 @@ import { mkdir, readdir, readFile, stat, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { createOutputHash } from "../../src/lib/codec/output-hash.ts";
 import { createBlockClient } from "../../src/blocks/client.ts";
-import { type BlockConnection, connectBlocks } from "../../src/blocks/nats/connection.ts";
+import {
+  type BlockConnection,
+  connectBlocks,
+} from "../../src/blocks/nats-connection/connection.ts";
 import type { BlockClient, BlockFileId } from "../../src/blocks/types.ts";
 import { type Config, loadConfig } from "../../src/lib/config/config.ts";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";

@@ -6,8 +6,8 @@ import { crc32 } from "../../lib/codec/crc32.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import { ClientStream } from "../client-stream.ts";
-import type { BlockConnection } from "../nats/connection.ts";
-import { smallestChunkBytes } from "../credit.ts";
+import type { BlockConnection } from "../nats-connection/connection.ts";
+import { smallestChunkBytes } from "../flow-control/credit.ts";
 import type { Message } from "../messages.ts";
 import { type BlockRead, blockFileName } from "../types.ts";
 

@@ -1,7 +1,7 @@
 /** Streams a block to a reader. The reader grants credit: the number of bytes it can accept. */
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { partOf, bufferChecksumOf } from "../../lib/codec/chunk-checksums.ts";
-import { SendWindow, smallestChunkBytes } from "../credit.ts";
+import { SendWindow, smallestChunkBytes } from "../flow-control/credit.ts";
 import type { Message, ReadHeader } from "../messages.ts";
 import type { ServerStream } from "../server-stream.ts";
 import { type BlockService, blockFileName } from "../types.ts";

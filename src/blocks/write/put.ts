@@ -6,7 +6,7 @@
 import { crc32 } from "../../lib/codec/crc32.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import type { BlockConnection } from "../nats/connection.ts";
+import type { BlockConnection } from "../nats-connection/connection.ts";
 import {
   decodeMessage,
   encodeMessage,

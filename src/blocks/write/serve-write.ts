@@ -11,7 +11,7 @@ import {
   bufferChecksumOf,
   chunkChecksumsOf,
 } from "../../lib/codec/chunk-checksums.ts";
-import { chunkCost, type CreditShare, smallestChunkBytes } from "../credit.ts";
+import { chunkCost, type CreditShare, smallestChunkBytes } from "../flow-control/credit.ts";
 import type { Message, OpenHeader } from "../messages.ts";
 import type { ServerStream } from "../server-stream.ts";
 import {

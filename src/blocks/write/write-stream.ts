@@ -6,8 +6,8 @@ import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import { partOf, bufferChecksumOf } from "../../lib/codec/chunk-checksums.ts";
 import { ClientStream } from "../client-stream.ts";
-import type { BlockConnection } from "../nats/connection.ts";
-import { chunkCost, SendWindow, smallestChunkBytes } from "../credit.ts";
+import type { BlockConnection } from "../nats-connection/connection.ts";
+import { chunkCost, SendWindow, smallestChunkBytes } from "../flow-control/credit.ts";
 import type { Message } from "../messages.ts";
 import {
   type BlockFileId,

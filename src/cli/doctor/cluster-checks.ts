@@ -6,7 +6,7 @@ import { listProblems } from "../../client/monitoring/problems.ts";
 import { isRefusal, type ListedProcess } from "../../client/monitoring/process-list.ts";
 import { Processes } from "../../client/monitoring/processes.ts";
 import type { Config } from "../../lib/config/config.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { ufsTestTimeoutMs } from "../../rpc/protocol/problems.ts";
 import { dayMs } from "../../security/tls/certificates.ts";

@@ -10,7 +10,7 @@ import { mountAt } from "../../lib/os/mount-table.ts";
 import type { DirtyFiles, FlushProgress } from "../../rpc/protocol/durability.ts";
 import { flush, type FlushResult } from "../../rpc/flush.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { connectMasters } from "../../client/monitoring/cluster-view.ts";
 import { bytesText } from "../../lib/bytes-text.ts";
 import { countOf } from "../format/output.ts";

@@ -8,7 +8,7 @@ import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, SessionId, WriteId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { inodesPerReservation } from "../../rpc/protocol/reserved-inodes.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import type { Session } from "../session/session.ts";

@@ -8,7 +8,7 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import { type InodeId, indexOfPosition, type Position } from "../../lib/ids.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { timestampAt } from "../../rpc/inode-rules/relatime.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
 import { type LeaseRelease, maxLeasesPerSession } from "../../rpc/protocol/directory-leases.ts";

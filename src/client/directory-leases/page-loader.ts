@@ -9,7 +9,7 @@ import type { Clock } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { LeaseMode } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MetadataCache } from "../metadata/cache.ts";

@@ -9,7 +9,7 @@ import { hasCode, WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { callerToMasters } from "../caller.ts";

@@ -1,6 +1,6 @@
 /** Measures how much of a tree is cached, and on which workers. Requires the role `admin`. */
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 
 const stepTimeoutMs = 15_000;

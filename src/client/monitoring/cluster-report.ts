@@ -4,7 +4,7 @@
  */
 import type { Config } from "../../lib/config/config.ts";
 import { rootInodeId } from "../../lib/ids.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { type TierUsage, wholeUsage, type WorkerInfo } from "../../rpc/protocol/namespace.ts";
 import { type ClusterView, viewThrough } from "./cluster-view.ts";

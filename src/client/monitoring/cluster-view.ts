@@ -8,7 +8,7 @@ import type { Infer } from "../../lib/codec/schema.ts";
 import { RpcClient } from "../../rpc/tcp/client.ts";
 import type { Election } from "../../rpc/protocol/master/cluster.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { MountInfo, WorkerInfo } from "../../rpc/protocol/namespace.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import { type Credentials, loadCredentials } from "../../security/tls/credentials.ts";

@@ -9,7 +9,7 @@ import * as tls from "node:tls";
 import pMap from "p-map";
 import { timeoutSignal } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import { certificatesIn, isExpiring, remainingMs } from "../../security/tls/certificates.ts";

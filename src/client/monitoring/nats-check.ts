@@ -1,7 +1,7 @@
 /** Tests the connection to one NATS server. */
-import { connectBlocks } from "../../blocks/nats/connection.ts";
+import { connectBlocks } from "../../blocks/nats-connection/connection.ts";
 import { silentLogger } from "../../lib/logger.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 
 /**

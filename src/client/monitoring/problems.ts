@@ -5,7 +5,7 @@ import { hasCode } from "../../lib/errors.ts";
 import { askAboutMount, servedMounts } from "../../lib/os/mount-presence.ts";
 import { isWeirMount, mountAt } from "../../lib/os/mount-table.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { deadMaster, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import { toText } from "../path-names.ts";
 import { findExpiringCertificates } from "./expiring-certificates.ts";

@@ -1,7 +1,7 @@
 /** Lists the cluster's processes by querying every master and merging the responses. */
 import type { Config } from "../../lib/config/config.ts";
 import { hasCode } from "../../lib/errors.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { ProcessEntry } from "../../rpc/protocol/process-api.ts";
 

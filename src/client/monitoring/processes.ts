@@ -8,7 +8,7 @@ import type { Config } from "../../lib/config/config.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { LogLevel } from "../../lib/log-buffer.ts";
 import { silentLogger } from "../../lib/logger.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { processApi, type ProcessEntry } from "../../rpc/protocol/process-api.ts";
 import { RpcClient } from "../../rpc/tcp/client.ts";
 import type { Method } from "../../rpc/tcp/method.ts";

@@ -1,5 +1,5 @@
 /** Reads the cluster-wide statistics that the leader collects. */
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { TrafficSample } from "../../rpc/protocol/traffic.ts";
 

@@ -13,7 +13,7 @@ import { lru } from "../../lib/collections/lru.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { isPartitionSize, partitionSamples } from "../../rpc/protocol/bulk-reads.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";

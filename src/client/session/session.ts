@@ -16,7 +16,7 @@ import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import { type CommandResult, unwrap } from "../../rpc/protocol/command-result.ts";
 import type { LeaseGrant } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { ResponseFreshness, PostOpAttributesListener } from "../metadata/cache.ts";
 
 /**

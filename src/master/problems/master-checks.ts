@@ -7,7 +7,7 @@ import { type Clock, sleep, waitAtMost } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { silentLogger } from "../../lib/logger.ts";
 import type { MemberStatus } from "../../raft/host/members.ts";
-import { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { deadMaster, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import type { Credentials } from "../../security/tls/credentials.ts";

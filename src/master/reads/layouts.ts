@@ -23,10 +23,10 @@ import {
   pathInUfs,
   visibleSource,
   statusOf,
-  ufsPathOf,
   workerOf,
   treeOf,
 } from "../state/core/queries.ts";
+import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { extentsOf } from "./listings.ts";
 import type { Locations } from "../workers/locations.ts";

@@ -86,9 +86,9 @@ import {
   mountsOf,
   liveHoldersOf,
   pathOf,
-  ufsPathOf,
   workersOf,
 } from "../state/core/queries.ts";
+import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { KeyValue, ReachingRange, StateReader } from "../metastore/types.ts";
 
 /** Listings up to this size take under a millisecond and need not yield to the event loop. */

@@ -16,8 +16,8 @@ import {
   mountOf,
   mountTargetOf,
   pathInUfs,
-  ufsPathOf,
 } from "../state/core/queries.ts";
+import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { namesBelow } from "../reads/listings.ts";

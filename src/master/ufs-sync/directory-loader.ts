@@ -14,7 +14,8 @@ import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { unlistedMoveOf } from "../state/policies/migrations.ts";
-import { edgeOf, primaryLinkOf, inodeOf, ufsPathOf } from "../state/core/queries.ts";
+import { edgeOf, primaryLinkOf, inodeOf } from "../state/core/queries.ts";
+import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { ChangedNames } from "./changed-names.ts";
 import {
   DirectorySync,

@@ -5,7 +5,8 @@ import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Mount, WritebackOp } from "../state/core/model.ts";
-import { inodeOf, mountOf, mountTargetOf, ufsPathOf, workersOf } from "../state/core/queries.ts";
+import { inodeOf, mountOf, mountTargetOf, workersOf } from "../state/core/queries.ts";
+import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 

@@ -15,7 +15,8 @@ import { conflictOf, nameOf, siblingPath } from "../state/writeback/conflicts.ts
 import { currentLinkObjects } from "../state/writeback/hard-links.ts";
 import type { Inode, WritebackOp } from "../state/core/model.ts";
 import { takesLaterVersion } from "../state/writeback/superseded.ts";
-import { inodeOf, ufsPathOfLink } from "../state/core/queries.ts";
+import { inodeOf } from "../state/core/queries.ts";
+import { ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 
 export interface WritebackWork {

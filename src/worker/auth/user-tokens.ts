@@ -1,7 +1,7 @@
 /** Checks the users' tokens on a worker's control port, by asking the masters. */
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServerOptions } from "../../rpc/tcp/server.ts";
 import type { TokenPrincipal } from "../../security/principal.ts";

@@ -1,6 +1,6 @@
 /** The calls that a running attempt makes to the leader (rpc/protocol/lineage/job-files.ts). */
 import type { InodeId } from "../../lib/ids.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { CodeFile } from "../../rpc/protocol/lineage/job-code.ts";
 import type { InputLayout, OutputPage, StoredFile } from "../../rpc/protocol/lineage/job-files.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";

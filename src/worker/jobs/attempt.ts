@@ -5,7 +5,7 @@
 import { join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import { stageCode } from "../../lineage/code-tree.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { FileLayout, Job } from "../../rpc/protocol/namespace.ts";
 import type { RunJobTask, TaskResult } from "../../rpc/protocol/tasks.ts";
 import { attemptLeader } from "./attempt-leader.ts";

@@ -13,7 +13,7 @@ import type { JobAttempt, JobFile, JobOutcome, JobRunner } from "../../lineage/r
 import { differsFromRecord, verifyRerun } from "../../lineage/trace/rerun.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { JobOwner } from "../../rpc/protocol/namespace.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { inputTime } from "./stage-inputs.ts";
 import { requireNoLinks } from "./staging-paths.ts";
 

@@ -7,7 +7,7 @@ import type { BlockClient, BlockRead } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { Task } from "../../rpc/protocol/tasks.ts";
-import type { BlockLoader } from "../read/block-loader.ts";
+import type { BlockLoader } from "../ufs-load/block-loader.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockFile } from "../storage/block-file.ts";
 import type { BlockFileWriters } from "../storage/sink.ts";

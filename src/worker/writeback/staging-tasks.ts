@@ -5,7 +5,7 @@
 import { randomUUID } from "node:crypto";
 import { stagingPath } from "../../lib/reserved-names.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { type Task, type TaskResult, unmountedId } from "../../rpc/protocol/tasks.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import type { Attempt } from "../tasks/task-table.ts";

@@ -10,7 +10,7 @@ import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { locksOf, maxHeld } from "../../../src/master/state/locks/locks.ts";
 import { endless } from "../../../src/rpc/inode-rules/locks.ts";
-import { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import { eventually } from "../../support/eventually.ts";
 import { MemoryBlocks } from "../../support/fakes/memory-blocks.ts";
 import { blockSizeBytes } from "../../master/state/machine-fixture.ts";

@@ -8,7 +8,7 @@ import { WeirError } from "../../../src/lib/errors.ts";
 import { type InodeId, positionOf, rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
 import { MemoryBlocks } from "../../support/fakes/memory-blocks.ts";
 import { ManualClock } from "../../support/manual-clock.ts";

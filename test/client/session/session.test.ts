@@ -10,7 +10,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../../src/rpc/protocol/command-result.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import { RpcServer } from "../../../src/rpc/tcp/server.ts";
 
 const inode = 3 as InodeId;

@@ -15,7 +15,7 @@ import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
 import { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
-import { BlockLoader } from "../../../src/worker/read/block-loader.ts";
+import { BlockLoader } from "../../../src/worker/ufs-load/block-loader.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import { serveControl } from "../../../src/worker/control-server.ts";

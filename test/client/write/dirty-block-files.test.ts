@@ -3,7 +3,7 @@ import { Layouts } from "../../../src/client/read/layouts.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
-import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 
 describe("the block files that fsync flushes", () => {
   it("are the dirty ones, each up to the last byte that the file references", async () => {

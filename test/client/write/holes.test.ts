@@ -5,7 +5,7 @@ import { Layouts } from "../../../src/client/read/layouts.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
 import { ReadBudget } from "../../../src/client/read/read-ahead.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
-import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
 import { layoutInStore } from "../reader-of.ts";
 

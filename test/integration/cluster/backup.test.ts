@@ -6,7 +6,7 @@ import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { pruneBackups, timestampedName } from "../../../src/master/backup/prune.ts";
 import { verifyBackup } from "../../../src/master/backup/read.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import { eventually } from "../../support/eventually.ts";
 import {
   createCommand,

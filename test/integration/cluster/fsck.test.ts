@@ -8,7 +8,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { edgeKey } from "../../../src/master/state/core/keys.ts";
 import { edge } from "../../../src/master/state/core/model.ts";
 import { openMetastore } from "../../../src/master/metastore/level-store.ts";
-import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import { eventually } from "../../support/eventually.ts";
 import { ListingWorker, MasterCluster, TestSession } from "../support/master-cluster.ts";
 import { weir, weirJson } from "../support/weir-command.ts";

@@ -8,7 +8,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { needsSlowPath } from "../../../src/lib/codec/msgpack.ts";
 import type { Infer, Schema } from "../../../src/lib/codec/schema.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import { method } from "../../../src/rpc/tcp/method.ts";
 import { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import { createCommand, ListingWorker, MasterCluster } from "../support/master-cluster.ts";

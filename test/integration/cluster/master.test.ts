@@ -6,7 +6,7 @@ import { sleep } from "../../../src/lib/clock.ts";
 import { hasCode, undefinedOn } from "../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId, type SessionId } from "../../../src/lib/ids.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import { eventually } from "../../support/eventually.ts";
 import {
   createCommand,

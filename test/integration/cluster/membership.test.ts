@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import type { ClusterMember } from "../../../src/rpc/protocol/master/cluster.ts";
-import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import { eventually } from "../../support/eventually.ts";
 import { ListingWorker, MasterCluster, TestSession } from "../support/master-cluster.ts";
 import { weir, weirJson } from "../support/weir-command.ts";

@@ -10,7 +10,7 @@ import { join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { inspect } from "node:util";
 import fc from "fast-check";
-import type { BlockConnection } from "../../../src/blocks/nats/connection.ts";
+import type { BlockConnection } from "../../../src/blocks/nats-connection/connection.ts";
 import {
   decodeMessage,
   encodeMessage,
@@ -21,7 +21,7 @@ import {
   streamOfInbox,
   workerSubject,
 } from "../../../src/blocks/messages.ts";
-import { maxWritesPerUser } from "../../../src/blocks/user-streams.ts";
+import { maxWritesPerUser } from "../../../src/blocks/flow-control/user-streams.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { crc32 } from "../../../src/lib/codec/crc32.ts";
 import { WeirError } from "../../../src/lib/errors.ts";

@@ -17,7 +17,7 @@ import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts
 import { type CommandResult, unwrap } from "../../../src/rpc/protocol/command-result.ts";
 import type { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { openUfs } from "../../../src/ufs/open.ts";

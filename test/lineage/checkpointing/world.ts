@@ -6,13 +6,13 @@
 import assert from "node:assert/strict";
 import type { LineageId } from "../../../src/lib/ids.ts";
 import { type Random, seededRandom } from "../../../src/lib/clock.ts";
-import { EdgeSurvey, mayRun } from "../../../src/lineage/planning/checkpoint.ts";
+import { EdgeSurvey, mayRun } from "../../../src/lineage/graph-algorithms/checkpoint.ts";
 import {
   type Recovery,
   recoveryOf,
   recoveryTimeMs,
   type UnpersistedJob,
-} from "../../../src/lineage/planning/recovery-time.ts";
+} from "../../../src/lineage/graph-algorithms/recovery-time.ts";
 
 export const policies = ["edge", "all", "latest", "none"] as const;
 /** `all`: every output, in creation order. `latest`: newest first. */

@@ -10,7 +10,7 @@ import { bytes, list, struct, unsigned } from "../../../src/lib/codec/schema.ts"
 import { loadConfig } from "../../../src/lib/config/config.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
-import { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import type { FrameConnection } from "../../../src/rpc/tcp/connection.ts";
 import { authenticate, type Method, method } from "../../../src/rpc/tcp/method.ts";
 import { RpcServer } from "../../../src/rpc/tcp/server.ts";

@@ -11,7 +11,7 @@ import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import type { PointReader } from "../../../src/master/metastore/types.ts";
 import { edgeOf, inodeOf } from "../../../src/master/state/core/queries.ts";
 import { leaseOf } from "../../../src/master/state/directory-leases/table.ts";
-import type { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts";
 import { require } from "../violation.ts";
 import type { Host } from "./host.ts";

@@ -1,6 +1,6 @@
 /** Carries a client's calls and its change feed over the simulated network. */
 import { hasCode, WeirError, withOutcomeUnknown } from "../../../src/lib/errors.ts";
-import type { CallOptions } from "../../../src/rpc/discovery/master-connection.ts";
+import type { CallOptions } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import type { Host } from "./host.ts";
 import type { Master } from "./master.ts";
 

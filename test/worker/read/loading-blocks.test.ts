@@ -15,7 +15,7 @@ import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
 import { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
-import { BlockLoader } from "../../../src/worker/read/block-loader.ts";
+import { BlockLoader } from "../../../src/worker/ufs-load/block-loader.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import { serveControl } from "../../../src/worker/control-server.ts";
 import { BlockLeases } from "../../../src/worker/short-circuit/leases.ts";

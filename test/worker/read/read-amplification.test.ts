@@ -8,7 +8,7 @@ import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
-import { BlockLoader } from "../../../src/worker/read/block-loader.ts";
+import { BlockLoader } from "../../../src/worker/ufs-load/block-loader.ts";
 import { WorkerBlockService } from "../../../src/worker/block-service.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import type { FileReader } from "../../../src/client/read/file-reader.ts";

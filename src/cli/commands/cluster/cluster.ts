@@ -5,7 +5,7 @@ import type { Config } from "../../../lib/config/config.ts";
 import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
 import type { ClusterMember } from "../../../rpc/protocol/master/cluster.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../../rpc/leader-discovery/master-connection.ts";
 import { attempt } from "../../attempt.ts";
 import { connectLeader, statusOf } from "../../../client/monitoring/cluster-view.ts";
 import {

@@ -4,7 +4,7 @@ import { connectMasters } from "../../../client/monitoring/cluster-view.ts";
 import { clusterStats, type StatsSample } from "../../../client/monitoring/stats.ts";
 import { sleep } from "../../../lib/clock.ts";
 import { hasCode } from "../../../lib/errors.ts";
-import type { MasterConnection } from "../../../rpc/discovery/master-connection.ts";
+import type { MasterConnection } from "../../../rpc/leader-discovery/master-connection.ts";
 import {
   type CliContext,
   type CommonOptions,

@@ -5,7 +5,7 @@
 import { createHash, type Hash, hash } from "node:crypto";
 import { S3Error } from "../errors.ts";
 import { splitAt } from "./parse.ts";
-import type { ChunkVerifier } from "./signature.ts";
+import type { ChunkVerifier } from "../auth/signature.ts";
 
 const maxLineBytes = 256;
 const maxTrailerLines = 8;

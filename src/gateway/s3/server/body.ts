@@ -15,7 +15,7 @@ import { S3Error } from "../errors.ts";
 import type { RequestBody, S3Request } from "../request.ts";
 import { StreamHashes } from "../stream-hashes.ts";
 import { ChunkDecoder } from "./aws-chunked.ts";
-import type { ChunkVerifier } from "./signature.ts";
+import type { ChunkVerifier } from "../auth/signature.ts";
 
 type Headers = S3Request["headers"];
 type Digests = ReturnType<RequestBody["digests"]>;

@@ -6,7 +6,7 @@ import { checksumAlgorithms, checksumHeader } from "../checksums.ts";
 import { S3Error } from "../errors.ts";
 import type { S3Operation } from "../request.ts";
 import { isHeaderParameter, type ParsedRequest } from "./parse.ts";
-import { signatureV2Parameters } from "./signature-v2.ts";
+import { signatureV2Parameters } from "../auth/signature-v2.ts";
 
 /** Headers that every operation accepts, because the server handles them or they have no effect. */
 const commonHeaders = new Set([

@@ -5,7 +5,7 @@ import { hasCode } from "../../../lib/errors.ts";
 import type { Gateway } from "../../context.ts";
 import { bodyOf, disconnectIfStalled, unlessQuorumLost } from "../../exchange.ts";
 import { refuseForeignPages, securityHeaders } from "../../http/browser-policy.ts";
-import { type AccessKey, AccessKeys, insecureKey } from "../access-keys.ts";
+import { type AccessKey, AccessKeys, insecureKey } from "../auth/access-keys.ts";
 import { S3Error, toS3Error } from "../errors.ts";
 import { operations } from "../operations.ts";
 import { requireBucket } from "../paths.ts";
@@ -14,9 +14,9 @@ import { checksumAlgorithmOf, payloadOf, verifiedBody } from "./body.ts";
 import { domainsOf, type ParsedRequest, parseRequest } from "./parse.ts";
 import { Responder } from "./reply.ts";
 import { route } from "./route.ts";
-import type { ChunkVerifier } from "./signature.ts";
-import { parseSignatureV2 } from "./signature-v2.ts";
-import { parseSignatureV4 } from "./signature-v4.ts";
+import type { ChunkVerifier } from "../auth/signature.ts";
+import { parseSignatureV2 } from "../auth/signature-v2.ts";
+import { parseSignatureV4 } from "../auth/signature-v4.ts";
 
 interface Caller {
   readonly key: AccessKey;

@@ -1,6 +1,6 @@
 /**
  * Checkpoints job outputs, that is, writes them to the UFS, so that recomputing lost files never
- * takes longer than `master.recoveryTimeMaxMs`. `lineage/planning/checkpoint.ts` chooses the
+ * takes longer than `master.recoveryTimeMaxMs`. `lineage/graph-algorithms/checkpoint.ts` chooses the
  * outputs. Each leader term has its own instance.
  *
  * Invariants
@@ -18,8 +18,8 @@ import {
   EdgeSurvey,
   mayRun,
   nearestPersistable,
-} from "../../../lineage/planning/checkpoint.ts";
-import { recoveryOf, recoveryTimeMs } from "../../../lineage/planning/recovery-time.ts";
+} from "../../../lineage/graph-algorithms/checkpoint.ts";
+import { recoveryOf, recoveryTimeMs } from "../../../lineage/graph-algorithms/recovery-time.ts";
 import type { RecoveryBound } from "../../../rpc/protocol/namespace.ts";
 import type { StateEvent } from "../../state/core/context.ts";
 import { lineageOfKey, lineageRange } from "../../state/core/keys.ts";

@@ -3,7 +3,7 @@
  * (checkpoint) next.
  */
 import type { InodeId, LineageId, MountId } from "../../../lib/ids.ts";
-import type { UnpersistedJob } from "../../../lineage/planning/recovery-time.ts";
+import type { UnpersistedJob } from "../../../lineage/graph-algorithms/recovery-time.ts";
 import { type Inode, type Lineage, trashInodeId } from "../../state/core/model.ts";
 import {
   canBeRecomputed,

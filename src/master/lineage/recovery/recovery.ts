@@ -14,7 +14,7 @@ import { backoffMs } from "../../../lib/backoff.ts";
 import { sleepOn } from "../../../lib/clock.ts";
 import { hasCode, toWeirError, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { InodeId, LineageId, WorkerId, WriteId } from "../../../lib/ids.ts";
-import type { PlanStep } from "../../../lineage/planning/plan.ts";
+import type { PlanStep } from "../../../lineage/graph-algorithms/plan.ts";
 import { type CommandResult, unwrap } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import type { FileLayout } from "../../../rpc/protocol/namespace.ts";

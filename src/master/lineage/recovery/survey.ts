@@ -4,8 +4,8 @@
  */
 import { undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
-import { buildGraph, type LineageNode } from "../../../lineage/planning/graph.ts";
-import { type Plan, planRecovery, type PlanStep } from "../../../lineage/planning/plan.ts";
+import { buildGraph, type LineageNode } from "../../../lineage/graph-algorithms/graph.ts";
+import { type Plan, planRecovery, type PlanStep } from "../../../lineage/graph-algorithms/plan.ts";
 import type { InputFile } from "../../../rpc/protocol/lineage/inputs.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import {

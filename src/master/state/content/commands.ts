@@ -41,7 +41,8 @@ import {
   requireWrite,
   requireWriteOrOwn,
 } from "../access/permissions.ts";
-import { inodeOf, isUncomputed, readingsOf, ufsPathOf, workerOf } from "../core/queries.ts";
+import { inodeOf, isUncomputed, readingsOf, workerOf } from "../core/queries.ts";
+import { ufsPathOf } from "../mounts/ufs-paths.ts";
 import { plausibleTime, requireTime } from "../namespace/times.ts";
 import {
   persistByWriteType,

@@ -92,7 +92,6 @@ import {
   stateClock,
   storedId,
   type TreeOp,
-  trashInodeId,
   type Tree,
   tree,
   treeOp,
@@ -366,36 +365,6 @@ export function mayReach(reader: PointReader, link: Link, caller: Caller): boole
     if (!may(reader, caller, directory, permission.execute)) return false;
   }
   return true;
-}
-
-/** Returns a link's path relative to its mount root, or undefined if removed or unmounted. */
-export function ufsPathOfLink(reader: PointReader, link: Link): string | undefined {
-  const parts: string[] = [link.name];
-  let at = link.parent;
-  for (;;) {
-    const directory = inodeOf(reader, at);
-    if (directory === undefined || at === trashInodeId) return undefined;
-    if (directory.mountPoint) break;
-    if (directory.trashPath !== undefined) {
-      if (mountOf(reader, directory.mountId) === undefined) return undefined;
-      return [directory.trashPath, ...parts.reverse()].join("/");
-    }
-    const up = primaryLinkOf(reader, at);
-    if (up === undefined) return undefined;
-    parts.push(up.name);
-    at = up.parent;
-  }
-  if (!isReachable(reader, at)) return undefined;
-  return parts.reverse().join("/");
-}
-
-/**
- * Returns the inode's path relative to its mount root, using its first hard link. "" for the root.
- */
-export function ufsPathOf(reader: PointReader, inode: Inode): string | undefined {
-  if (inode.mountPoint) return isReachable(reader, inode.id) ? "" : undefined;
-  const link = primaryLinkOf(reader, inode.id);
-  return link === undefined ? undefined : ufsPathOfLink(reader, link);
 }
 
 export function mountOf(reader: PointReader, id: MountId): Mount | undefined {

@@ -18,7 +18,8 @@ import { requireRemovable, requireWriteIn, requireWriteOrOwn } from "../access/p
 import { requireNoOtherLease } from "../content/leases.ts";
 import { type Context, patchInode, refuse } from "../core/context.ts";
 import { type Inode, type Lineage, type Link, trashInodeId } from "../core/model.ts";
-import { inodeOf, nextId, ufsPathOfLink } from "../core/queries.ts";
+import { inodeOf, nextId } from "../core/queries.ts";
+import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { dropDirectory, requireWritableDirectory } from "../namespace/commands.ts";
 import { requireDepthToMove } from "../namespace/heights.ts";
 import { dropFileLink, moveLink } from "../namespace/links.ts";

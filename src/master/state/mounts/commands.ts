@@ -66,9 +66,9 @@ import {
   mountOf,
   mountsOf,
   pathOf,
-  ufsPathOf,
   writebackOpOf,
 } from "../core/queries.ts";
+import { ufsPathOf } from "./ufs-paths.ts";
 import {
   validateLayers,
   overlapOf,

@@ -20,14 +20,8 @@ import { type Context, patchInode, patchInternal, refuse } from "../core/context
 import { isLocalFingerprint, mayBeSameObject } from "../mounts/fingerprints.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
 import { keepRenameTargets, restoreFromUfs } from "./old-objects.ts";
-import {
-  inodeOf,
-  linksOf,
-  mountOf,
-  writebackOpOf,
-  ufsPathOf,
-  ufsPathOfLink,
-} from "../core/queries.ts";
+import { inodeOf, linksOf, mountOf, writebackOpOf } from "../core/queries.ts";
+import { ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { migrationEnded } from "../tree-ops/progress.ts";
 import {
   attributesEnded,

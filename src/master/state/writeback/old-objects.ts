@@ -8,7 +8,8 @@ import { type Context, createInode, patchInode, patchInternal } from "../core/co
 import { tombstoneKey } from "../core/keys.ts";
 import { addEdge, addLink, moveLink, removeLink } from "../namespace/links.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
-import { aclOf, edgeOf, inodeOf, linksOf, writebackOpOf, ufsPathOf } from "../core/queries.ts";
+import { aclOf, edgeOf, inodeOf, linksOf, writebackOpOf } from "../core/queries.ts";
+import { ufsPathOf } from "../mounts/ufs-paths.ts";
 import { queueHardLink } from "./queue.ts";
 import { putNewRights } from "../access/xattrs.ts";
 

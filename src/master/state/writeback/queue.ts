@@ -44,9 +44,8 @@ import {
   nextId,
   persistOpOf,
   primaryLinkOf,
-  ufsPathOf,
-  ufsPathOfLink,
 } from "../core/queries.ts";
+import { ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 
 /** Returns whether the UFS has, had or is queued to get an object under the inode's name. */
 export function ufsMayHold(inode: Inode): boolean {

@@ -18,7 +18,8 @@ import type { FileKind } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { refuse } from "../core/context.ts";
 import type { Inode, Link } from "../core/model.ts";
-import { edgeOf, mountOf, ufsPathOfLink } from "../core/queries.ts";
+import { edgeOf, mountOf } from "../core/queries.ts";
+import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 
 /** Returns the bytes that a name takes in an S3 key. */
 export function keyBytesOfName(name: string): number {

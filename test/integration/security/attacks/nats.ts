@@ -2,7 +2,7 @@
 import { text } from "node:stream/consumers";
 import { connect, type Msg, type NatsConnection } from "nats";
 import { encodeMessage, streamOfInbox } from "../../../../src/blocks/messages.ts";
-import { natsOptions } from "../../../../src/blocks/nats/access.ts";
+import { natsOptions } from "../../../../src/blocks/nats-connection/access.ts";
 import { WeirClient } from "../../../../src/client/client.ts";
 import { bufferChecksumOf } from "../../../../src/lib/codec/chunk-checksums.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";

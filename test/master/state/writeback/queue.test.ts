@@ -18,9 +18,9 @@ import {
   pathOf,
   visibleSource,
   touchesPath,
-  ufsPathOf,
   writebackErrorOf,
 } from "../../../../src/master/state/core/queries.ts";
+import { ufsPathOf } from "../../../../src/master/state/mounts/ufs-paths.ts";
 import { resolvePath } from "../../../../src/master/state/namespace/path-walk.ts";
 import { blockFilesOf, extentsOf, garbageBefore } from "../../../../src/master/reads/listings.ts";
 import { withSource } from "../../../../src/master/state/content/extents.ts";

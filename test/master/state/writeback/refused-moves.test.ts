@@ -10,7 +10,8 @@ import { decode } from "../../../../src/lib/codec/schema.ts";
 import { PathOrder } from "../../../../src/master/writeback/path-order.ts";
 import { type Inode, inode, type WritebackOp } from "../../../../src/master/state/core/model.ts";
 import { isSuperseded } from "../../../../src/master/state/writeback/superseded.ts";
-import { pathInUfs, pathOf, ufsPathOf } from "../../../../src/master/state/core/queries.ts";
+import { pathInUfs, pathOf } from "../../../../src/master/state/core/queries.ts";
+import { ufsPathOf } from "../../../../src/master/state/mounts/ufs-paths.ts";
 import { createCommand, entryOf, Machine, pageOf } from "../machine-fixture.ts";
 import { conflictOf } from "../../../../src/master/state/writeback/conflicts.ts";
 

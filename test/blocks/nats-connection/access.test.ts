@@ -7,8 +7,11 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import * as tls from "node:tls";
 import { createBlockClient } from "../../../src/blocks/client.ts";
-import { type BlockConnection, connectBlocks } from "../../../src/blocks/nats/connection.ts";
-import type { NatsAccess } from "../../../src/blocks/nats/access.ts";
+import {
+  type BlockConnection,
+  connectBlocks,
+} from "../../../src/blocks/nats-connection/connection.ts";
+import type { NatsAccess } from "../../../src/blocks/nats-connection/access.ts";
 import { serveBlocks } from "../../../src/blocks/server.ts";
 import type { InodeId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import { hasCode } from "../../../src/lib/errors.ts";

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import type { InodeId, LineageId } from "../../../src/lib/ids.ts";
-import { buildGraph, type LineageNode } from "../../../src/lineage/planning/graph.ts";
-import { planRecovery } from "../../../src/lineage/planning/plan.ts";
+import { buildGraph, type LineageNode } from "../../../src/lineage/graph-algorithms/graph.ts";
+import { planRecovery } from "../../../src/lineage/graph-algorithms/plan.ts";
 
 const node = (id: number, inputs: number[], outputs: number[]): LineageNode => ({
   id: id as LineageId,

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { TierFile } from "../../../src/lib/os/guarded-file.ts";
-import { Load } from "../../../src/worker/read/block-load.ts";
+import { Load } from "../../../src/worker/ufs-load/block-load.ts";
 import { eventually } from "../../support/eventually.ts";
 
 /**

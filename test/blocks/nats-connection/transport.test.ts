@@ -3,8 +3,8 @@ import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { type AddressInfo, createServer, type Server, type Socket } from "node:net";
 import type { NatsConnection } from "nats";
-import { connectBlocks } from "../../../src/blocks/nats/connection.ts";
-import { connectInBulk, publishInPlace } from "../../../src/blocks/nats/transport.ts";
+import { connectBlocks } from "../../../src/blocks/nats-connection/connection.ts";
+import { connectInBulk, publishInPlace } from "../../../src/blocks/nats-connection/transport.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { startNatsServer, type TestNatsServer } from "../../support/servers/nats-server.ts";
 

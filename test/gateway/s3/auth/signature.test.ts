@@ -3,9 +3,9 @@ import assert from "node:assert/strict";
 import { hash } from "node:crypto";
 import { buffer } from "node:stream/consumers";
 import { checksumAlgorithmOf, verifiedBody } from "../../../../src/gateway/s3/server/body.ts";
-import { parseSignatureV2 } from "../../../../src/gateway/s3/server/signature-v2.ts";
-import { parseSignatureV4 } from "../../../../src/gateway/s3/server/signature-v4.ts";
-import { requestOf } from "./requests.ts";
+import { parseSignatureV2 } from "../../../../src/gateway/s3/auth/signature-v2.ts";
+import { parseSignatureV4 } from "../../../../src/gateway/s3/auth/signature-v4.ts";
+import { requestOf } from "../server/requests.ts";
 
 const secret = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 const credential = "AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request";

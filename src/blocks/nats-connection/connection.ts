@@ -11,7 +11,7 @@ import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { NatsLogin } from "../../security/nats-logins/account.ts";
-import { type CreditOptions, CreditPool } from "../credit.ts";
+import { type CreditOptions, CreditPool } from "../flow-control/credit.ts";
 import { encodeMessage, type Header, headerReserveBytes } from "../messages.ts";
 import { type NatsAccess, natsOptions } from "./access.ts";
 import { connectInBulk, publishInPlace } from "./transport.ts";

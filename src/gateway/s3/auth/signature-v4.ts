@@ -5,7 +5,7 @@
 import { createHmac, hash } from "node:crypto";
 import { LRUCache } from "lru-cache";
 import { S3Error } from "../errors.ts";
-import { type ParsedRequest, splitAt } from "./parse.ts";
+import { type ParsedRequest, splitAt } from "../server/parse.ts";
 import { deniedError, isSameSignature, mismatchError, type Signature } from "./signature.ts";
 
 const algorithm = "AWS4-HMAC-SHA256";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { maxStreamsPerUser, UserStreams } from "../../src/blocks/user-streams.ts";
+import { maxStreamsPerUser, UserStreams } from "../../../src/blocks/flow-control/user-streams.ts";
 
 describe("UserStreams", () => {
   it("refuses only the user who has too many streams, until they end", async () => {

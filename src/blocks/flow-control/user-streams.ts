@@ -1,5 +1,5 @@
 /** Limits the streams that users have open on one worker, so that no user can starve the others. */
-import { WeirError } from "../lib/errors.ts";
+import { WeirError } from "../../lib/errors.ts";
 import { CreditPool } from "./credit.ts";
 
 export const maxStreamsPerUser = 4096;

@@ -1,12 +1,12 @@
 /** Looks up S3 access keys at the masters, and caches them briefly. */
 import { LRUCache } from "lru-cache";
-import { type Clock, systemClock } from "../../lib/clock.ts";
-import { WeirError } from "../../lib/errors.ts";
-import type { MasterConnection } from "../../rpc/discovery/master-connection.ts";
-import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { User } from "../../rpc/protocol/users.ts";
-import { isAccessKeyId } from "../../security/principal.ts";
-import type { QuorumWatch } from "../quorum-watch.ts";
+import { type Clock, systemClock } from "../../../lib/clock.ts";
+import { WeirError } from "../../../lib/errors.ts";
+import type { MasterConnection } from "../../../rpc/leader-discovery/master-connection.ts";
+import { masterApi } from "../../../rpc/protocol/master-api.ts";
+import type { User } from "../../../rpc/protocol/users.ts";
+import { isAccessKeyId } from "../../../security/principal.ts";
+import type { QuorumWatch } from "../../quorum-watch.ts";
 
 /** How long a revoked key can still be used for requests that need no call to a master. */
 export const recheckMs = 1000;

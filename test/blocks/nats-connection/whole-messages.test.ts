@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { WholeMessages } from "../../../src/blocks/nats/whole-messages.ts";
+import { WholeMessages } from "../../../src/blocks/nats-connection/whole-messages.ts";
 
 const line = (text: string) => Buffer.from(`${text}\r\n`);
 

@@ -6,7 +6,7 @@ import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { struct, text } from "../../../src/lib/codec/schema.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import { MasterConnection } from "../../../src/rpc/discovery/master-connection.ts";
+import { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import { method } from "../../../src/rpc/tcp/method.ts";
 import { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import { notLeader } from "../../../src/rpc/tcp/wire.ts";

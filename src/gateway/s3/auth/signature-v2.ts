@@ -4,7 +4,7 @@
  */
 import { createHmac } from "node:crypto";
 import { fromText } from "../../../client/path-names.ts";
-import { isHeaderParameter, type ParsedRequest } from "./parse.ts";
+import { isHeaderParameter, type ParsedRequest } from "../server/parse.ts";
 import { deniedError, isSameSignature, mismatchError, type Signature } from "./signature.ts";
 
 export const signatureV2Parameters = ["AWSAccessKeyId", "Expires", "Signature"];

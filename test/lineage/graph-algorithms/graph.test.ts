@@ -7,7 +7,7 @@ import {
   type LineageNode,
   parentsOf,
   topologicalOrder,
-} from "../../../src/lineage/planning/graph.ts";
+} from "../../../src/lineage/graph-algorithms/graph.ts";
 
 const node = (id: number, inputs: number[], outputs: number[]): LineageNode => ({
   id: id as LineageId,

@@ -1,7 +1,11 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { CreditPool, type CreditShare, SendWindow } from "../../src/blocks/credit.ts";
-import { hasCode } from "../../src/lib/errors.ts";
+import {
+  CreditPool,
+  type CreditShare,
+  SendWindow,
+} from "../../../src/blocks/flow-control/credit.ts";
+import { hasCode } from "../../../src/lib/errors.ts";
 
 const options = { totalBytes: 1000, floorBytes: 50, streams: 8 };
 

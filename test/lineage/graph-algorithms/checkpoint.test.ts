@@ -1,15 +1,19 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import type { InodeId, LineageId } from "../../../src/lib/ids.ts";
-import { cheapestCut, EdgeSurvey, mayRun } from "../../../src/lineage/planning/checkpoint.ts";
-import { buildGraph } from "../../../src/lineage/planning/graph.ts";
-import { planRecovery } from "../../../src/lineage/planning/plan.ts";
+import {
+  cheapestCut,
+  EdgeSurvey,
+  mayRun,
+} from "../../../src/lineage/graph-algorithms/checkpoint.ts";
+import { buildGraph } from "../../../src/lineage/graph-algorithms/graph.ts";
+import { planRecovery } from "../../../src/lineage/graph-algorithms/plan.ts";
 import {
   recoveryOf,
   recoveryTimeMs,
   type UnpersistedJob,
   type UnpersistedJobs,
-} from "../../../src/lineage/planning/recovery-time.ts";
+} from "../../../src/lineage/graph-algorithms/recovery-time.ts";
 import { compare } from "../checkpointing/comparison.ts";
 import { scheduledMs } from "../checkpointing/world.ts";
 

@@ -43,6 +43,7 @@ const table = {
   "reboot-cluster": ["reboot", "workers"],
 
   "pause-leader": ["pause", "masters"],
+  "pause-and-cut-leader": ["pause", "masters"],
   "pause-some": ["pause", "masters"],
   "pause-worker": ["pause", "workers"],
   "pause-mount": ["pause", "mounts"],

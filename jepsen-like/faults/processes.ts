@@ -1,14 +1,18 @@
 /** Faults that kill, pause and restart processes. */
 import { join } from "node:path";
+import { setTimeout } from "node:timers/promises";
 import { eventually } from "../../test/support/eventually.ts";
 import type { ControlledProcess } from "../../test/support/local-cluster.ts";
 import { leaderOf } from "../masters.ts";
 import type { Strikes, Struck } from "../nemesis.ts";
 import { wipe } from "./files.ts";
+import { between } from "./partitions.ts";
 import { one, some, together, type Victims } from "./victims.ts";
 
 /** Startup timeout, generous enough for a busy machine. */
 export const longestStartMs = 120_000;
+/** How long a deposed leader stays cut off after it resumes. */
+const unawareMs = 700;
 
 export function processStrikes(victims: Victims) {
   const { masters, workers, nats, directory } = victims.cluster;
@@ -42,6 +46,21 @@ export function processStrikes(victims: Victims) {
     "pause-leader": async () => {
       const victim = await leader();
       return victim && pause(victim);
+    },
+    // Produces two leaders at once, which neither fault does reliably alone: a partitioned leader
+    // steps down as its successor is elected, and a paused one learns of the new term on resuming.
+    "pause-and-cut-leader": async () => {
+      const victim = await leader();
+      if (victim === undefined) return undefined;
+      const peers = victims.names.masters.filter((name) => name !== victim.name);
+      victim.pause();
+      const reconnect = await victims.links.drop(between([victim.name], peers));
+      const heal = async () => {
+        victim.resume();
+        await setTimeout(unawareMs);
+        await reconnect();
+      };
+      return { victim: victim.name, heal };
     },
     "pause-some": (random) => together(some(masters, random).map(pause)),
     "pause-worker": (random) => pause(one(workers, random)),

@@ -17,7 +17,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: mutant("serves reads without confirming leadership"),
     workload: "creates",
-    nemesis: "cut-leader,pause-leader",
+    nemesis: "pause-and-cut-leader",
   },
   {
     bug: {

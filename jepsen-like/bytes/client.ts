@@ -28,9 +28,9 @@ const performer = new Performer({ files, client, own, stuckMs });
 const last: BytesInput = { kind: "settle", path: `${own}/f0` };
 
 while (process.hrtime.bigint() < untilNs) await act(generator.next());
-if (!(await getsAlong())) tellStuck("for a response, long after all faults were healed");
+if (!(await getsAlong())) tellStuck("in a call, long after all faults were healed");
 const ended = Promise.resolve(files.close?.()).then(() => true);
-if (!(await Promise.race([ended, sleep(healingMs)]))) tellStuck("for the end of the client");
+if (!(await Promise.race([ended, sleep(healingMs)]))) tellStuck("closing the client");
 // Stuck calls would keep the process alive.
 process.exit(0);
 

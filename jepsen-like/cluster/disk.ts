@@ -38,7 +38,9 @@ export class Disk {
   async probe(): Promise<void> {
     const [synced, held] = [join(this.directory, "synced"), join(this.directory, "held")];
     await writeFile(synced, "as it was");
-    await run(["sync", synced]);
+    const free = await this.fill();
+    await run(["sync", "--file-system", synced]);
+    await free();
     // Overwrite in place, as the journal does.
     await writeFile(synced, "as it is!", { flag: "r+" });
     await writeFile(held, "");
@@ -48,6 +50,9 @@ export class Disk {
     const names = await readdir(this.directory);
     if (content !== "as it was" || names.includes("held")) {
       throw new Error(`${this.directory} still has unsynced data after a power loss`);
+    }
+    if (names.includes("ballast")) {
+      throw new Error(`${this.directory} is full again after a power loss`);
     }
     await rm(synced);
   }
@@ -79,7 +84,11 @@ export class Disk {
       const { bavail, bsize } = await statfs(this.directory);
       return run(["fallocate", "--length", String(Math.max(1, bavail - 64) * bsize), ballast]);
     });
-    return () => rm(ballast);
+    return async () => {
+      await rm(ballast);
+      // Otherwise a later power loss could undo the removal and leave the disk full for good.
+      await run(["sync", this.directory]);
+    };
   }
 
   get #image(): string {

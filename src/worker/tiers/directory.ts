@@ -225,12 +225,16 @@ export class TierDirectory {
     return (await ignoring(text, "ENOENT"))?.trim();
   }
 
+  /**
+   * Replaces a small text file atomically. Memory tiers are synced too: that costs nothing on
+   * tmpfs, and if the path is on a disk, a power loss could otherwise leave the file empty.
+   */
   async writeText(name: string, text: string): Promise<void> {
     const file = join(this.path, name);
-    const options = { mode: 0o600, flush: this.persistent };
+    const options = { mode: 0o600, flush: true };
     await this.call(() => writeFile(`${file}.new`, `${text}\n`, options), { syncs: true });
     await this.call(() => rename(`${file}.new`, file));
-    if (this.persistent) await this.call(() => syncPath(this.path), { syncs: true });
+    await this.call(() => syncPath(this.path), { syncs: true });
   }
 
   /** Returns the file system's device number, size and available space. */

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
-import { chmod, chown, mkdir, stat } from "node:fs/promises";
+import { chmod, chown, mkdir, type FileHandle, open, stat } from "node:fs/promises";
 import { join } from "node:path";
+import { mock } from "node:test";
 import { TierDirectory } from "../../../src/worker/tiers/directory.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 
@@ -14,6 +15,22 @@ describe("A tier directory", () => {
       const paths = [path, tier.blockFilesPath, join(path, "nonce"), tier.dataPath("1.1")];
       const modes = await Promise.all(paths.map(async (each) => (await stat(each)).mode & 0o777));
       assert.deepEqual(modes, [0o700, 0o700, 0o600, 0o600]);
+    }));
+
+  it("syncs its cluster id in a memory tier too, whose path may be on a disk", () =>
+    withTempDir(async (path) => {
+      const tier = await TierDirectory.open(path, "MEM", 1);
+      const handle = await open(path);
+      await handle.close();
+      const synced: number[] = [];
+      const prototype = Object.getPrototypeOf(handle) as FileHandle;
+      const sync = mock.method(prototype, "sync", async function (this: FileHandle) {
+        synced.push((await this.stat()).ino);
+      });
+      await tier.writeText("cluster", "id").finally(() => sync.mock.restore());
+      await tier.close();
+      for (const each of [join(path, "cluster"), path])
+        assert.ok(synced.includes((await stat(each)).ino), `${each} was not synced`);
     }));
 
   it("is refused if another user created it or, in a shared place, its parent", () =>

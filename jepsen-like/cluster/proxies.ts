@@ -12,6 +12,8 @@ export class Proxies implements Links {
   /** The cluster's listening ports, in the order that `LocalCluster` expects. */
   readonly ports: readonly number[];
   readonly #proxies = new Map<string, SwitchableProxy>();
+  /** The proxies of each active fault. Concurrent faults may cut the same link. */
+  readonly #cuts = new Set<readonly SwitchableProxy[]>();
 
   private constructor(ports: readonly number[]) {
     this.ports = ports;
@@ -40,8 +42,11 @@ export class Proxies implements Links {
   async drop(links: readonly Link[]): Promise<() => Promise<void>> {
     const cut = links.flatMap((link) => this.#proxies.get(keyOf(link)) ?? []);
     for (const proxy of cut) proxy.swallow();
+    this.#cuts.add(cut);
     return async () => {
-      for (const proxy of cut) proxy.pass();
+      this.#cuts.delete(cut);
+      const stillCut = new Set([...this.#cuts].flat());
+      for (const proxy of cut) if (!stillCut.has(proxy)) proxy.pass();
     };
   }
 

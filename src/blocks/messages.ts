@@ -8,8 +8,8 @@
  * - `weir.C.w.W.flow.CONNECTION.STREAM`: messages to the worker on an open stream
  * - `weir.C.r.CONNECTION.STREAM`: inboxes
  *
- * NATS lets a client use only its own CONNECTION (security/nats-logins/account.ts). It does not check
- * reply subjects, so a worker derives the inbox from the subject of the request.
+ * NATS lets a client use only its own CONNECTION (security/nats-logins/account.ts). It does not
+ * check reply subjects, so a worker derives the inbox from the subject of the request.
  *
  * Read: `read`, then the worker sends `chunk`s as credit allows (`grant`), until one has `last`.
  * Write: `open` → `opened`, `chunk`s as credit allows, then `flush` or `close` → `done`. `error`

@@ -1,7 +1,7 @@
 /**
  * Checkpoints job outputs, that is, writes them to the UFS, so that recomputing lost files never
- * takes longer than `master.recoveryTimeMaxMs`. `lineage/graph-algorithms/checkpoint.ts` chooses the
- * outputs. Each leader term has its own instance.
+ * takes longer than `master.recoveryTimeMaxMs`. `lineage/graph-algorithms/checkpoint.ts` chooses
+ * the outputs. Each leader term has its own instance.
  *
  * Invariants
  * 1. Everything here can be rebuilt from the replicated state. A new leader scans all jobs and then

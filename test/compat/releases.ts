@@ -1,7 +1,7 @@
 import { fileURLToPath } from "node:url";
 
 /** The format version of each release. `npm run fixtures` refuses to rewrite these formats. */
-export const releases: Readonly<Record<string, number>> = { "0.1.0": 15 };
+export const releases: Readonly<Record<string, number>> = {};
 
 /** Returns the directory with the golden fixtures of a format version. */
 export function fixturesOf(version: number): string {

@@ -1,6 +1,7 @@
 /**
  * Sets up and runs test suites, in parallel by file, and ends with one line of totals. Tests are
- * left out only on request (`WEIR_TEST_WITHOUT`, `--start-within`), and the output names them.
+ * left out only on request (`WEIR_TEST_WITHOUT`, `--start-within`), and the output names them
+ * and counts them as skipped.
  */
 import { spawnSync } from "node:child_process";
 import { availableParallelism, constants } from "node:os";
@@ -8,13 +9,17 @@ import pMap from "p-map";
 import { s3Server } from "../test/support/servers/s3-server.ts";
 import { readCommandLine, refuse } from "./command-line.ts";
 import { withEnvironment } from "./tests/environment.ts";
-import { runCommand, runMocha } from "./tests/execute.ts";
+import { countTests, runCommand, runMocha } from "./tests/execute.ts";
 import { type Need, needs, needsOf, probeNeeds, switchedOff } from "./tests/needs.ts";
+import { rotated } from "./tests/rotation.ts";
 import { type Suite, suites, testFilesOf } from "./tests/suites.ts";
 import { addTally, emptyTally, type Tally, totalsLine } from "./tests/tally.ts";
 
 interface Job {
   readonly name: string;
+  readonly suite: Suite;
+  /** Empty if the job is a command, which counts as one test. */
+  readonly files: readonly string[];
   run(): Promise<Tally>;
 }
 
@@ -27,9 +32,10 @@ const batchSize = 16;
 
 const usage = `Usage: npm test [-- SUITE …]           default: the suites marked with *
        npm run test:full [SUITE …]     default: all other suites
-${suites.map((s) => `  ${s.isDefault ? "*" : " "} ${s.name.padEnd(14)}${s.summary}`).join("\n")}
+${suites.map((s) => `  ${s.isDefault ? "*" : s.isRequired ? "+" : " "} ${s.name.padEnd(14)}${s.summary}`).join("\n")}
 
-  --start-within SECONDS   start no test file after this time, and list the remaining ones
+  --start-within SECONDS   after this time, skip the remaining files of the unmarked suites
+  --rotate SEED            run the unmarked suites' files in an order that depends on SEED
   WEIR_TEST_WITHOUT=LIST   leave out tests that need any of: ${needs.join(", ")}
 `;
 const { positionals: names, values } = readCommandLine("run the tests", usage, {
@@ -37,6 +43,7 @@ const { positionals: names, values } = readCommandLine("run the tests", usage, {
   options: {
     full: { type: "boolean", default: false },
     "start-within": { type: "string", default: "Infinity" },
+    rotate: { type: "string" },
   },
 });
 const unknown = names.find((name) => !suites.some((suite) => suite.name === name));
@@ -60,16 +67,28 @@ for (const signal of ["SIGINT", "SIGTERM"] as const) {
 }
 
 let total: Tally = emptyTally;
+const notRun: Job[] = [];
 const processors = availableParallelism();
 // A worker pool already occupies every core, so it runs alone.
 for (const suite of chosen.filter((each) => each.sharesProcesses)) await runJob(jobsOf(suite)[0]!);
 const parallelJobs = chosen
   .filter((suite) => !suite.sharesProcesses && !suite.runsAlone)
   .flatMap((suite) => jobsOf(suite));
-await pMap(parallelJobs, runJob, { concurrency: Math.min(processors, maxJobs) });
+const optionalJobs = parallelJobs.filter(({ suite }) => isOptional(suite));
+const orderedJobs = [
+  ...parallelJobs.filter(({ suite }) => !isOptional(suite)),
+  ...(values.rotate === undefined ? optionalJobs : rotated(optionalJobs, values.rotate)),
+];
+await pMap(orderedJobs, runJob, { concurrency: Math.min(processors, maxJobs) });
 for (const suite of chosen.filter((each) => each.runsAlone)) await runAlone(suite);
 if (off.length > 0 && total.skipped > 0) {
   process.stdout.write(`\nLeft out by WEIR_TEST_WITHOUT=${off.join(",")}: ${total.skipped}\n`);
+}
+if (notRun.length > 0) {
+  const commands = notRun.filter(({ files }) => files.length === 0);
+  const skipped = commands.length + countTests(notRun.flatMap(({ files }) => files));
+  process.stdout.write(`\nLeft out by the time limit: ${skipped}\n`);
+  total = addTally(total, { ...emptyTally, skipped });
 }
 process.stdout.write(`\n${totalsLine(total)}\n`);
 if (interruptedBy !== undefined) {
@@ -105,6 +124,10 @@ async function setUp(): Promise<void> {
   if (required.includes("s3")) process.env["WEIR_TEST_S3"] = (await s3Server()).endpoint;
 }
 
+function isOptional({ isDefault, isRequired }: Suite): boolean {
+  return !isDefault && !isRequired;
+}
+
 function runScript(...command: string[]): void {
   if (spawnSync("sh", command, { stdio: "inherit" }).status !== 0) process.exit(1);
 }
@@ -127,7 +150,8 @@ async function runAlone(suite: Suite): Promise<void> {
 async function runJob(job: Job): Promise<void> {
   if (interruptedBy !== undefined) return;
   const startedMs = performance.now();
-  if (startedMs > lastStartMs) {
+  if (startedMs > lastStartMs && isOptional(job.suite)) {
+    notRun.push(job);
     process.stdout.write(`== ${job.name}: NOT RUN, the time limit has passed\n`);
     return;
   }
@@ -139,10 +163,14 @@ async function runJob(job: Job): Promise<void> {
 
 function jobsOf(suite: Suite, environment?: NodeJS.ProcessEnv): Job[] {
   const { name, command, speed } = suite;
-  if (command !== undefined) return [{ name, run: () => runCommand({ name, command, budgetMs }) }];
+  if (command !== undefined) {
+    return [{ name, suite, files: [], run: () => runCommand({ name, command, budgetMs }) }];
+  }
   const files = testFilesOf(suite);
   const job = (title: string, specs: string[], jobs = 1): Job => ({
     name: title,
+    suite,
+    files: specs,
     run: () => runMocha({ without: off, budgetMs, speed, specs, jobs, environment }),
   });
   if (suite.sharesProcesses) return [job(name, files, processors)];

@@ -2,7 +2,7 @@
  * Runs test files or a command in a child process with a time limit, streams failures and counts
  * results. A child that crashes, times out or reports nothing counts as one failure.
  */
-import { type ChildProcess, spawn, spawnSync } from "node:child_process";
+import { type ChildProcess, execFileSync, spawn } from "node:child_process";
 import { createInterface } from "node:readline";
 import { type Need, patternOf } from "./needs.ts";
 import { emptyTally, type Tally } from "./tally.ts";
@@ -20,6 +20,7 @@ type Print = (text: string) => void;
 const toStdout: Print = (text) => void process.stdout.write(text);
 
 const mocha = "node_modules/mocha/bin/mocha.js";
+const reporter = "--reporter=./scripts/tests/reporter.cjs";
 const slowMs = 10_000;
 /** Grace period for a terminated child to stop its subprocesses. */
 const endingMs = 5000;
@@ -41,17 +42,13 @@ export async function runMocha(options: {
 }): Promise<Tally> {
   const print = options.print ?? toStdout;
   const pool = (options.jobs ?? 1) > 1 ? ["--parallel", `--jobs=${String(options.jobs)}`] : [];
-  const reporter = ["--reporter=./scripts/tests/reporter.cjs", ...options.specs];
   const speed = { all: "", fast: "(?!.*\\[slow\\])", slow: "(?=.*\\[slow\\])" }[
     options.speed ?? "all"
   ];
   const unmet = `.*${patternOf(options.without)}`;
-  const left =
-    options.without.length === 0
-      ? 0
-      : countTests([mocha, "--dry-run", `--grep=^${speed}${unmet}`, ...reporter]);
+  const left = options.without.length === 0 ? 0 : countTests(options.specs, `^${speed}${unmet}`);
   const filter = [`--grep=^${speed}(?!${unmet})`];
-  const child = spawn(process.execPath, [mocha, ...pool, ...filter, ...reporter], {
+  const child = spawn(process.execPath, [mocha, ...pool, ...filter, reporter, ...options.specs], {
     stdio: ["ignore", "pipe", "inherit"],
     env: options.environment,
     detached: true,
@@ -112,8 +109,14 @@ export async function runCommand(options: {
   return { ...emptyTally, failed: 1 };
 }
 
-function countTests(args: readonly string[]): number {
-  const { stdout } = spawnSync(process.execPath, args, { encoding: "utf8" });
+/**
+ * Counts the tests in `specs` whose full title matches `pattern`, without running them.
+ * @throws Error if a file cannot be loaded
+ */
+export function countTests(specs: readonly string[], pattern = "^"): number {
+  if (specs.length === 0) return 0;
+  const args = [mocha, "--dry-run", "--exit", `--grep=${pattern}`, reporter, ...specs];
+  const stdout = execFileSync(process.execPath, args, { encoding: "utf8", maxBuffer: Infinity });
   return stdout.split("\n").filter((line) => parseLine(line).event?.[0] === "pass").length;
 }
 

@@ -8,6 +8,8 @@ export interface Suite {
   readonly summary: string;
   /** Whether `npm test` runs the suite. Such a suite may need only what `npm start` needs. */
   readonly isDefault?: boolean;
+  /** Whether the suite runs first and in full even under a time limit, as default suites do. */
+  readonly isRequired?: boolean;
   /** The command to run. Without it, the suite runs its test files with mocha. */
   readonly command?: readonly string[];
   /** What the command needs. Test files state their needs in their titles. */
@@ -25,7 +27,6 @@ export interface Suite {
   readonly speed?: "fast" | "slow";
 }
 
-/** In order of priority: a run with a time limit leaves out the last ones. */
 export const suites: readonly Suite[] = [
   {
     name: "unit",
@@ -48,20 +49,30 @@ export const suites: readonly Suite[] = [
     isDefault: true,
     command: "env WEIR_TEST_WITHOUT=netns,s3 sh scripts/jepsen.sh --workload creates".split(" "),
   },
-  { name: "scenarios", summary: "ordinary use with default settings, from the shell" },
-  { name: "mount", summary: "FUSE, weir start and the tour" },
-  { name: "api", summary: "the REST and S3 APIs on real clusters, and under schemathesis" },
+  {
+    name: "scenarios",
+    summary: "ordinary use with default settings, from the shell",
+    isRequired: true,
+  },
+  { name: "mount", summary: "FUSE, weir start and the tour", isRequired: true },
+  {
+    name: "api",
+    summary: "the REST and S3 APIs on real clusters, and under schemathesis",
+    isRequired: true,
+  },
   { name: "s3", summary: "buckets on a real S3 server" },
   { name: "cluster", summary: "real masters, workers and NATS" },
   {
     name: "faults",
     summary: "seven workloads on real clusters under faults",
     command: ["sh", "scripts/jepsen.sh"],
+    isRequired: true,
     needs: ["fuse", "s3", "netns"],
   },
   {
     name: "properties",
     summary: "long property and model tests, and the other unit tests tagged [slow]",
+    isRequired: true,
     speed: "slow",
   },
   { name: "monitoring", summary: "metrics, health checks and alerts, with a real Prometheus" },
@@ -128,6 +139,7 @@ function suiteOf(file: string): string {
   if (file.startsWith("test/python/")) return "python";
   if (file.startsWith("test/scripts/")) return "tooling";
   if (file.startsWith("test/scenarios/")) return "scenarios";
+  if (file.startsWith("test/integration/gateway/")) return "api";
   if (text.includes("[needs: ") && file.includes("/engine")) return "engines";
   if (text.includes("[needs: prometheus]")) return "monitoring";
   if (text.includes("[needs: browser]")) return "browser";

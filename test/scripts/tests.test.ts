@@ -1,9 +1,12 @@
 import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
 import { existsSync, mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { withEnvironment } from "../../scripts/tests/environment.ts";
-import { runCommand, runMocha } from "../../scripts/tests/execute.ts";
+import { countTests, runCommand, runMocha } from "../../scripts/tests/execute.ts";
 import { needsOf, patternOf, switchedOff } from "../../scripts/tests/needs.ts";
+import { rotated } from "../../scripts/tests/rotation.ts";
+import { suites, testFilesOf } from "../../scripts/tests/suites.ts";
 import { totalsLine } from "../../scripts/tests/tally.ts";
 import { withTempDir } from "../support/temp-dir.ts";
 
@@ -43,6 +46,27 @@ describe("the test runner", () => {
       const slow = await runMocha({ ...options, speed: "slow" });
       assert.deepEqual(slow, { passed: 1, failed: 0, skipped: 0 });
     })).timeout(60_000);
+
+  it("requires the suites that protect data", () => {
+    const required = suites.filter(({ isRequired }) => isRequired).map(({ name }) => name);
+    assert.deepEqual(required.sort(), ["api", "faults", "mount", "properties", "scenarios"]);
+  });
+
+  it("gives every job an early turn over a series of commits", () => {
+    const jobs = Array.from({ length: 100 }, (_, i) => ({ name: `job ${i}` }));
+    const orders = Array.from({ length: 30 }, (_, i) => rotated(jobs, `commit ${i}`));
+    assert.equal(new Set(orders.flatMap((order) => order.slice(0, 33))).size, jobs.length);
+    assert.deepEqual(rotated(jobs.toReversed(), "commit 0"), orders[0]);
+  });
+
+  it("counts the tests that the time limit left out as skipped", () => {
+    const args = ["--import=tsx", "scripts/run-tests.ts", "tooling", "--start-within=0"];
+    const { stdout } = spawnSync(process.execPath, args, { encoding: "utf8" });
+    const files = testFilesOf(suites.find(({ name }) => name === "tooling")!);
+    const count = countTests(files);
+    assert.ok(count > files.length);
+    assert.ok(stdout.endsWith(`\n0 passed, 0 failed, ${count} skipped\n`), stdout);
+  }).timeout(180_000);
 
   it("counts a result that follows output without a final newline", () =>
     withTempDir(async (directory) => {

@@ -15,7 +15,7 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
   rpc: ["lib", "security"],
   diagnostics: ["lib", "security", "metrics", "rpc"],
   master: ["lib", "security", "metrics", "diagnostics", "raft", "journal", "rpc", "lineage"],
-  ufs: ["lib"],
+  ufs: ["lib", "rpc/inode-rules/acl.ts"],
   blocks: ["lib", "security"],
   worker: ["lib", "security", "metrics", "diagnostics", "rpc", "blocks", "ufs", "lineage"],
   lineage: ["lib", "rpc", "kubernetes/client.ts"],

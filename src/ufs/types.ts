@@ -6,6 +6,7 @@
  * read a whole object into memory.
  */
 import type { WeirError } from "../lib/errors.ts";
+import type { EncodedAcls } from "../rpc/inode-rules/acl.ts";
 
 export interface UfsTimestamp {
   readonly sec: number;
@@ -25,6 +26,8 @@ export interface UfsStat {
   readonly mode: number;
   readonly uid: number;
   readonly gid: number;
+  /** Valid POSIX ACLs that agree with `mode`. Absent if the UFS cannot store any. */
+  readonly acls?: EncodedAcls | undefined;
   readonly mtime: UfsTimestamp;
   /**
    * Identifies a version of the content: an object's ETag, or a local file's size and times. The
@@ -91,6 +94,11 @@ export interface ListOptions {
 
 export interface UfsAttributes {
   readonly mode?: number | undefined;
+  /**
+   * Replaces both ACLs, and requires `mode`. A UFS that cannot store them stores a mode that grants
+   * no more. Default: an existing entry keeps its ACLs.
+   */
+  readonly acls?: EncodedAcls | undefined;
   readonly uid?: number | undefined;
   readonly gid?: number | undefined;
   readonly mtime?: UfsTimestamp | undefined;
@@ -222,7 +230,7 @@ export interface WriteOptions extends Conditional {
 /** A small file for `createFiles`. */
 export interface NewFile {
   readonly path: string;
-  readonly attributes: { readonly [K in keyof UfsAttributes]-?: NonNullable<UfsAttributes[K]> };
+  readonly attributes: ReadAttributes & Pick<UfsAttributes, "acls">;
   readonly bytes: Uint8Array;
 }
 

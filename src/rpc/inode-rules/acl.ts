@@ -20,6 +20,12 @@ export interface AclEntry {
 }
 export type Acl = readonly AclEntry[];
 
+/** Both ACLs of a file, as `encodeAcl` returns them. An absent field means no such ACL. */
+export interface EncodedAcls {
+  readonly access?: Uint8Array | undefined;
+  readonly defaults?: Uint8Array | undefined;
+}
+
 /**
  * The maximum number of entries in an ACL. It bounds the cost of an access check, which scans them
  * all.
@@ -156,6 +162,22 @@ export function modeOfAcl(acl: Acl, mode: number): number {
   const group = permissionsOf(acl, "mask") ?? permissionsOf(acl, "groupObj")!;
   const bits = (permissionsOf(acl, "userObj")! << 6) | (group << 3) | permissionsOf(acl, "other")!;
   return (mode & 0o7000) | bits;
+}
+
+/**
+ * Returns the widest mode that gives nobody more than `mode` does together with the ACL, for
+ * storage without ACLs. There, a named user counts as a group member or as anyone else, and so does
+ * a member of a named group. Their entries therefore limit those bits.
+ */
+export function modeWithoutAcl(acl: Acl | undefined, mode: number): number {
+  if (acl === undefined || isEquivalentToMode(acl)) return mode;
+  const mask = (mode >> 3) & 7;
+  let [group, other] = [mask, mode & 7];
+  for (const { tag, permissions } of acl) {
+    if (tag === "user" || tag === "groupObj") group &= permissions;
+    if (isNamed(tag)) other &= permissions & mask;
+  }
+  return (mode & 0o7700) | (group << 3) | other;
 }
 
 /** Applies chmod(2) to an ACL. The group bits set the mask, or else the owning group. */

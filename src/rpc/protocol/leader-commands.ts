@@ -14,6 +14,7 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
+import { encodedAcls } from "./acls.ts";
 import { objectVersion, ufsObstacle } from "./conflicts.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
 import { extent, fileKind, medium, timestamp } from "./namespace.ts";
@@ -34,6 +35,8 @@ export const ufsEntry = struct({
   target: optional(name),
   /** Mode, owner and mtime are placeholders, because the UFS listing does not include them. */
   attributesPending: appended(boolean),
+  /** Absent if the UFS cannot store ACLs. */
+  acls: appended(encodedAcls),
   /** Bytes of a sparse file that take no space. */
   holes: appended(unsigned()),
 });

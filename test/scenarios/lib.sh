@@ -1,12 +1,21 @@
 # Sourced by each script: a throwaway cluster in a temporary directory, and a few S3 helpers.
-work=$(mktemp -d); chmod 755 "$work"; cd "$work" || exit 2
+# With SHARED_CLUSTER, the script uses the running cluster in that directory, and empties it at exit.
+work=${SHARED_CLUSTER:-$(mktemp -d)}; chmod 755 "$work"; cd "$work" || exit 2
 finish() {
   cd "$work"; timeout 90 weir stop >/dev/null 2>&1; cd /
   rm -rf --one-file-system "$work" $(grep -ho '/dev/shm/weir-[0-9a-f]\+' "$work/.weir/weir.yaml" 2>/dev/null | sort -u)
 }
-trap finish EXIT
+empty() {
+  cd "$work" || exit 2
+  for path in $(weir fs mounts --json | jq -r '.[].path | select(. != "/")'); do weir fs unmount --force "$path"; done
+  for user in $(weir user ls --json | jq -r '.[] | select(.uid != 0).name'); do weir user rm "$user"; done
+  for name in $(weir fs ls --json / | jq -r '.[].name'); do weir fs rm -r "/$name"; done
+  find . -mindepth 1 -maxdepth 1 ! -name mnt ! -name .weir ! -name log -exec rm -rf --one-file-system {} +
+} >/dev/null
+if [ -n "$SHARED_CLUSTER" ]; then trap empty EXIT; else trap finish EXIT; fi
 
 start() { # [FLAG…]
+  [ -z "$SHARED_CLUSTER" ] || return 0
   env -u AWS_ACCESS_KEY_ID -u AWS_SECRET_ACCESS_KEY setsid weir start --ports auto "$@" >log 2>&1 </dev/null &
   within 60 mountpoint -q mnt || { cat log; exit 2; }
   sleep 2
@@ -33,3 +42,10 @@ mount_bucket() {
     -o secretKey=@env:AWS_SECRET_ACCESS_KEY >/dev/null || exit 2
   sleep 1
 }
+
+# Requests to Weir's own S3 API, where the directory /d is the bucket "d".
+api_key() { api_env=$(weir user s3-key) || exit 2; }
+via_weir() { (eval "$api_env"; bucket=d; "$@"); } # runs s3, put, header, status or keys against Weir
+status() { s3 "$@" -o /dev/null -w '%{http_code}'; }
+keys() { s3 GET "?list-type=2" | grep -o '<Key>[^<]*' | cut -c6- | paste -sd' '; }
+stored() { [ "$(s3 GET "/$1")" = "$2" ]; } # KEY CONTENT

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # While a stop waits for write-back, programs cannot write below the mount point unnoticed.
-. "$(dirname "$0")/lib.sh"
+. "$(dirname "$0")/../lib.sh"
 start; echo data >mnt/f
 # Paused masters keep the stop waiting after the unmount.
 masters=$(pgrep -f -- "--config $work/.weir/weir.yaml --name master") || exit 2

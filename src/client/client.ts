@@ -66,6 +66,8 @@ export interface WriteFileOptions {
   readonly exclusive?: boolean | undefined;
   /** Append to an existing file instead of replacing it. Default: false. */
   readonly append?: boolean | undefined;
+  /** Make the file survive a power loss, as fsync does. Default: false. */
+  readonly durable?: boolean | undefined;
 }
 
 export class WeirClient {
@@ -342,6 +344,7 @@ export class WeirClient {
 
   /**
    * Creates or replaces a file atomically. Nothing changes if `source` throws or this process dies.
+   * The new content is as durable as after fsync before it replaces the old.
    * The new file keeps the old one's owner, mode and ACL, but not its hard links, other extended
    * attributes or own policy. Requires write permission on both the file and its directory.
    * @throws WeirError `VersionConflict` if the precondition fails; errors of `writeFile`
@@ -379,6 +382,7 @@ export class WeirClient {
       writeType,
       writeReplicas,
       append,
+      durable: options.durable,
       ...this.#paths.owner,
     };
     const handle = await this.inodes
@@ -390,7 +394,7 @@ export class WeirClient {
         if (target.parent === parent && target.name === name) throw error;
         return this.inodes.create(target.parent, target.name, createOptions);
       });
-    await writeAndClose(handle, source, { append });
+    await writeAndClose(handle, source, createOptions);
     return handle.status;
   }
 

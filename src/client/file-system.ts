@@ -103,6 +103,13 @@ export interface OpenOptions {
   readonly resolved?: ResolvedFile & { readonly lazy?: boolean | undefined };
   /** Never waits for the UFS on flush or close. The caller does that when necessary. */
   readonly skipsWriteThrough?: boolean | undefined;
+  /**
+   * Puts written data on a disk tier, if one has space, before each commit. A power loss during the
+   * write then leaves the file readable. Only `sync` guarantees durability.
+   */
+  readonly durable?: boolean | undefined;
+  /** The file was created with `CreateOptions.unnamed`. */
+  readonly unnamed?: boolean | undefined;
 }
 
 export interface ResolvedFile {
@@ -121,6 +128,8 @@ export interface CreateOptions extends Ownership {
    * close unless `publish` has given it a name.
    */
   readonly unnamed?: boolean | undefined;
+  /** See `OpenOptions.durable`. */
+  readonly durable?: boolean | undefined;
   /** Fail with `AlreadyExists` when the name is taken; otherwise the existing file is opened. */
   readonly exclusive: boolean;
   readonly writeType?: WriteType | undefined;

@@ -39,6 +39,7 @@ import { serveCluster } from "./handlers/cluster.ts";
 import { serveNatsLogins } from "./handlers/nats.ts";
 import { serveProblems } from "./handlers/problems.ts";
 import { serveWriteback } from "./handlers/writeback.ts";
+import { serveStaging } from "./handlers/staging.ts";
 import { serveJobFiles } from "./handlers/lineage/job-files.ts";
 import { serveJobCode } from "./handlers/lineage/job-code.ts";
 import { serveMultipart } from "./handlers/multipart.ts";
@@ -332,6 +333,7 @@ async function start(
     leading: () => (leadership.leaderTerm === undefined ? undefined : late.services),
   };
   serveWriteback(server, parts);
+  serveStaging(server, parts);
   serveFlush(server, parts);
   serveProblems(server, parts);
   serveSessions(server, parts);

@@ -4,6 +4,7 @@
  * directory, by sending back a random value stored there.
  */
 import { timingSafeEqual } from "node:crypto";
+import pMap from "p-map";
 import { stat } from "node:fs/promises";
 import { type BlockClient, blockFileName } from "../blocks/types.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
@@ -151,17 +152,17 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
       }
     }
     const failed: number[] = [];
-    // Sync sequentially: concurrent syncs on one disk are no faster.
-    for (const [index, blockFile] of blockFiles.entries()) {
-      await options.writers.sync(blockFile, ends?.[index], { toDisk }).catch((err: unknown) => {
+    const sync = (blockFile: (typeof blockFiles)[number], index: number) =>
+      options.writers.sync(blockFile, ends?.[index], { toDisk }).catch((err: unknown) => {
         failed.push(index);
         // Log expected failures at debug level. A missing block file was usually persisted and then
         // evicted.
         const level = hasCode(err, "NotFound", "NoSpace") ? "debug" : "warn";
         options.logger[level]({ err, blockFile }, "failed to sync a block file to disk");
       });
-    }
-    return { failed };
+    // Concurrent syncs of small block files share their fsyncs.
+    await pMap(blockFiles, sync, { concurrency: 16 });
+    return { failed: failed.sort((a, b) => a - b) };
   });
 
   server.handle(workerApi.renewLeases, async (_, { connection }) => {

@@ -14,6 +14,7 @@ import { endless } from "../../rpc/inode-rules/locks.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { FileHandle } from "../file-system.ts";
 import type { InodeClient } from "../inode-client.ts";
+import { flushDurably } from "./file-streams.ts";
 import { writeThrough } from "./whole-files.ts";
 
 export interface AppendAtOptions {
@@ -23,8 +24,8 @@ export interface AppendAtOptions {
   /** Continues an interrupted append: the file may already contain the first part of the data. */
   readonly resume: boolean;
   /**
-   * How the append ends. `flush` makes the data visible and never waits for the UFS, as the others
-   * may.
+   * How the append ends. `flush` makes the data visible and never waits for the UFS. The others
+   * make the whole file durable.
    */
   readonly durability: "flush" | "close" | "fsync";
 }
@@ -46,6 +47,7 @@ export async function appendAt(
     access: permission.write,
     append: true,
     named: true,
+    durable: true,
     skipsWriteThrough: true,
   });
   const range = { family: "flock", owner: randomUUID(), from: 0, to: endless } as const;
@@ -84,7 +86,7 @@ async function writeMissing(
     if (known.length < chunk.length) await handle.write(undefined, chunk.subarray(known.length));
     position += chunk.length;
   }
-  await (options.durability === "fsync" ? handle.sync() : handle.flush());
+  await (options.durability === "flush" ? handle.flush() : flushDurably(handle));
   // Check the size again. The file lock is advisory, so a writer that does not take it may have
   // changed the file.
   const { status } = handle;

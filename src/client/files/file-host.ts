@@ -11,6 +11,7 @@ import type { Layouts } from "../read/layouts.ts";
 import type { FileHost } from "./open-file.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
 import type { WriteTargets } from "../write/targets.ts";
+import { untilStaged } from "../write/until-staged.ts";
 
 interface FileHostParts {
   readonly options: InodeClientOptions;
@@ -29,9 +30,19 @@ export function makeFileHost(
   const { local, workers, budget, replicas, readBytes, awakeClock: clock } = shared;
   const { recoveryWaitMs } = config.master;
   /** Persists a file for fsync when no disk tier has space. Returns the persisted version. */
-  const syncToUfs = async (inode: InodeId, diskError: unknown): Promise<number> => {
+  const syncToUfs = async (
+    inode: InodeId,
+    diskError: unknown,
+    isUnnamed: boolean,
+  ): Promise<number> => {
     const status = await metadata.freshStatus(inode);
     if (isMemoryOnly(status)) throw diskError;
+    if (isUnnamed && status.nlink === 0) {
+      const limits = { deadlineMs: operationTimeoutMs, idempotent: true };
+      const stage = () => options.masters.call(masterApi.stageUnnamed, { inode }, limits);
+      await untilStaged(status, stage, { clock, timeoutMs: operationTimeoutMs });
+      return status.version;
+    }
     // Do not persist an unlinked file, since nobody could open it after a power loss.
     if (status.nlink === 0) return status.version;
     const operation = `Cannot sync inode ${inode}`;
@@ -57,9 +68,9 @@ export function makeFileHost(
     currentStatus: (inode) => metadata.currentStatus(inode),
     // Fetch the file's layout with the client's own credentials. That needs read permission, which
     // the user who calls fsync may lack.
-    syncDirtyData: (inode) =>
+    syncDirtyData: (inode, { isUnnamed }) =>
       syncDirtyData(inode, { layouts: shared.layouts, workers, clock, operationTimeoutMs }).catch(
-        (error: unknown) => syncToUfs(inode, error),
+        (error: unknown) => syncToUfs(inode, error, isUnnamed),
       ),
     isSessionResumed: () => options.session.isResumed,
     onWritten: (bytes) => void (shared.writtenBytes += bytes),

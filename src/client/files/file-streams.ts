@@ -1,5 +1,6 @@
 /** Reads and writes whole files as streams of bytes. */
 import { WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
+import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
 import { needsEmptying } from "../write/draft.ts";
 import type { FileHandle } from "../file-system.ts";
 
@@ -24,6 +25,12 @@ export async function* bytesOf(
   }
 }
 
+/** Commits the handle's writes, releases the write lease and gives the guarantees of fsync. */
+export async function flushDurably(handle: FileHandle): Promise<void> {
+  await handle.flush();
+  if (!isMemoryOnly(handle.status)) await handle.sync();
+}
+
 /**
  * Writes `source` to the file and closes the handle, even on failure. Errors are marked "outcome
  * unknown", because the file has already been created or truncated. If an overwrite fails, the file
@@ -32,7 +39,7 @@ export async function* bytesOf(
 export async function writeAndClose(
   handle: FileHandle,
   source: AsyncIterable<Uint8Array> | Iterable<Uint8Array> | Uint8Array,
-  options: { readonly append: boolean },
+  options: { readonly append: boolean; readonly durable?: boolean | undefined },
 ): Promise<void> {
   try {
     if (!options.append && needsEmptying(handle.status)) await handle.truncate(0);
@@ -41,6 +48,7 @@ export async function writeAndClose(
       await handle.write(offset, chunk);
       offset += chunk.length;
     }
+    if (options.durable === true) await flushDurably(handle);
     await handle.close();
   } catch (error) {
     await handle.abandon({ discard: true }).catch(() => undefined);

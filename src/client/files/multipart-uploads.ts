@@ -14,7 +14,7 @@ import {
 } from "../../rpc/protocol/multipart.ts";
 import type { Paths } from "../paths.ts";
 import { atDeepPlace } from "./deep-places.ts";
-import { bytesOf } from "./file-streams.ts";
+import { bytesOf, flushDurably } from "./file-streams.ts";
 import { createUnnamed, writeThrough } from "./whole-files.ts";
 
 /**
@@ -77,7 +77,7 @@ export class MultipartUploads {
   }
 
   /**
-   * Adds or replaces a part. Nothing changes if `source` throws.
+   * Adds or replaces a part, durably. Nothing changes if `source` throws.
    * @param part.attributes Called after `source` has ended.
    */
   async putPart(
@@ -91,7 +91,7 @@ export class MultipartUploads {
     );
     try {
       for await (const chunk of source) await handle.write(handle.size, chunk);
-      await handle.flush();
+      await flushDurably(handle);
       await paths.execute(
         { kind: "putPart", ...part, inode: handle.status.inode, attributes: part.attributes() },
         `Cannot store part ${part.number} of "${target.path}"`,

@@ -43,7 +43,7 @@ export interface FileHost {
   /** Waits until the UFS has this version or a later one. */
   waitPersisted(inode: InodeId, version: number): Promise<void>;
   /** Syncs the file's committed dirty data to disk and returns the synced version. */
-  syncDirtyData(inode: InodeId): Promise<number>;
+  syncDirtyData(inode: InodeId, options: { readonly isUnnamed: boolean }): Promise<number>;
   /** Evicts the cached replicas of a persisted file. */
   free(inode: InodeId): Promise<void>;
   isSessionResumed(): boolean;
@@ -286,6 +286,7 @@ export class OpenFile implements FileHandle {
     this.#check(this.#options.write, "written");
     this.#wrote = true;
     const writer = this.#writer();
+    if (this.#options.durable === true) writer.syncEveryCommit();
     try {
       await writer.write(this.#options.append === true ? undefined : offset, data, loan);
       this.#host.onWritten?.(data.length);
@@ -358,14 +359,17 @@ export class OpenFile implements FileHandle {
     // Our status is current only while we hold the write lease. Otherwise ask the masters.
     const isOurs = writer?.busy === true;
     if (isOurs && writer.isSynced) return;
-    const { size, persistence, version } = isOurs ? this.#reader.status : await this.#latest();
+    // Nobody else can have changed a file that has no name yet.
+    const isUnnamed = this.#options.unnamed === true;
+    const { size, persistence, version } =
+      isOurs || isUnnamed ? this.#reader.status : await this.#latest();
     if (size === 0) return;
     if (persistence === "persisted") {
       synced.set(inode, version);
       return;
     }
     if (!isOurs && synced.get(inode) === version) return;
-    const syncedVersion = await this.#host.syncDirtyData(inode);
+    const syncedVersion = await this.#host.syncDirtyData(inode, { isUnnamed });
     synced.set(inode, syncedVersion);
     writer?.synced(syncedVersion);
   }

@@ -80,7 +80,7 @@ export class OpenFiles {
   /** Returns a handle for a file whose create command also acquired the write lease. */
   openCreated(
     { status, writeId, token }: Awaited<ReturnType<InodeCommands["create"]>>,
-    { writeReplicas, append, followsCuts, unnamed }: Partial<CreateOptions>,
+    { writeReplicas, append, followsCuts, unnamed, durable }: Partial<CreateOptions>,
   ): FileHandle {
     const file = this.#file(status.inode);
     if (unnamed === true) file.unlinked = true;
@@ -99,6 +99,8 @@ export class OpenFiles {
       followsCuts,
       draft,
       skipsWriteThrough: unnamed,
+      unnamed,
+      durable,
     };
     return new OpenFile(this.#host, file, status, openOptions);
   }

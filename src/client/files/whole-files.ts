@@ -10,6 +10,7 @@ import type { ExpectedFile, Published } from "../metadata/inode-commands.ts";
 import { type DeepPlace, splitPath } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
 import { atDeepPlace } from "./deep-places.ts";
+import { flushDurably } from "./file-streams.ts";
 
 /** Maximum number of attempts when other clients keep replacing the file. */
 const maxAttempts = 20;
@@ -73,7 +74,8 @@ export async function replaceFile(
       }
       await handle.write(handle.size, chunk);
     }
-    await handle.flush();
+    // Sync before publishing, or a power loss could destroy both the old and the new content.
+    await flushDurably(handle);
     const file = handle.status;
     for (let attempt = 1; ; attempt++) {
       try {
@@ -104,7 +106,10 @@ export function createUnnamed(
   const options = { ...owner, mode, writeType, writeReplicas, exclusive: true, unnamed: true };
   // The masters check that the new file could replace the given name. If `name` is a parent
   // directory of the target, that check does not apply, so pass a random name.
-  return inodes.create(parent, below.length > 0 ? randomUUID() : name, options);
+  return inodes.create(parent, below.length > 0 ? randomUUID() : name, {
+    ...options,
+    durable: true,
+  });
 }
 
 /** The path at which a file is being created or replaced. */

@@ -97,6 +97,7 @@ export class InodeWriter {
   /** Wall time of the last write. Once `stat` has reported it, the commit preserves it. */
   #writtenAt: Timestamp = { sec: 0, nsec: 0 };
   #isSeen = false;
+  #syncsEveryCommit = false;
   /**
    * Set if the content that the file had before this writer started may not be on disk yet. An
    * fsync must then sync that content too.
@@ -185,6 +186,11 @@ export class InodeWriter {
    */
   get isSynced(): boolean {
     return !this.#isBaseUnsynced && !this.#upload.hasUnsynced;
+  }
+
+  /** Implements `OpenOptions.durable`. */
+  syncEveryCommit(): void {
+    this.#syncsEveryCommit = true;
   }
 
   /** Records that all data of `version` is on disk, including block files closed earlier. */
@@ -569,10 +575,7 @@ export class InodeWriter {
     this.#ending = options.release;
     try {
       const { release } = options;
-      // Once a file has been fsynced, sync the data of every later commit too. Otherwise a power
-      // loss could leave committed metadata that points to lost data.
-      const staysDurable = this.#targets.synced.has(this.#inode) && !isMemoryOnly(this.#status);
-      const sync = options.sync || staysDurable;
+      const sync = options.sync || this.#staysDurable(options);
       const { status, ...at } = nothing
         ? await this.#sendCommit({ size, mtime, release, extents: [], holders: [] })
         : await this.#upload.publish(
@@ -606,6 +609,18 @@ export class InodeWriter {
     } finally {
       this.#ending = false;
     }
+  }
+
+  /**
+   * Returns whether a commit must sync its data unasked, as it must once the file has been fsynced.
+   * Otherwise a power loss could leave committed metadata that points to lost data.
+   */
+  #staysDurable({ release }: { readonly release: boolean }): boolean {
+    if (isMemoryOnly(this.#status)) return false;
+    if (this.#targets.synced.has(this.#inode)) return true;
+    // The only commit of an unnamed file endangers nothing. Its data is synced later, when the block
+    // file is closed and can share an fsync with others.
+    return this.#syncsEveryCommit && !(release && this.#status.nlink === 0);
   }
 
   async #sendCommit(

@@ -9,7 +9,7 @@ import type { masterApi } from "../../rpc/protocol/master-api.ts";
 const firstPauseMs = 20;
 const longestPauseMs = 250;
 /** Write-back below this throughput counts as stalled. */
-const slowestBytesPerMs = 1000;
+export const slowestBytesPerMs = 1000;
 
 /** Write-back progress, as reported by the leader. */
 export type PersistProgress = Omit<

@@ -21,7 +21,6 @@ const statusOf = {
   InvalidArgument: 400,
   InvalidBucketName: 400,
   InvalidDigest: 400,
-  InvalidObjectState: 403,
   InvalidPart: 400,
   InvalidPartNumber: 416,
   InvalidPartOrder: 400,
@@ -99,7 +98,8 @@ const s3CodeOf: Readonly<Record<ErrorCode, S3ErrorCode>> = {
   SequenceForgotten: "SlowDown",
   Stale: "SlowDown",
   // Not NoSuchKey: a query engine may skip a missing file and return a wrong result.
-  Lost: "InvalidObjectState",
+  // Not a 403 either, which clients report as a problem with their credentials.
+  Lost: "InternalError",
   NotSupported: "NotImplemented",
   NotLeader: "SlowDown",
   Busy: "SlowDown",

@@ -70,6 +70,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   checkName: writers,
   reservationToken: writers,
   spaceOutlook: writers,
+  stageUnnamed: writers,
 
   problems: viewers,
   cacheStates: viewers,

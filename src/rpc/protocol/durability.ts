@@ -36,6 +36,10 @@ export const flushProgress = struct({
 });
 export type FlushProgress = Infer<typeof flushProgress>;
 
+/** Progress in spilling a file to the UFS. `error` is that of the mount's latest failed spill. */
+export const stagingProgress = struct({ isDone: boolean, error: optional(text) });
+export type StagingProgress = Infer<typeof stagingProgress>;
+
 const fileCount = struct({ files: unsigned(), bytes: unsigned(), examples: list(name) });
 
 /** Files with data that only workers hold. */

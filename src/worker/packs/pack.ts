@@ -15,8 +15,9 @@ import { link, unlink } from "node:fs/promises";
 import { basename, join } from "node:path";
 import type { BlockFileId } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { ignoring, syncPath, writeAllFully } from "../../lib/os/file-io.ts";
+import { ignoring, writeAllFully } from "../../lib/os/file-io.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
+import { batched } from "../storage/group-commit.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 
 export const slotBytes = 64;
@@ -214,7 +215,7 @@ export class Pack {
         throw error;
       });
       if (this.#isNameSynced) return;
-      await directory.call(() => syncPath(directory.blockFilesPath), { syncs: true });
+      await directory.syncNames();
       this.#isNameSynced = true;
     });
   }
@@ -235,15 +236,4 @@ export class Pack {
       throw error;
     }
   }
-}
-
-/** Group commit: runs one batch at a time, with all items that arrived before it began. */
-function batched<T>(run: (items: T[]) => Promise<void>): (item: T) => Promise<void> {
-  const waiting: T[] = [];
-  let last = Promise.resolve();
-  const next = () => run(waiting.splice(0));
-  return (item) => {
-    if (waiting.push(item) === 1) last = last.then(next, next);
-    return last;
-  };
 }

@@ -24,6 +24,7 @@ import { blockOf, discard, syncData, writeSidecar, writeWhole } from "./data-fil
 import { BlockFileMoves } from "./moves.ts";
 import { BlockFileScan } from "./startup-scan.ts";
 import { ReplicaChecks, type Opened, type ReadOthers } from "../integrity/replica-checks.ts";
+import { isFullDisk } from "../integrity/disk-errors.ts";
 import { isDiskError } from "../integrity/disk-errors.ts";
 import { isEvictable } from "../eviction/eviction.ts";
 import { type EvictionOrder, oneUseMs, evictionScoreOfUse } from "../eviction/eviction-order.ts";
@@ -405,14 +406,24 @@ export class BlockStore {
 
   /**
    * Fsyncs a block file that has no writer. A block file in a memory tier is left alone, or moved
-   * to a disk tier if `toDisk` is set.
+   * to a disk tier if `toDisk` is set. With `toDisk`, a small one also moves into a pack file, where
+   * concurrent calls share their fsyncs.
    * @throws as `syncData`
    */
   async sync(blockFile: BlockFile, { toDisk = false } = {}): Promise<void> {
     while (blockFile.exclusiveLock !== undefined) await blockFile.exclusiveLock;
+    const pack = toDisk && this.#isWorthPacking(blockFile);
     if (toDisk && !blockFile.directory.persistent) {
-      await this.placement.moveToDisk(blockFile);
+      await this.placement.moveToDisk(blockFile, { pack });
       return;
+    }
+    if (pack) {
+      try {
+        return await this.placement.rewrite(blockFile, "repack");
+      } catch (error) {
+        // Syncing the file in place needs no space for a copy.
+        if (!isFullDisk(error)) throw error;
+      }
     }
     const { directory, record } = blockFile;
     // A block file in a shared pack file never counts as already synced. After a worker restart,
@@ -426,6 +437,14 @@ export class BlockStore {
       } else await syncData(blockFile, { datasync: () => record.pack.sync() });
       await writeSidecar(blockFile, { sync: true });
     });
+  }
+
+  /** Whether this is a small, intact, dirty block file in a file of its own that was never synced. */
+  #isWorthPacking(blockFile: BlockFile): boolean {
+    const { record, kept, loaded, syncedRevision, hasFailedSync, bytes } = blockFile;
+    if (record !== undefined || !kept || loaded || syncedRevision > 0 || hasFailedSync)
+      return false;
+    return this.isPackable(bytes) && blockFile.soundLength === bytes;
   }
 
   /**

@@ -19,7 +19,7 @@ import { encodeSlot } from "../packs/slots.ts";
 import { sidecarsOf } from "./sidecar-files.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
-import { syncPath, writeAll, ignoring } from "../../lib/os/file-io.ts";
+import { writeAll, ignoring } from "../../lib/os/file-io.ts";
 
 /** Size of the copy buffer. */
 const copiedBytes = 1024 * 1024;
@@ -52,7 +52,7 @@ export async function writeSidecar(
       throw error;
     }
     if (synced) {
-      await directory.call(() => syncPath(directory.blockFilesPath), { syncs: true });
+      await directory.syncNames();
       await removeFile(directory, beside);
       blockFile.syncedRevision = revision;
     }
@@ -203,7 +203,7 @@ export async function copyData(
   }
 }
 
-/** Like `copyData`, for a small block file that is stored inside the shared pack file `source`. */
+/** Like `copyData`, for a small block file whose source or target is a shared pack file. */
 export async function copyRecord(
   blockFile: BlockFile,
   source: TierFile,

@@ -31,10 +31,18 @@ export interface BlockFileMovesOptions {
 }
 
 /**
- * How to move a small block file out of the pack file that it shares with others: into another pack
- * (`repack`), or into a file of its own (`unpack`). It stays in the same directory.
+ * How to move a small block file within its directory: into the current pack file (`repack`), or
+ * out of a pack into a file of its own (`unpack`).
  */
 export type Rewrite = "repack" | "unpack";
+
+interface MoveOptions {
+  readonly bytes: number;
+  readonly salvage: boolean;
+  readonly rewrite?: Rewrite;
+  /** Prefers a pack file in the new directory, even if the block file has a file of its own now. */
+  readonly pack?: boolean;
+}
 
 export class BlockFileMoves {
   readonly #options: BlockFileMovesOptions;
@@ -51,10 +59,13 @@ export class BlockFileMoves {
   async move(
     blockFile: BlockFile,
     tier: Tier,
-    { bytes, salvage, rewrite }: Readonly<{ bytes: number; salvage: boolean; rewrite?: Rewrite }>,
+    { bytes, salvage, rewrite, pack = false }: MoveOptions,
   ): Promise<void> {
     const directory = rewrite === undefined ? tier.directoryFor(blockFile) : blockFile.directory;
-    if (directory === undefined) {
+    // A client may still be reading the file that this block file had before it was packed.
+    const isNameTaken =
+      rewrite === "unpack" && blockFile.formerFiles.some((each) => each.directory === directory);
+    if (directory === undefined || isNameTaken) {
       const reason = "every usable tier directory already holds a copy of it";
       throw new WeirError("Busy", `Cannot move block file "${blockFile.key}": ${reason}`);
     }
@@ -62,7 +73,7 @@ export class BlockFileMoves {
     if (blockFile.dropped) throw wasDropped(key);
     let record: StoredCopy["record"];
     if (rewrite === "repack") record = tier.packsIn(directory).reserve(id, blockFile.bytes, tier);
-    else if (rewrite === undefined && blockFile.record !== undefined) {
+    else if (rewrite === undefined && (pack || blockFile.record !== undefined)) {
       record = tier.reserveRecord(directory, blockFile);
     }
     const target = { directory, key, record };
@@ -160,7 +171,8 @@ export class BlockFileMoves {
     const { file: source } = await this.#options.open(blockFile);
     const { directory } = target;
     try {
-      if (blockFile.record) return await copyRecord(blockFile, source, target, options);
+      if (blockFile.record ?? target.record)
+        return await copyRecord(blockFile, source, target, options);
       return await copyData(blockFile, source, directory, options);
     } catch (error) {
       // Errors in reading the old file arrive as `Corrupt`. Count any other error against the

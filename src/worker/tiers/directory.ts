@@ -28,6 +28,7 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
 import { DiskCalls, type DiskLimits, defaultDiskLimits } from "../../lib/os/disk-calls.ts";
 import { isDiskError, isFullDisk } from "../integrity/disk-errors.ts";
+import { batched } from "../storage/group-commit.ts";
 import { openGuarded, type TierFile } from "../../lib/os/guarded-file.ts";
 import { MemoryFile } from "../../lib/os/memory-file.ts";
 import { syncPath, ignoring } from "../../lib/os/file-io.ts";
@@ -133,6 +134,11 @@ export class TierDirectory {
     this.#requireEnabled();
     return await (this.persistent ? this.#calls.run(action, options) : action());
   }
+
+  /** Makes the names of the block files durable. Concurrent calls share one fsync. */
+  readonly syncNames: () => Promise<void> = batched<void>(() =>
+    this.call(() => syncPath(this.blockFilesPath), { syncs: true }),
+  );
 
   /** Opens a file whose operations all time out and throw like `call`. */
   async openFile(path: string, flags: "r" | "r+" | "w" | "w+"): Promise<TierFile> {

@@ -35,22 +35,25 @@ export class Placement {
   async outgrow(blockFile: BlockFile, bytes: number): Promise<boolean> {
     const own = blockFile.tier;
     const faster = this.#options.tiers.slice(0, own.place);
-    return await this.#moveToFirst([own, ...this.#below(blockFile), ...faster], blockFile, bytes);
+    return await this.#moveToFirst([own, ...this.#below(blockFile), ...faster], blockFile, {
+      bytes,
+    });
   }
 
   /**
    * Moves a block file from memory to the fastest disk tier with space, evicting cache if needed.
    * The caller must be its only writer. Returns false if no disk tier has space.
+   * @param options.pack Stores it in a pack file. It must be small and complete.
    */
-  async moveToDisk(blockFile: BlockFile): Promise<boolean> {
+  async moveToDisk(blockFile: BlockFile, { pack = false } = {}): Promise<boolean> {
     const disks = this.#options.tiers.filter(({ medium }) => medium !== "MEM");
-    return await this.#moveToFirst(disks, blockFile, 0);
+    return await this.#moveToFirst(disks, blockFile, { bytes: 0, pack });
   }
 
   async #moveToFirst(
     inOrder: readonly Tier[],
     blockFile: BlockFile,
-    bytes: number,
+    { bytes, pack = false }: { readonly bytes: number; readonly pack?: boolean },
   ): Promise<boolean> {
     const { space, moves } = this.#options;
     const { kept } = blockFile;
@@ -68,7 +71,7 @@ export class Placement {
       while (hasSpace(tier)) {
         try {
           await this.exclusively(blockFile, () =>
-            moves.move(blockFile, tier, { bytes, salvage: false }),
+            moves.move(blockFile, tier, { bytes, salvage: false, pack }),
           );
           return true;
         } catch (error) {
@@ -173,8 +176,8 @@ export class Placement {
   }
 
   /**
-   * Moves a block file out of its shared pack file, into another pack or a file of its own in the
-   * same directory. Works even if the tier is full. The caller must be its only writer.
+   * Moves a block file into a new place in a pack file, or into a file of its own, in the same
+   * directory. Works even if the tier is full. The caller must be its only writer.
    * @throws WeirError as `BlockFileMoves.move`
    */
   async rewrite(blockFile: BlockFile, rewrite: Rewrite): Promise<void> {

@@ -74,7 +74,7 @@ function addAppends(api: Api): void {
     handler: async (request) => {
       const { client, query, raw } = request;
       const path = await prepare(request, query);
-      const options = { ...query, mode: parseMode(query.mode), append: true };
+      const options = { ...query, mode: parseMode(query.mode), append: true, durable: true };
       const chunks = coalesced(bodyOf(raw));
       // Wait for the first data before opening the file. This shortens the time in which another
       // client could replace the file and make the append fail.

@@ -82,7 +82,7 @@ export const appendAtQuery = z.strictObject({
   durability: z
     .enum(["flush", "close", "fsync"])
     .default("close")
-    .describe("`flush` is like `close`, but never waits for the UFS"),
+    .describe("`close` and `fsync` make the file durable. `flush` never waits for the UFS"),
 });
 
 /** The conditional request headers that `PUT /files/content` accepts. */

@@ -13,6 +13,7 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
+import { stagingProgress } from "../durability.ts";
 import { inodeId as inode } from "../ids.ts";
 import { method } from "../../tcp/method.ts";
 import { fileStatus, mountInfo, spaceOutlook, workerInfo, writeType } from "../namespace.ts";
@@ -82,6 +83,8 @@ export const storageMethods = {
   ),
   /** Reports whether a writer that is blocked by full workers can expect space to be freed. */
   spaceOutlook: method("spaceOutlook", struct({ inode }), spaceOutlook),
+  /** Spills the caller's flushed unnamed file to the UFS. Repeat the call until it is done. */
+  stageUnnamed: method("stageUnnamed", struct({ inode }), stagingProgress),
   /** Returns a file's write-back progress. Linearizable. */
   persistProgress: method(
     "persistProgress",

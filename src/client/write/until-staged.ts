@@ -1,0 +1,30 @@
+/** Makes an unnamed file durable without a disk tier, by spilling its data to the UFS. */
+import { type Clock, sleep } from "../../lib/clock.ts";
+import { WeirError } from "../../lib/errors.ts";
+import type { StagingProgress } from "../../rpc/protocol/durability.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import { slowestBytesPerMs } from "./until-persisted.ts";
+
+const pauseMs = 50;
+
+/**
+ * Calls `stage` until all the file's data is in staging objects.
+ * @throws WeirError `Unavailable` if the uploads fail for `timeoutMs`, or take longer than that
+ *   plus an allowance for the file's size
+ */
+export async function untilStaged(
+  { inode, size }: FileStatus,
+  stage: () => Promise<StagingProgress>,
+  { clock, timeoutMs }: { readonly clock: Pick<Clock, "monotonicMs">; readonly timeoutMs: number },
+): Promise<void> {
+  const endMs = clock.monotonicMs() + timeoutMs + size / slowestBytesPerMs;
+  for (let healthyAtMs = clock.monotonicMs(); ; await sleep(pauseMs)) {
+    const { isDone, error } = await stage();
+    if (isDone) return;
+    const nowMs = clock.monotonicMs();
+    if (error === undefined) healthyAtMs = nowMs;
+    if (nowMs < Math.min(endMs, healthyAtMs + timeoutMs)) continue;
+    const reason = `neither a disk tier nor the UFS accepted the data (${error ?? "timed out"})`;
+    throw new WeirError("Unavailable", `Cannot sync inode ${inode}: ${reason}`);
+  }
+}

@@ -15,6 +15,7 @@ import type {
   WriteType,
 } from "../rpc/protocol/namespace.ts";
 import type { PathPlace } from "./path-names.ts";
+import type { ClientProperties, PropertyFault } from "../lib/object-properties.ts";
 
 /** Owner, group and permission bits (0 to 0o7777) of a new inode. */
 export interface Ownership {
@@ -120,6 +121,10 @@ export interface ResolvedFile {
   readonly layout?: FileLayout | undefined;
   /** The requested extended attributes that exist and are readable. */
   readonly xattrs?: readonly Xattr[] | undefined;
+  /** The S3 headers and tags, if requested. */
+  readonly properties?: ClientProperties | undefined;
+  /** Why the mount cannot store the properties that were given for checking. */
+  readonly propertyFault?: PropertyFault | undefined;
 }
 
 export interface CreateOptions extends Ownership {

@@ -37,6 +37,7 @@ import { type InodeClientOptions, makeSharedParts, type SharedParts } from "./sh
 import { untilPersisted } from "./write/until-persisted.ts";
 import type { Workers } from "./workers.ts";
 import { Commits } from "./commit/commits.ts";
+import type { ClientProperties } from "../lib/object-properties.ts";
 
 export class InodeClient implements FileSystem {
   readonly layouts: Layouts;
@@ -233,6 +234,14 @@ export class InodeClient implements FileSystem {
     how: XattrMode = "set",
   ): Promise<FileStatus> {
     return this.#commands.setXattr(inode, name, value, how);
+  }
+
+  /**
+   * Replaces the S3 tags of a file, or the headers and tags of a directory marker.
+   * @throws WeirError `InvalidArgument` if the UFS cannot store them
+   */
+  setProperties(inode: InodeId, properties: ClientProperties): Promise<FileStatus> {
+    return this.#commands.setProperties(inode, properties);
   }
 
   removeXattr(inode: InodeId, name: string): Promise<FileStatus> {

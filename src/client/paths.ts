@@ -12,6 +12,7 @@ import type { ListOptions, ResolvedFile } from "./file-system.ts";
 import type { InodeClient } from "./inode-client.ts";
 import { type PathPlace, splitPath } from "./path-names.ts";
 import type { Session } from "./session/session.ts";
+import type { ClientProperties } from "../lib/object-properties.ts";
 
 /** Maximum number of symbolic links followed in one path. The masters use the same limit. */
 const maxLinks = 40;
@@ -27,6 +28,8 @@ export interface ResolveOptions extends FollowOptions {
   readonly withLayout?: boolean | undefined;
   readonly noSymlinks?: boolean | undefined;
   readonly xattrs?: readonly string[] | undefined;
+  readonly withProperties?: boolean | undefined;
+  readonly checkProperties?: ClientProperties | undefined;
 }
 
 export class Paths {

@@ -6,7 +6,14 @@ import type { UnderFileSystem } from "./types.ts";
 export function readOnlyView(
   ufs: Pick<
     UnderFileSystem,
-    "uri" | "list" | "stat" | "propertiesOf" | "previousFingerprints" | "read" | "close"
+    | "uri"
+    | "list"
+    | "stat"
+    | "propertiesOf"
+    | "clientPropertiesOf"
+    | "previousFingerprints"
+    | "read"
+    | "close"
   >,
   reason = "the mount is read-only",
 ): UnderFileSystem {
@@ -18,6 +25,7 @@ export function readOnlyView(
     list: (path, options) => ufs.list(path, options),
     stat: (path, listedAs) => ufs.stat(path, listedAs),
     propertiesOf: async (path) => ufs.propertiesOf?.(path),
+    clientPropertiesOf: async (path, of) => ufs.clientPropertiesOf?.(path, of),
     previousFingerprints: async (path, fingerprint) =>
       (await ufs.previousFingerprints?.(path, fingerprint)) ?? [],
     read: (path, options) => ufs.read(path, options),

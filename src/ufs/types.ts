@@ -7,6 +7,7 @@
  */
 import type { WeirError } from "../lib/errors.ts";
 import type { EncodedAcls } from "../rpc/inode-rules/acl.ts";
+import type { ClientProperties } from "../lib/object-properties.ts";
 
 export interface UfsTimestamp {
   readonly sec: number;
@@ -210,6 +211,8 @@ export interface WriteOptions extends Conditional {
   readonly attributes?: UfsAttributes | undefined;
   /** Properties for the new file. Default: those of the file that it replaces. */
   readonly properties?: PortableProperties | undefined;
+  /** A change that overrides `properties`. Only object stores apply it. */
+  readonly clientProperties?: ClientProperties | undefined;
   /**
    * If the replaced file has this fingerprint, keep it readable until `forgetReplaced`, because a
    * retry of the write may read from it. Best effort.
@@ -245,6 +248,13 @@ export interface LinkOptions extends Conditional {
   readonly attributes?: UfsAttributes | undefined;
 }
 
+export interface FoundProperties {
+  readonly fingerprint: string;
+  readonly properties: ClientProperties;
+}
+
+export type PropertyTarget = Pick<Move, "of"> & OperationControl;
+
 export interface UnderFileSystem {
   /** The URI for display, without credentials. */
   readonly uri: string;
@@ -262,6 +272,14 @@ export interface UnderFileSystem {
   stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined>;
   /** Returns the properties of a file, for a `write` to another UFS; undefined if it is missing. */
   propertiesOf?(path: string): Promise<PortableProperties | undefined>;
+  /** Returns an object's or marker's properties without Weir's own; undefined if it is missing. */
+  clientPropertiesOf?(path: string, of: Move["of"]): Promise<FoundProperties | undefined>;
+  /** Replaces the tags of an object, which keeps its fingerprint, or the properties of a marker. */
+  setClientProperties?(
+    path: string,
+    change: ClientProperties,
+    options: PropertyTarget,
+  ): Promise<void>;
   /**
    * On a UFS where renaming a file changes its fingerprint, returns the fingerprints that the same
    * content had earlier. `fingerprint` must be the current one. Reads, writes and deletes accept

@@ -176,6 +176,7 @@ function changesOf(command: ClientCommand, result: CommandResult): Change[] {
     case "setAttributes":
     case "setXattr":
     case "removeXattr":
+    case "setProperties":
     case "truncate":
     case "punch":
     case "lease":

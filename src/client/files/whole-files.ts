@@ -11,6 +11,7 @@ import { type DeepPlace, splitPath } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
 import { atDeepPlace } from "./deep-places.ts";
 import { flushDurably } from "./file-streams.ts";
+import type { ClientProperties } from "../../lib/object-properties.ts";
 
 /** Maximum number of attempts when other clients keep replacing the file. */
 const maxAttempts = 20;
@@ -38,6 +39,8 @@ export interface ReplaceOptions {
   readonly beneath?: string | undefined;
   /** Returns the `user` attributes to publish with the file, once all its content is written. */
   readonly xattrs?: ((file: FileStatus) => readonly Xattr[]) | undefined;
+  /** S3 headers and tags. By default, an object in a bucket keeps those that it has. */
+  readonly properties?: ClientProperties | undefined;
   /** A multipart upload that must still be open, and that ends when the file is published. */
   readonly completes?: UploadCompletion | undefined;
 }
@@ -47,7 +50,7 @@ export async function replaceFile(
   paths: Paths,
   path: string,
   source: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
-  { precondition, beneath, xattrs, completes, ...options }: ReplaceOptions,
+  { precondition, beneath, xattrs, properties, completes, ...options }: ReplaceOptions,
 ): Promise<Published> {
   if (splitPath(path).length === 0 || path.endsWith("/")) {
     throw new WeirError("IsDirectory", `Cannot write "${path}": the path ends in "/"`);
@@ -80,7 +83,12 @@ export async function replaceFile(
     for (let attempt = 1; ; attempt++) {
       try {
         const published = await target.at((place) =>
-          paths.inodes.publish(file.inode, place, { expected, xattrs: xattrs?.(file), completes }),
+          paths.inodes.publish(file.inode, place, {
+            expected,
+            xattrs: xattrs?.(file),
+            properties,
+            completes,
+          }),
         );
         return { ...published, status: await writeThrough(paths, published.status) };
       } catch (error) {

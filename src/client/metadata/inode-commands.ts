@@ -17,6 +17,7 @@ import type { InodeClientOptions } from "../shared-parts.ts";
 import { untilRemoved } from "./until-removed.ts";
 import { maxLoweredDirectories, type ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
+import type { ClientProperties } from "../../lib/object-properties.ts";
 
 /** Maximum attempts of a rename that the masters reject for exceeding the directory depth limit. */
 const maxRenames = 8;
@@ -39,7 +40,10 @@ export interface ExpectedFile {
   readonly version: number | undefined;
 }
 
-export type PublishOptions = Pick<CommandOf<"publish">, "expected" | "xattrs" | "completes">;
+export type PublishOptions = Pick<
+  CommandOf<"publish">,
+  "expected" | "xattrs" | "properties" | "completes"
+>;
 
 export interface Published {
   readonly status: FileStatus;
@@ -307,6 +311,14 @@ export class InodeCommands {
     const { status, ...at } = await this.#session.execute(
       { kind: "setXattr", inode, name, value, how },
       `Cannot set attribute "${name}" of inode ${inode}`,
+    );
+    return this.#refreshed(inode, status, at);
+  }
+
+  async setProperties(inode: InodeId, properties: ClientProperties): Promise<FileStatus> {
+    const { status, ...at } = await this.#session.execute(
+      { kind: "setProperties", inode, properties },
+      `Cannot set the properties of inode ${inode}`,
     );
     return this.#refreshed(inode, status, at);
   }

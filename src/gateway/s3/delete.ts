@@ -7,8 +7,8 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { isExpected } from "../http/conditions.ts";
 import { S3Error, toS3Error } from "./errors.ts";
 import { modifiedAt } from "./listing/parameters.ts";
-import { preconditionFailed, validatorsOf } from "./objects/conditions.ts";
-import { digestXattr, etagOf, headersXattr, tagsXattr } from "./objects/record.ts";
+import { asMatched, preconditionFailed, validatorsOf } from "./objects/conditions.ts";
+import { digestXattr, etagOf } from "./objects/record.ts";
 import { objectPath, requireBucket } from "./paths.ts";
 import type { S3Operation, S3Reply, S3Request } from "./request.ts";
 import { readXml, type XmlDocument } from "./xml.ts";
@@ -117,8 +117,7 @@ async function deleteCurrent({ client, bucket }: S3Request, object: Deletion): P
   const { Key: key, ETag, LastModifiedTime, Size } = object;
   const path = objectPath({ bucket, key });
   const isDirectory = key.endsWith("/");
-  const names = isDirectory ? [headersXattr, tagsXattr, digestXattr] : [digestXattr];
-  const found = await client.resolve(path, { noSymlinks: true, xattrs: names });
+  const found = await client.resolve(path, { noSymlinks: true, xattrs: [digestXattr] });
   const { status, xattrs = [] } = found;
   const digest = xattrs.find(({ name }) => name === digestXattr)?.value;
   if (status.kind !== (isDirectory ? "directory" : "file")) return false;
@@ -148,7 +147,7 @@ function matches(
   etag: string,
 ) {
   return (
-    isExpected({ "if-match": ETag }, validatorsOf({ status, etag })) &&
+    isExpected({ "if-match": ETag }, validatorsOf(asMatched({ status, etag }, ETag))) &&
     (time === undefined || Date.parse(time) === modifiedAt(status).getTime()) &&
     (Size === undefined || Size.trim() === String(status.kind === "file" ? status.size : 0))
   );

@@ -174,6 +174,7 @@ const commandRoles: Record<ClientCommand["kind"], Roles> = {
   setAttributes: writers,
   setXattr: writers,
   removeXattr: writers,
+  setProperties: writers,
   truncate: writers,
   punch: writers,
   lease: writers,

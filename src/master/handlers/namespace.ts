@@ -48,7 +48,7 @@ import {
   yieldBeforeListing,
   xattrNames,
 } from "../reads/listings.ts";
-import { readableXattrs, withXattr } from "../reads/xattrs.ts";
+import { readableXattrs, withUfsEtag, withXattr } from "../reads/xattrs.ts";
 import {
   withReadBarrier,
   freshen,
@@ -76,6 +76,9 @@ import { ordinaryUserOf } from "../../security/principal.ts";
 import { isHidden, mayTraverse } from "../state/access/visibility.ts";
 import { acquireForListing, listedLease } from "./directory-leases.ts";
 import { leaseBarrier, treeBarrier, withBarriers } from "./lease-barrier.ts";
+import { withProperties } from "./properties.ts";
+import { writableBucketsOf } from "../state/mounts/buckets.ts";
+import { propertyFault } from "../../lib/object-properties.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
 const maxPageSize = 500;
@@ -114,18 +117,24 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       checkTrailingSlash(path, inode);
       if (forReading === true) requireOpenable(metastore, caller, inode, permission.read);
       const xattrs = request.xattrs && readableXattrs(metastore, caller, inode, request.xattrs);
-      return { appliedIndex: appliedIndex(), status: statusOf(inode), parent, xattrs };
+      const status = xattrs ? withUfsEtag(metastore, caller, statusOf(inode)) : statusOf(inode);
+      const given = request.checkProperties;
+      const fault = given && propertyFault(given, writableBucketsOf(metastore, inode));
+      return { appliedIndex: appliedIndex(), status, parent, xattrs, propertyFault: fault };
     };
     checkLength(path);
     const find = () => resolvePath(metastore, path, options);
     const read = () => whenLoaded(parts, find, call, respond);
     const target = () =>
       Array.from(pathSteps(metastore, path, options), ({ directory }) => directory);
-    const resolved = withBarriers(parts, { consistency, holder, target }, call, () =>
-      isNeverSynced(parts) || consistency === "stale"
-        ? read()
-        : freshenAlong(parts, path, options, call.signal).then(read),
-    );
+    const resolve = () =>
+      withBarriers(parts, { consistency, holder, target }, call, () =>
+        isNeverSynced(parts) || consistency === "stale"
+          ? read()
+          : freshenAlong(parts, path, options, call.signal).then(read),
+      );
+    const needsProperties = forReading === true && request.withProperties === true;
+    const resolved = needsProperties ? withProperties(parts, resolve, call.signal) : resolve();
     if (forReading !== true || request.withLayout !== true) return resolved;
     return Promise.resolve(resolved).then(async (response) => ({
       ...response,
@@ -237,7 +246,10 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
         throw new WeirError("NotFound", `Cannot list inode ${directory}: it was removed`);
       }
       const pending = entries.filter(({ status }) => status.attributesPending === true);
-      if (pending.length > 0 && request.namesOnly !== true) {
+      // An ordinary user sees a file's ETag only if its mode allows reading.
+      const needsModes =
+        request.namesOnly !== true || (request.xattr !== undefined && caller !== undefined);
+      if (pending.length > 0 && needsModes) {
         await loadAttributes(
           parts,
           pending.map(({ status }) => status.inode),

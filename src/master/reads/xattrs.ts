@@ -6,7 +6,9 @@ import type { PointReader, StateReader } from "../metastore/types.ts";
 import { xattrRefusal } from "../state/access/xattr-permissions.ts";
 import { xattrKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
-import { inodeOf, xattrOf } from "../state/core/queries.ts";
+import { inodeOf, may, xattrOf } from "../state/core/queries.ts";
+import { ufsEtagOf } from "../state/mounts/buckets.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
 
 /** Listings omit larger values, which bounds the size of a page. */
 const maxListedBytes = 1024;
@@ -28,7 +30,7 @@ export function readableXattrs(
   return found;
 }
 
-/** Adds the value of one attribute to the entries of a listing. */
+/** Adds the value of one attribute, and the ETag in the UFS, to the entries of a listing. */
 export async function withXattr(
   reader: StateReader,
   entries: readonly { name: string; status: FileStatus }[],
@@ -41,8 +43,25 @@ export async function withXattr(
   return entries.map(({ name, status }) => {
     const inode = status.hasXattrs === true ? inodeOf(reader, status.inode) : undefined;
     const value = inode && readable(reader, caller, inode, xattrName);
-    return { name, status, xattr: value && value.length <= maxListedBytes ? value : undefined };
+    return {
+      name,
+      status: withUfsEtag(reader, caller, status),
+      xattr: value && value.length <= maxListedBytes ? value : undefined,
+    };
   });
+}
+
+/** Adds `ufsEtag` to a status. That needs read permission, because it is a hash of the content. */
+export function withUfsEtag(
+  reader: PointReader,
+  caller: Caller | undefined,
+  status: FileStatus,
+): FileStatus {
+  const inode = inodeOf(reader, status.inode);
+  if (inode?.version !== status.version) return status;
+  const ufsEtag = ufsEtagOf(reader, inode);
+  const isShown = ufsEtag !== undefined && may(reader, caller, inode, permission.read);
+  return isShown ? { ...status, ufsEtag } : status;
 }
 
 function readable(reader: PointReader, caller: Caller | undefined, inode: Inode, name: string) {

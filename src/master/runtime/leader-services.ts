@@ -49,6 +49,7 @@ import { UfsChecks } from "../problems/ufs-checks.ts";
 import { UfsFreeSpace } from "../workers/ufs-free-space.ts";
 import type { RecallTimers } from "../directory-leases/recall-timers.ts";
 import { LeaseRecalls } from "../directory-leases/recalls.ts";
+import { PropertyLoader } from "../ufs-sync/property-loader.ts";
 
 /** Polling interval while waiting for a worker's first heartbeat. */
 const heartbeatPollMs = 200;
@@ -85,6 +86,7 @@ export class LeaderServices {
   readonly dispatcher: TaskDispatcher;
   readonly bulkLoader: BulkLoader;
   readonly attributes: AttributeLoader;
+  readonly properties: PropertyLoader;
   readonly loader: DirectoryLoader;
   readonly revalidation: Revalidation;
   readonly leases: LeaseRecalls;
@@ -149,6 +151,12 @@ export class LeaderServices {
       ...shared,
       renamesOf: (mount) => moves.renamesOf(mount),
       syncName: (directory, name, signal) => this.loader.syncName(directory, name, signal),
+    });
+    this.properties = new PropertyLoader({
+      ...shared,
+      renamesOf: (mount) => moves.renamesOf(mount),
+      syncName: (directory, name, signal) => this.loader.syncName(directory, name, signal),
+      syncWaitMs: config.master.syncWaitMs,
     });
     this.revalidation = new Revalidation({ ...shared, loader: this.loader, config: config.master });
     this.inputs = new InputExpander({

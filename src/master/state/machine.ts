@@ -123,6 +123,7 @@ import {
 } from "./directory-leases/commands.ts";
 import { ClaimTracker } from "./directory-leases/conflicts.ts";
 import { hasOtherHolders } from "./directory-leases/table.ts";
+import { setProperties } from "./writeback/properties.ts";
 
 /** The outcome of a log entry. The lists follow the order of its requests. */
 export interface AppliedEntry {
@@ -491,6 +492,7 @@ const handlers: Handlers = {
   touchAtimes,
   setXattr,
   removeXattr,
+  setProperties,
   setPathPolicy,
   clearPathPolicy,
   setTtlClock,

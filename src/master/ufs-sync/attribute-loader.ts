@@ -139,7 +139,7 @@ export class AttributeLoader {
     const renames = renamesOf(mountId);
     const asked = ids
       .flatMap((id) => inodeOf(reader, id) ?? [])
-      .map((inode) => ({ inode, paths: this.#pathsOf(inode, renames) }));
+      .map((inode) => ({ inode, paths: possiblePaths(reader, inode, renames) }));
     const found = await this.#stat(
       mountId,
       asked.flatMap(({ inode, paths }) =>
@@ -148,7 +148,7 @@ export class AttributeLoader {
     );
     const renamesNow = renamesOf(mountId);
     const loaded = asked
-      .filter(({ inode, paths }) => this.#pathsOf(inode, renamesNow)[0] === paths[0])
+      .filter(({ inode, paths }) => possiblePaths(reader, inode, renamesNow)[0] === paths[0])
       .map(async ({ inode, paths }) => {
         const entry = bestEntry(
           inode,
@@ -176,20 +176,6 @@ export class AttributeLoader {
       (inode.kind !== "file" || entry.fingerprint === inode.source?.fingerprint);
     const link = primaryLinkOf(reader, inode.id);
     if (!isSame && link !== undefined) await syncName(link.parent, link.name, leaderTerm.signal);
-  }
-
-  /** Returns the inode's UFS path, followed by its new path if a rename is being written back. */
-  #pathsOf({ id }: Inode, renames: readonly WritebackOp[]): string[] {
-    const { reader } = this.#options;
-    const inode = inodeOf(reader, id);
-    const path = inode && ufsPathOf(reader, inode);
-    if (path === undefined) return [];
-    let paths = [path];
-    for (const rename of renames.toReversed()) {
-      const before = pathInUfs(paths[0]!, [rename]);
-      if (before !== paths[0]) paths = [before, paths[0]!];
-    }
-    return paths;
   }
 
   async #stat(
@@ -224,4 +210,21 @@ export class AttributeLoader {
 function bestEntry({ kind }: Inode, entries: readonly UfsEntry[]): UfsEntry | undefined {
   const alike = entries.filter((entry) => entry.kind === kind);
   return alike.find(({ mtime }) => mtime.sec !== 0) ?? alike[0];
+}
+
+/** Returns the inode's UFS path, followed by its new path if a rename is being written back. */
+export function possiblePaths(
+  reader: StateReader,
+  { id }: Inode,
+  renames: readonly WritebackOp[],
+): string[] {
+  const inode = inodeOf(reader, id);
+  const path = inode && ufsPathOf(reader, inode);
+  if (path === undefined) return [];
+  let paths = [path];
+  for (const rename of renames.toReversed()) {
+    const before = pathInUfs(paths[0]!, [rename]);
+    if (before !== paths[0]) paths = [before, paths[0]!];
+  }
+  return paths;
 }

@@ -86,6 +86,8 @@ export class Revalidation {
         const { inode, mode, uid, gid, mtime, touch } = command;
         if ((mode ?? uid ?? gid ?? mtime) !== undefined || touch === true)
           this.#addFile(names, inode);
+      } else if (command.kind === "setProperties") {
+        this.#addFile(names, command.inode);
       } else if (command.kind === "lease" && command.append === true) {
         // Check the UFS before an append, so that it continues from the latest content. Other
         // writes are not checked here; write-back reports a newer UFS version as a conflict.

@@ -241,7 +241,8 @@ export class TaskDispatcher {
       if (assigned.worker !== worker || !which(assigned)) continue;
       this.#assigned.delete(taskId);
       const { queued } = assigned;
-      if (queued.task.kind === "listDirectory" && queued.placement.only === undefined) {
+      const isLookup = ["listDirectory", "readProperties"].includes(queued.task.kind);
+      if (isLookup && queued.placement.only === undefined) {
         this.#queue.unshift(queued);
         this.#planRound();
       } else queued.reject(gone(worker, reason));

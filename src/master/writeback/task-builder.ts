@@ -18,6 +18,7 @@ import { takesLaterVersion } from "../state/writeback/superseded.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import { ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
+import { unwrittenProperties } from "../state/writeback/properties.ts";
 
 export interface WritebackWork {
   readonly action: UfsAction;
@@ -62,6 +63,7 @@ export async function workOf(
           mtime,
           base,
           salvage: action.salvage,
+          properties: unwrittenProperties(file),
           ...(action.primary && replicasOf(reader, file)),
         },
         prefer: holdersOf(layout),
@@ -84,6 +86,7 @@ export async function workOf(
         fingerprint,
         base,
         maySubstitute: action.maySubstitute,
+        replacedProperties: action.replacedProperties,
         targetBase: isExchangePath(to) ? undefined : baseOf(reader, targetNameOf(op)),
       });
     }
@@ -105,11 +108,25 @@ export async function workOf(
     case "migrate": {
       const { path, from, to, keep, inode } = action;
       const fingerprint = inodeOf(reader, inode)?.source?.fingerprint;
-      return anywhere({ kind: "migrate", path, from, to, keep, fingerprint });
+      const properties = unwrittenProperties(inodeOf(reader, inode));
+      return anywhere({ kind: "migrate", path, from, to, keep, fingerprint, properties });
     }
     case "setAttributes": {
       const { path, mode, uid, gid, mtime } = action;
       const isDirectory = inodeOf(reader, action.inode)?.kind === "directory";
+      const { properties } = action;
+      if (properties !== undefined) {
+        // If the file's first upload was superseded, the path still has the object it replaces.
+        const file = inodeOf(reader, action.inode);
+        if (!isDirectory && file?.properties?.unwritten === "all" && file.persistedVersion === 0)
+          return undefined;
+        return anywhere({
+          kind: "setProperties",
+          path,
+          properties,
+          base: isDirectory ? undefined : base,
+        });
+      }
       return anywhere({
         kind: "setAttributes",
         path,

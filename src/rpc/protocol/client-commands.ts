@@ -37,6 +37,7 @@ import {
 import { pathPolicy, policyKey } from "./path-policy.ts";
 import { user } from "./users.ts";
 import { reservedId, reservedInodeCommands } from "./reserved-inodes.ts";
+import { clientProperties } from "../../lib/object-properties.ts";
 
 /**
  * The inode and version that a name must still refer to, or the command fails with
@@ -116,6 +117,8 @@ export const clientCommands = {
     expected: optional(struct({ inode: optional(inode), version: optional(unsigned()) })),
     /** Extended attributes of the `user` namespace that appear together with the file. */
     xattrs: appended(list(struct({ name, value: bytes }))),
+    /** Makes the file a new S3 object, which inherits no properties from the replaced one. */
+    properties: appended(clientProperties),
     /**
      * The rest of the file's path after `name`. Missing directories are created as implicit ones.
      * If this is set, even to an empty list, the file may come from any directory of the same
@@ -200,6 +203,8 @@ export const clientCommands = {
   /** setxattr(2). `create` fails if the attribute exists; `replace` fails if it does not. */
   setXattr: { inode, name, value: bytes, how: word("set", "create", "replace") },
   removeXattr: { inode, name },
+  /** Replaces the S3 tags of a file, or the headers and tags of a directory marker. */
+  setProperties: { inode, properties: clientProperties },
 
   // Policies
   /** Sets the keys present in `policy` on a file or subtree. */

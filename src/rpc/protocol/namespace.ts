@@ -261,6 +261,11 @@ export const fileStatus = struct({
    * writing. Write-back waits until then, so that the UFS does not get a partial file.
    */
   draft: appended(word("new", "overwrite")),
+  /**
+   * The ETag of this version in a bucket, without quotes. Set only by calls that also read extended
+   * attributes, and only if the caller may read the file.
+   */
+  ufsEtag: appended(text),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 

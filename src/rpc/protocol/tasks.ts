@@ -35,6 +35,7 @@ import {
 import { formatMark } from "../../lib/codec/format-version.ts";
 import { toDisk } from "./durability.ts";
 import { blockFileId, inodeId, lineageId, mountId, workerId, writeId } from "./ids.ts";
+import { clientProperties } from "../../lib/object-properties.ts";
 
 const loadedObject = struct({
   /** The object's file attributes, if the UFS returned them along with its content. */
@@ -98,6 +99,7 @@ export const ufsAction = union({
      * UFS objects of the file's other hard links, to read from if `layout.ufs` no longer exists.
      */
     replicas: appended(list(struct({ path: name, fingerprint: text }))),
+    properties: appended(clientProperties),
   },
   /**
    * Deletes the old object that was kept during an overwrite in case the upload had to be retried.
@@ -128,6 +130,8 @@ export const ufsAction = union({
      * If the UFS rejects the target name, return an `obstacle` so that the leader picks another.
      */
     maySubstitute: appended(boolean),
+    /** Stands for the properties of the object at `to`, which the moved object may inherit. */
+    replacedProperties: appended(clientProperties),
   },
   mkdir: { path: name, mode: unsigned(), uid: unsigned(), gid: unsigned() },
   symlink: {
@@ -137,7 +141,16 @@ export const ufsAction = union({
     attributes: appended(struct({ uid: unsigned(), gid: unsigned(), mtime: timestamp })),
   },
   /** Moves or copies an object between union layers, if its fingerprint matches. */
-  migrate: { path: name, from: text, to: text, keep: boolean, fingerprint: appended(text) },
+  migrate: {
+    path: name,
+    from: text,
+    to: text,
+    keep: boolean,
+    fingerprint: appended(text),
+    properties: appended(clientProperties),
+  },
+  /** Changes the properties of an object or, without `base`, of a directory's marker. */
+  setProperties: { path: name, properties: clientProperties, base: optional(baseVersion) },
   setAttributes: {
     path: name,
     mode: optional(unsigned()),
@@ -184,6 +197,13 @@ export const task = union({
   /** Uploads one block file, described by `layout`, to a temporary (staging) object in the UFS. */
   stage: { taskId: unsigned(), mount: mountTarget, path: name, layout: fileLayout },
   deleteStaging: { taskId: unsigned(), mount: mountTarget, path: name },
+  /** Reads the S3 properties of the first of `paths` that exists. */
+  readProperties: {
+    taskId: unsigned(),
+    mount: mountTarget,
+    paths: list(name),
+    of: word("file", "directory"),
+  },
   /** Queries the free space of a UFS, in bytes. */
   freeSpace: { taskId: unsigned(), uri: text },
   runJob: {
@@ -341,6 +361,10 @@ export const taskResult = union({
   },
   staged: { taskId: unsigned(), fingerprint: text },
   freeSpace: { taskId: unsigned(), bytes: unsigned() },
+  properties: {
+    taskId: unsigned(),
+    found: optional(struct({ fingerprint: text, properties: clientProperties })),
+  },
   dropped: { taskId: unsigned() },
   /** The worker now has the replica, and retains it if it is dirty. */
   copied: { taskId: unsigned() },

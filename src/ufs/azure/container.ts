@@ -140,10 +140,20 @@ export class Container extends ObjectStore {
     operation: string,
   ): Promise<string> {
     const blob = blobAt(this.#client, key, operation);
-    const settings = creationOptions(upload.properties);
+    const { tags, ...settings } = creationOptions(upload.properties);
     const parts = { ...upload, memory: this.memory, operation };
-    const commit = async (send: ConditionalRequest<{ etag?: string }>) =>
-      fingerprintOf((await this.#replace(key, upload, operation, send)).etag!);
+    const commit = async (send: ConditionalRequest<{ etag?: string }>) => {
+      const { etag } = await this.#replace(key, upload, operation, (options) =>
+        send({ ...options, ...(tags && { tags }) }),
+      ).catch(async (thrown: unknown) => {
+        // Tags need a permission of their own, whose absence must not keep data from the UFS.
+        if (tags === undefined || !hasCode(thrown, "PermissionDenied")) throw thrown;
+        const untagged = await this.#replace(key, upload, operation, send);
+        await this.properties.setTags(key, tags, operation);
+        return untagged;
+      });
+      return fingerprintOf(etag!);
+    };
     try {
       if (upload.size <= smallestPartBytes) {
         return await sendWhole(source, parts, (body) =>

@@ -5,11 +5,17 @@ import type {
   ContainerClient,
 } from "@azure/storage-blob";
 import { hasCode } from "../../lib/errors.ts";
-import type { ObjectProperties, PropertyReader } from "../object-store/properties.ts";
+import {
+  isOwnMetadata,
+  type ObjectProperties,
+  type PropertyRequests,
+  type Tags,
+} from "../object-store/properties.ts";
 import type { Head, ObjectHead } from "../object-store/responses.ts";
-import { latin1Of, percentEncoded } from "../paths.ts";
+import { latin1Of, percentDecoded, percentEncoded } from "../paths.ts";
 import type { Warn } from "../types.ts";
 import { blobAt, request } from "./requests.ts";
+import { encodeTags } from "../../lib/object-properties.ts";
 
 /**
  * The access tiers that a blob keeps when Weir rewrites it. The archive tier is left out, because
@@ -21,10 +27,28 @@ const tiers = [
   { tier: "Cold", storageClass: "GLACIER_IR" },
 ] as const;
 
+const encodedPrefix = "weir_x_";
+
+/**
+ * Converts a metadata name to a C# identifier, as Azure requires. The conversion is reversible, so
+ * no name collides with another or with Weir's own: `a-b` becomes `weir_x_a_2db`.
+ */
+function toBlobName(name: string): string {
+  if (isOwnMetadata(name)) return name.replace(/\W/g, "_");
+  if (/^(?!weir_|\d)\w+$/i.test(name)) return name;
+  return encodedPrefix + percentEncoded(name, /[\W_]/g).replaceAll("%", "_").toLowerCase();
+}
+
+function fromBlobName(name: string): string {
+  if (name.startsWith(encodedPrefix)) {
+    return percentDecoded(name.slice(encodedPrefix.length).replaceAll("_", "%"));
+  }
+  return name.startsWith("weir_") ? name.replaceAll("_", "-") : name;
+}
+
 export function headOf(blob: Omit<BlobGetPropertiesResponse, "_response">): Head {
   const metadata = Object.entries(blob.metadata ?? {}).map(
-    ([name, value]) =>
-      [name.startsWith("weir_") ? name.replaceAll("_", "-") : name, value] as const,
+    ([name, value]) => [fromBlobName(name), value] as const,
   );
   const ownTier = blob.accessTierInferred === true ? undefined : blob.accessTier;
   return {
@@ -50,17 +74,22 @@ export function headersOf(properties: ObjectProperties): BlobHTTPHeaders {
     blobContentLanguage: properties.ContentLanguage,
     blobContentType: properties.ContentType,
   };
-  return Object.fromEntries(Object.entries(headers).filter(([, value]) => value !== undefined));
+  // Headers that come from S3 may have characters that Node cannot send.
+  const encode = (value: string) => value.replace(/[\u0100-\uffff]+/g, encodeURIComponent);
+  return Object.fromEntries(
+    Object.entries(headers).flatMap(([name, value]) =>
+      value === undefined ? [] : [[name, encode(value)]],
+    ),
+  );
 }
 
 /** Returns the SDK options that give a new blob these properties. */
 export function creationOptions(properties: ObjectProperties) {
   const { Metadata = {}, Tagging, StorageClass } = properties;
   const tier = tiers.find(({ storageClass }) => storageClass === StorageClass)?.tier;
-  // Metadata names must be C# identifiers, and values ASCII.
+  // Metadata values must be ASCII.
   const metadata = Object.entries(Metadata).map(
-    ([name, value]) =>
-      [name.replace(/\W|^(?=\d)/g, "_"), percentEncoded(latin1Of(value), /[^ -~]/g)] as const,
+    ([name, value]) => [toBlobName(name), percentEncoded(latin1Of(value), /[^ -~]/g)] as const,
   );
   return {
     blobHTTPHeaders: headersOf(properties),
@@ -70,7 +99,7 @@ export function creationOptions(properties: ObjectProperties) {
   };
 }
 
-export class BlobProperties implements PropertyReader {
+export class BlobProperties implements PropertyRequests {
   readonly #client: ContainerClient;
   readonly #warn: Warn;
   #hasWarned = false;
@@ -81,21 +110,30 @@ export class BlobProperties implements PropertyReader {
   }
 
   async of({ key, head }: ObjectHead, operation: string): Promise<ObjectProperties> {
-    if (!head.TagCount) return head;
+    const tags = head.TagCount ? await this.tagsOf(key, operation) : undefined;
+    return tags === undefined ? head : { ...head, Tagging: encodeTags(tags) };
+  }
+
+  async tagsOf(key: string, operation: string): Promise<Tags | undefined> {
     const blob = blobAt(this.#client, key, operation);
-    try {
-      const { tags } = await request(operation, undefined, (options) => blob.getTags(options));
-      return { ...head, Tagging: new URLSearchParams(tags).toString().replaceAll("+", "%20") };
-    } catch (thrown) {
-      if (hasCode(thrown, "NotFound")) return head;
+    const reading = request(operation, undefined, (options) => blob.getTags(options));
+    return (await reading.catch(this.#warnIfDenied("read", key)))?.tags;
+  }
+
+  async setTags(key: string, tags: Tags, operation: string): Promise<void> {
+    const blob = blobAt(this.#client, key, operation);
+    const writing = request(operation, undefined, (options) => blob.setTags(tags, options));
+    await writing.catch(this.#warnIfDenied("write", key));
+  }
+
+  /** Returns an error handler that tolerates a missing permission and a missing blob. */
+  #warnIfDenied(verb: "read" | "write", key: string) {
+    return (thrown: unknown): undefined => {
+      if (hasCode(thrown, "NotFound")) return;
       if (!hasCode(thrown, "PermissionDenied")) throw thrown;
-      if (!this.#hasWarned) {
-        this.#warn(
-          `Cannot read the tags of "${key}"; blobs that are changed through Weir lose their tags`,
-        );
-      }
+      const effect = "blobs that are changed through Weir lose their tags";
+      if (!this.#hasWarned) this.#warn(`Cannot ${verb} the tags of "${key}"; ${effect}`);
       this.#hasWarned = true;
-      return head;
-    }
+    };
   }
 }

@@ -33,6 +33,8 @@ import {
   type LinkOptions,
   type ListOptions,
   type Move,
+  type FoundProperties,
+  type PropertyTarget,
   type OperationControl,
   type PortableProperties,
   type ReadOptions,
@@ -70,6 +72,8 @@ import { removeEmpty, removeObject } from "./removal.ts";
 import { renameBelow, renameObject } from "./rename.ts";
 import { objectFingerprint, statOf } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
+import { readClientProperties, withChange, writeClientProperties } from "./client-properties.ts";
+import type { ClientProperties } from "../../lib/object-properties.ts";
 
 /** Maximum attempts to resume an interrupted download without receiving any data. */
 const bodyAttempts = 4;
@@ -155,6 +159,25 @@ export class ObjectFileSystem implements UnderFileSystem {
     return properties && toPortable(properties);
   }
 
+  async clientPropertiesOf(path: string, of: Move["of"]): Promise<FoundProperties | undefined> {
+    const operation = cannot(this, "stat", path);
+    const { key } = await this.#locate(path, operation);
+    if (key === "") return undefined;
+    return readClientProperties(this.#store, of === "file" ? key : below(key), operation);
+  }
+
+  async setClientProperties(
+    path: string,
+    change: ClientProperties,
+    options: PropertyTarget,
+  ): Promise<void> {
+    const operation = cannot(this, "change the properties of", path);
+    const { key } = await this.#locate(path, operation);
+    if (key === "") return;
+    const target = options.of === "file" ? key : below(key);
+    await writeClientProperties(this.#store, target, change, options, operation);
+  }
+
   async #propertiesAt(
     key: string,
     operation: string,
@@ -166,21 +189,24 @@ export class ObjectFileSystem implements UnderFileSystem {
 
   /**
    * Returns the properties (content type, storage class, metadata) for an upload. They are
-   * copied from the object being replaced, with the file's new mode, owner and mtime.
+   * copied from the object being replaced unless a client has set them, with the file's new mode,
+   * owner and mtime.
    */
   async #propertiesFor(
     key: string,
     options: WriteOptions,
     operation: string,
   ): Promise<ObjectProperties> {
-    const old =
-      options.properties === undefined
-        ? ((await this.#propertiesAt(key, operation, options.signal)) ?? {})
-        : fromPortable(options.properties);
     const { attributes, storageClass } = this.#store.options;
+    const change = options.clientProperties;
+    let replaced = options.properties && fromPortable(options.properties);
+    if (change?.headers === undefined || !attributes) {
+      replaced ??= await this.#propertiesAt(key, operation, options.signal);
+    }
+    const old = withChange(replaced ?? {}, change);
     // With the mount option attributes=false, keep the mode and owner stored on the old object,
     // because other mounts of the bucket may use them.
-    const { mode, uid, gid } = fromMetadata(attributes ? {} : (old.Metadata ?? {}));
+    const { mode, uid, gid } = fromMetadata(attributes ? {} : (replaced?.Metadata ?? {}));
     // Temporary copies of block files use the default storage class, because other classes charge
     // for a minimum storage duration.
     const isStaging = isStagingPath(key.slice(below(this.#store.root).length));

@@ -5,6 +5,7 @@ import type { PutObjectCommandInput } from "@aws-sdk/client-s3";
 import { lookup } from "mime-types";
 import type { PortableProperties } from "../types.ts";
 import type { Head, ObjectHead } from "./responses.ts";
+import { type ClientProperties, escapedNamePrefix } from "../../lib/object-properties.ts";
 
 export const headerFields = [
   "CacheControl",
@@ -12,6 +13,7 @@ export const headerFields = [
   "ContentEncoding",
   "ContentLanguage",
   "ContentType",
+  "ExpiresString",
   "WebsiteRedirectLocation",
 ] as const;
 export const grantFieldOf = {
@@ -28,9 +30,9 @@ const storageFields = ["ServerSideEncryption", "SSEKMSKeyId", "BucketKeyEnabled"
  * CreateMultipartUpload use.
  */
 export type ObjectProperties = Pick<
-  PutObjectCommandInput,
+  // The SDK's `Expires` is a date, which cannot express values such as "0".
+  PutObjectCommandInput & Pick<Head, "ExpiresString">,
   | (typeof headerFields | typeof grantFields | typeof storageFields)[number]
-  | "Expires"
   | "Metadata"
   | "StorageClass"
   | "Tagging"
@@ -39,7 +41,7 @@ export type ObjectProperties = Pick<
   readonly tagsUnknown?: boolean;
 };
 
-const unknownType = "application/octet-stream";
+export const unknownType = "application/octet-stream";
 
 /** Returns the Content-Type for the extension of a key. */
 export function contentTypeOf(key: string): string {
@@ -48,7 +50,12 @@ export function contentTypeOf(key: string): string {
 
 /** Returns the metadata that Weir did not write. */
 export function userMetadataOf({ Metadata = {} }: ObjectProperties): Record<string, string> {
-  return Object.fromEntries(Object.entries(Metadata).filter(([name]) => !name.startsWith("weir-")));
+  return Object.fromEntries(Object.entries(Metadata).filter(([name]) => !isOwnMetadata(name)));
+}
+
+/** Returns whether a metadata name is reserved for Weir's records, such as mode and owner. */
+export function isOwnMetadata(name: string): boolean {
+  return name.startsWith("weir-") && !name.startsWith(escapedNamePrefix);
 }
 
 /**
@@ -61,10 +68,7 @@ export function encryptionOf(head: Head): ObjectProperties {
 /** Returns the properties that remain meaningful in another UFS. */
 export function toPortable(properties: ObjectProperties): PortableProperties {
   return {
-    headers: {
-      ...pick(properties, [...headerFields, "Tagging"] as const),
-      Expires: properties.Expires?.toUTCString(),
-    },
+    headers: pick(properties, [...headerFields, "Tagging"] as const),
     metadata: userMetadataOf(properties),
     grants: pick(properties, grantFields),
   };
@@ -75,7 +79,6 @@ export function fromPortable(portable: PortableProperties): ObjectProperties {
   return {
     ...pick(headers, [...headerFields, "Tagging"]),
     ...pick(grants, grantFields),
-    Expires: expiryOf(headers["Expires"]),
     Metadata: metadata,
   };
 }
@@ -86,7 +89,6 @@ function isPlain(key: string, properties: ObjectProperties): boolean {
     ...headerFields,
     ...grantFields,
     "Tagging",
-    "Expires",
   ]);
   return (
     ContentType === contentTypeOf(key) &&
@@ -95,14 +97,20 @@ function isPlain(key: string, properties: ObjectProperties): boolean {
   );
 }
 
-export interface PropertyReader {
+export type Tags = ClientProperties["tags"];
+
+export interface PropertyRequests {
   /** Returns all properties of an object, including those that need further requests. */
   of(object: ObjectHead, operation: string): Promise<ObjectProperties>;
+  /** Returns undefined if the object is missing or the credentials cannot read tags. */
+  tagsOf(key: string, operation: string): Promise<Tags | undefined>;
+  /** Replaces the tags. Only warns if the credentials cannot write them. */
+  setTags(key: string, tags: Tags, operation: string): Promise<void>;
 }
 
 /** Whether two objects have the same headers, user metadata, tags and grants. */
 export async function haveSameProperties(
-  reader: PropertyReader,
+  reader: PropertyRequests,
   one: ObjectHead,
   other: ObjectHead,
   operation: string,
@@ -118,7 +126,7 @@ export async function haveSameProperties(
  * is unknown, the type is derived from the new name.
  */
 export async function propertiesAfterRename(
-  reader: PropertyReader,
+  reader: PropertyRequests,
   source: ObjectHead,
   target: {
     readonly key: string;
@@ -141,14 +149,6 @@ export async function propertiesAfterRename(
     ...(own.SSEKMSKeyId === undefined ? {} : encryptionOf(source.head)),
     Metadata: { ...userMetadataOf(replaced), ...own.Metadata },
   };
-}
-
-/**
- * Parses an Expires header. An invalid date means "already expired" (RFC 9111, 5.3), so it becomes
- * the epoch.
- */
-export function expiryOf(text: string | undefined): Date | undefined {
-  return text === undefined ? undefined : new Date(Date.parse(text) || 0);
 }
 
 function pick<T, K extends keyof T>(from: T, fields: readonly K[]): Pick<T, K> {

@@ -9,7 +9,7 @@ import { requestConcurrency } from "../resilience/retries.ts";
 import type { Conditional, OperationControl, ReadOptions, WriteOptions } from "../types.ts";
 import { below } from "./keys.ts";
 import type { StoreOptions } from "./options.ts";
-import type { ObjectProperties, PropertyReader } from "./properties.ts";
+import type { ObjectProperties, PropertyRequests } from "./properties.ts";
 import { type Head, type ListedObject, type ListedPage, objectFingerprint } from "./responses.ts";
 import { UploadMemory } from "./upload-memory.ts";
 
@@ -40,7 +40,7 @@ export abstract class ObjectStore {
   /** The key of the mount's root. */
   abstract readonly root: string;
   abstract readonly options: StoreOptions;
-  abstract readonly properties: PropertyReader;
+  abstract readonly properties: PropertyRequests;
   /** Whether a listing and `deleteMany` are cheaper than checking and deleting each object. */
   abstract readonly hasBatchDelete: boolean;
   /**

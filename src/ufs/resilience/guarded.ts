@@ -23,6 +23,8 @@ import type {
   LinkOptions,
   ListOptions,
   Move,
+  FoundProperties,
+  PropertyTarget,
   PortableProperties,
   ReadOptions,
   Removal,
@@ -32,6 +34,7 @@ import type {
   UnderFileSystem,
   WriteOptions,
 } from "../types.ts";
+import type { ClientProperties } from "../../lib/object-properties.ts";
 
 export interface GuardLimits {
   /** Timeout for a short call, such as a stat, a mkdir or one page of a listing. */
@@ -101,6 +104,23 @@ export class GuardedUfs implements UnderFileSystem {
   propertiesOf(path: string): Promise<PortableProperties | undefined> {
     return this.#lookup(cannot(this, "stat", path), undefined, async (ufs) =>
       ufs.propertiesOf?.(path),
+    );
+  }
+
+  clientPropertiesOf(path: string, of: Move["of"]): Promise<FoundProperties | undefined> {
+    return this.#lookup(cannot(this, "stat", path), undefined, async (ufs) =>
+      ufs.clientPropertiesOf?.(path, of),
+    );
+  }
+
+  setClientProperties(
+    path: string,
+    change: ClientProperties,
+    options: PropertyTarget,
+  ): Promise<void> {
+    const operation = cannot(this, "change the properties of", path);
+    return this.#change(operation, options, async (ufs, signal) =>
+      ufs.setClientProperties?.(path, change, { ...options, signal }),
     );
   }
 

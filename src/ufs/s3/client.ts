@@ -8,6 +8,7 @@ import {
   payForRequests,
   recognizeMissingKeys,
   reloadRejectedCredentials,
+  sendExpiresAsText,
   sendMetadataAsUtf8,
   type Sdk,
 } from "./middleware.ts";
@@ -86,6 +87,7 @@ export async function clientOf(
   recognizeMissingKeys(sdk, client);
   learnRegion(client);
   sendMetadataAsUtf8(client);
+  sendExpiresAsText(client);
   if (bucketOptions.sse !== undefined) encryptObjects(client, bucketOptions);
   if (bucketOptions.requesterPays) payForRequests(client);
   return client;

@@ -6,6 +6,7 @@ import type { PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
 import { httpStatusOf } from "../errors.ts";
 import type { BucketOptions } from "./options.ts";
 import { decodeListed } from "./responses.ts";
+import type { ObjectProperties } from "../object-store/properties.ts";
 
 export const requestPayerHeader = "x-amz-request-payer";
 /** Minimum interval between credential reloads, which may run a program or call a token service. */
@@ -113,17 +114,33 @@ export function payForRequests(client: S3Client): void {
   );
 }
 
+/** Sends `ExpiresString` as the Expires header. The SDK reads that field, but writes only dates. */
+export function sendExpiresAsText(client: S3Client): void {
+  client.middlewareStack.add(
+    (next) => (args) => {
+      const { ExpiresString } = args.input as ObjectProperties;
+      if (ExpiresString) (args.request as HttpRequest).headers["expires"] = ExpiresString;
+      return next(args);
+    },
+    { step: "build", name: "sendExpiresAsText" },
+  );
+}
+
 /** Sends non-ASCII metadata as UTF-8, as the SDK signed it. Node would otherwise send latin1. */
 export function sendMetadataAsUtf8(client: S3Client): void {
   client.middlewareStack.add(
     (next) => (args) => {
       const { headers } = args.request as HttpRequest;
       for (const [name, value] of Object.entries(headers)) {
-        if (!name.startsWith("x-amz-meta-") || !/[^ -~]/.test(value)) continue;
+        if (!/[^ -~]/.test(value)) continue;
         headers[name] = Buffer.from(value).toString("latin1");
         // Remove the Expect header. With it, Node would encode these UTF-8 bytes as UTF-8 a second
         // time.
         delete headers["Expect"];
+        // Node also re-encodes a Content-Disposition that follows Content-Length.
+        const length = headers["content-length"];
+        delete headers["content-length"];
+        if (length !== undefined) headers["content-length"] = length;
       }
       return next(args);
     },

@@ -17,18 +17,19 @@ import type {
 import { httpStatusOf, isNoSuchObject, s3Error } from "../errors.ts";
 import {
   encryptionOf,
-  expiryOf,
   grantFieldOf,
   grantFields,
   headerFields,
   type ObjectProperties,
+  type Tags,
   userMetadataOf,
 } from "../object-store/properties.ts";
 import type { Head, ObjectHead } from "../object-store/responses.ts";
-import { percentEncoded, textOf } from "../paths.ts";
+import { percentEncoded, textOf, validTextOf } from "../paths.ts";
 import type { Warn } from "../types.ts";
 import { createsObject, type Sdk } from "./middleware.ts";
 import { archiveClasses } from "./options.ts";
+import { encodeTags } from "../../lib/object-properties.ts";
 
 /** Returns the CopyObject metadata and tagging directives that give the copy `properties`. */
 export function copyDirectives(head: Head, properties: ObjectProperties) {
@@ -72,24 +73,18 @@ export class BucketProperties {
   async of({ key, head }: ObjectHead, operation: string): Promise<ObjectProperties> {
     const { sdk, client, bucket } = this.#options;
     const object = { Bucket: bucket, Key: key };
-    const unlessDenied = (what: string) => (thrown: unknown) => {
-      if (isRejection(thrown)) this.#warn(`Cannot read the ${what}`, key, thrown);
-      else if (!isNoSuchObject(thrown)) throw s3Error(thrown, operation);
-      return undefined;
-    };
     const [tags, acl] = await Promise.all([
-      client.send(new sdk.GetObjectTaggingCommand(object)).catch(unlessDenied("tags")),
+      this.tagsOf(key, operation),
       this.#hasAcls
-        ? client.send(new sdk.GetObjectAclCommand(object)).catch(unlessDenied("ACL"))
+        ? client
+            .send(new sdk.GetObjectAclCommand(object))
+            .catch(this.#warnIfRejected("Cannot read the ACL", key, operation))
         : undefined,
     ]);
-    const pairs = (tags?.TagSet ?? []).map(
-      ({ Key = "", Value = "" }) => `${encodeURIComponent(Key)}=${encodeURIComponent(Value)}`,
-    );
     return {
       ...headersOf(head),
       ...grantsOf(acl?.Grants),
-      Tagging: pairs.length === 0 ? undefined : pairs.join("&"),
+      Tagging: tags && encodeTags(tags),
       tagsUnknown: tags === undefined,
     };
   }
@@ -97,16 +92,35 @@ export class BucketProperties {
   /** Sets the tags after a copy or a multipart upload, where Ceph ignores them. */
   async restoreTags(key: string, { Tagging }: ObjectProperties, operation: string): Promise<void> {
     if (Tagging === undefined) return;
+    await this.setTags(key, Object.fromEntries(new URLSearchParams(Tagging)), operation);
+  }
+
+  async tagsOf(key: string, operation: string): Promise<Tags | undefined> {
     const { sdk, client, bucket } = this.#options;
-    const TagSet = [...new URLSearchParams(Tagging)].map(([Key, Value]) => ({ Key, Value }));
-    try {
-      await client.send(
-        new sdk.PutObjectTaggingCommand({ Bucket: bucket, Key: key, Tagging: { TagSet } }),
-      );
-    } catch (thrown) {
-      if (isRejection(thrown)) this.#warn("Cannot write the tags", key, thrown);
+    const found = await client
+      .send(new sdk.GetObjectTaggingCommand({ Bucket: bucket, Key: key }))
+      .catch(this.#warnIfRejected("Cannot read the tags", key, operation));
+    const pairs = (found?.TagSet ?? []).map(({ Key = "", Value = "" }) => [Key, Value] as const);
+    return found && Object.fromEntries(pairs);
+  }
+
+  async setTags(key: string, tags: Tags, operation: string): Promise<void> {
+    const { sdk, client, bucket } = this.#options;
+    const object = { Bucket: bucket, Key: key };
+    const TagSet = Object.entries(tags).map(([Key, Value]) => ({ Key, Value }));
+    const sent =
+      TagSet.length === 0
+        ? client.send(new sdk.DeleteObjectTaggingCommand(object))
+        : client.send(new sdk.PutObjectTaggingCommand({ ...object, Tagging: { TagSet } }));
+    await sent.catch(this.#warnIfRejected("Cannot write the tags", key, operation));
+  }
+
+  /** Returns an error handler that tolerates a rejection and a missing object. */
+  #warnIfRejected(failure: string, key: string, operation: string) {
+    return (thrown: unknown): undefined => {
+      if (isRejection(thrown)) this.#warn(failure, key, thrown);
       else if (!isNoSuchObject(thrown)) throw s3Error(thrown, operation);
-    }
+    };
   }
 
   /** Sends a request that creates an object; if it is rejected, tries without grants or tags. */
@@ -171,12 +185,11 @@ function isRejection(thrown: unknown): boolean {
 /** Returns the properties in a HEAD response. Node decodes header values as latin1. */
 function headersOf(head: Head): ObjectProperties {
   const { StorageClass, Metadata = {} } = head;
-  const properties = { ...encryptionOf(head), Expires: expiryOf(head.ExpiresString) };
+  const properties = encryptionOf(head);
   for (const field of headerFields) {
     if (head[field] === undefined) continue;
-    // Percent-encode non-ASCII bytes, which Node cannot send in Content-Disposition. Browsers
-    // decode the escapes.
-    properties[field] = percentEncoded(head[field], /[\x80-\xff]/g);
+    // Only UTF-8 can be signed, so percent-encode other bytes. Browsers decode the escapes.
+    properties[field] = validTextOf(head[field]) ?? percentEncoded(head[field], /[\x80-\xff]/g);
   }
   // Do not carry over an archive storage class, because the new object would be unreadable.
   if (StorageClass !== undefined && !archiveClasses.includes(StorageClass)) {

@@ -30,6 +30,7 @@ import {
   putProvenance,
 } from "./whiteouts.ts";
 import { ignoreCodes, isUnreachable } from "../errors.ts";
+import type { ClientProperties } from "../../lib/object-properties.ts";
 
 export interface UnionLayer {
   /**
@@ -294,7 +295,17 @@ export class UnionLayers {
    */
   async copy(
     path: string,
-    { source, stat, target }: { source: UnionLayer; stat: UfsStat; target: UnionLayer },
+    {
+      source,
+      stat,
+      target,
+      clientProperties,
+    }: {
+      source: UnionLayer;
+      stat: UfsStat;
+      target: UnionLayer;
+      clientProperties?: ClientProperties | undefined;
+    },
     control: OperationControl,
   ): Promise<void> {
     await this.makeParents(path, control, target);
@@ -328,6 +339,7 @@ export class UnionLayers {
       size,
       attributes,
       properties,
+      clientProperties,
       ...control,
       expected,
     });

@@ -4,6 +4,7 @@ import { quoteUfsPath, splitPath } from "../paths.ts";
 import type { OperationControl, UfsStat } from "../types.ts";
 import { prefixesOf, unionFingerprint, type UnionLayer, type UnionLayers } from "./layers.ts";
 import { dropWhiteout, dropProvenance, isCopyOf } from "./whiteouts.ts";
+import type { ClientProperties } from "../../lib/object-properties.ts";
 
 export interface Relocation extends OperationControl {
   /** Names of the source and target layers. */
@@ -13,6 +14,8 @@ export interface Relocation extends OperationControl {
   readonly keep?: boolean | undefined;
   /** The expected version. The move fails if the file has since been replaced outside Weir. */
   readonly fingerprint?: string | undefined;
+  /** Properties that the source layer could not store. */
+  readonly clientProperties?: ClientProperties | undefined;
 }
 
 /**
@@ -25,7 +28,7 @@ export interface Relocation extends OperationControl {
 export async function relocate(
   layers: UnionLayers,
   path: string,
-  { from, to, keep = false, fingerprint, ...control }: Relocation,
+  { from, to, keep = false, fingerprint, clientProperties, ...control }: Relocation,
 ): Promise<string> {
   const operation = `Cannot move ${quoteUfsPath(path)} from layer "${from}" to "${to}"`;
   const [source, target] = [layers.named(from), layers.named(to)];
@@ -71,7 +74,7 @@ export async function relocate(
   }
   if (target !== layers.write) await dropAncestorWhiteouts(layers, path, control, operation);
   await requireNotShadowed(layers, path, { source, target, keep }, operation);
-  await layers.copy(path, { source, stat, target }, control);
+  await layers.copy(path, { source, stat, target, clientProperties }, control);
   // Remove any whiteout that hides the new copy. Both layers now have the same content, so it does
   // not matter which one readers see.
   if (target !== layers.write && !layers.write.ufs.readOnly) {

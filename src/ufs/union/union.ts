@@ -30,6 +30,8 @@ import type {
   LinkOptions,
   ListOptions,
   Move,
+  FoundProperties,
+  PropertyTarget,
   ReadOptions,
   Removal,
   UfsAttributes,
@@ -62,6 +64,7 @@ import {
 } from "./whiteouts.ts";
 import { relocate, type Relocation } from "./relocate.ts";
 import { ignoreCodes } from "../errors.ts";
+import type { ClientProperties } from "../../lib/object-properties.ts";
 
 type FileRemoval = Extract<Removal, { of: "file" }> & OperationControl;
 
@@ -122,6 +125,26 @@ export class UnionFileSystem implements UnderFileSystem {
   async stat(path: string): Promise<UfsStat | undefined> {
     const found = await this.#layers.find(path, cannot(this, "stat", path));
     return found && inUnion(found.layer, found.stat);
+  }
+
+  async clientPropertiesOf(path: string, of: Move["of"]): Promise<FoundProperties | undefined> {
+    const visible = await this.#layers.find(path, cannot(this, "stat", path));
+    for (const layer of visible?.contributing ?? []) {
+      const found = await layer.ufs.clientPropertiesOf?.(path, of);
+      if (found) return { ...found, fingerprint: unionFingerprint(layer, found.fingerprint) };
+    }
+    return undefined;
+  }
+
+  async setClientProperties(
+    path: string,
+    change: ClientProperties,
+    options: PropertyTarget,
+  ): Promise<void> {
+    const operation = cannot(this, "change the properties of", path);
+    for (const { ufs } of (await this.#layers.find(path, operation))?.contributing ?? []) {
+      if (!ufs.readOnly) await ufs.setClientProperties?.(path, change, options);
+    }
   }
 
   /** Like `stat`, but falls back to the write layer if another layer is unreachable. */
@@ -477,7 +500,8 @@ export class UnionFileSystem implements UnderFileSystem {
       ...options,
       expected,
       source: options.source && own,
-      replacedProperties: await layers.inheritedProperties(to, target),
+      replacedProperties:
+        options.replacedProperties ?? (await layers.inheritedProperties(to, target)),
     });
     await this.#endMove(from, to, options);
     return moved;

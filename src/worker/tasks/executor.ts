@@ -92,6 +92,12 @@ export class TaskExecutor {
         const done = await new WritebackExecutor(ufs, this.#options, attempt).perform(task.action);
         return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, ...done };
       }
+      case "readProperties": {
+        const ufs = this.#options.mounts.use(task.mount);
+        let found;
+        for (const path of task.paths) found ??= await ufs.clientPropertiesOf?.(path, task.of);
+        return { kind: "properties", taskId, found };
+      }
       case "stage":
         return stage(task, this.#options, attempt);
       case "deleteStaging":

@@ -24,6 +24,7 @@ import type {
 } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { BaseChecks, type Seen } from "./base-checks.ts";
+import { portableOf } from "../../ufs/object-store/client-properties.ts";
 
 type ActionOf<K extends UfsAction["kind"]> = Extract<UfsAction, { kind: K }>;
 type Outcome = Partial<Omit<Extract<TaskResult, { kind: "ufsDone" }>, "kind" | "taskId" | "op">>;
@@ -129,7 +130,7 @@ export class WritebackExecutor {
         return {};
       }
       case "migrate": {
-        const { path, from, to, keep, fingerprint } = action;
+        const { path, from, to, keep, fingerprint, properties: clientProperties } = action;
         if (!(ufs instanceof UnionFileSystem)) {
           throw new WeirError(
             "NotSupported",
@@ -137,11 +138,20 @@ export class WritebackExecutor {
           );
         }
         return {
-          fingerprint: await ufs.relocate(path, { from, to, keep, fingerprint, ...attempt }),
+          fingerprint: await ufs.relocate(path, {
+            from,
+            to,
+            keep,
+            fingerprint,
+            clientProperties,
+            ...attempt,
+          }),
         };
       }
       case "setAttributes":
         return this.#setAttributes(action);
+      case "setProperties":
+        return this.#setProperties(action);
     }
   }
 
@@ -184,7 +194,7 @@ export class WritebackExecutor {
 
   /** Uploads a file. Read errors are returned as `readError`; UFS write errors are thrown. */
   async #upload(
-    { path, base, mode, uid, gid, mtime }: ActionOf<"persist">,
+    { path, base, mode, uid, gid, mtime, properties }: ActionOf<"persist">,
     layout: FileLayout,
     lost?: WriteId,
   ): Promise<Outcome | { readonly readError: unknown }> {
@@ -210,6 +220,7 @@ export class WritebackExecutor {
         size,
         expected,
         attributes: { mode: mode & ~revoked, uid, gid, mtime },
+        clientProperties: properties,
         keeps: replacedSource(layout, path),
         holeBytes: () => holeBytesOf(layout, signal),
         ...this.#attempt,
@@ -288,7 +299,8 @@ export class WritebackExecutor {
   async #renameFile(action: ActionOf<"rename">): Promise<Outcome> {
     const { from, to, aside, base, targetBase } = action;
     const [ufs, checks] = [this.#ufs, this.#checks];
-    const options = { of: "file", aside, ...this.#attempt } as const;
+    const replacedProperties = action.replacedProperties && portableOf(action.replacedProperties);
+    const options = { of: "file", aside, replacedProperties, ...this.#attempt } as const;
     const isOurs = async (seen: Seen) => base === undefined || (await checks.isOurs(seen, base));
     const source = await checks.look(from);
     if (source !== undefined && (await isOurs(source))) {
@@ -330,6 +342,15 @@ export class WritebackExecutor {
     if ((source ?? target)?.kind !== "directory") return skipped;
     if (source && target && (await checks.wouldOverwrite(source, target))) return occupied(to);
     await this.#ufs.rename(from, to, { of: "directory", expected: null, ...this.#attempt });
+    return {};
+  }
+
+  /** Changes the properties of an object or marker, unless another program has replaced it. */
+  async #setProperties({ path, properties, base }: ActionOf<"setProperties">): Promise<Outcome> {
+    const seen = await this.#checks.look(path);
+    const of = base === undefined ? "directory" : "file";
+    if (seen?.kind !== of || (base && !(await this.#checks.isOurs(seen, base)))) return skipped;
+    await this.#ufs.setClientProperties?.(path, properties, { of, ...this.#attempt });
     return {};
   }
 

@@ -144,6 +144,8 @@ export function obey(task: Task): TaskResult {
       return { kind: "dropped", taskId };
     case "copyBlockFile":
       return { kind: "copied", taskId };
+    case "readProperties":
+      return { kind: "properties", taskId, found: undefined };
     case "freeSpace":
     case "loadObjects":
     case "compact":

@@ -2,7 +2,7 @@
 import { parseChecksumAlgorithm } from "../checksums.ts";
 import { S3Error } from "../errors.ts";
 import { writeConditions } from "../objects/conditions.ts";
-import { metadataHeaders, metadataOf } from "../objects/metadata.ts";
+import { metadataHeaders, metadataOf, requireStorable } from "../objects/metadata.ts";
 import { copySourceHeaders } from "../objects/source.ts";
 import { requireBucket } from "../paths.ts";
 import type { S3Operation, S3Reply, S3Request } from "../request.ts";
@@ -97,6 +97,7 @@ async function createUpload(request: S3Request): Promise<S3Reply> {
   }
   const scheme = name === undefined ? undefined : schemeOf(parseChecksumAlgorithm(name), type);
   const settings: UploadSettings = { metadata: metadataOf(headers), scheme };
+  await requireStorable(request, settings.metadata);
   const id = await request.client.multipart.start(targetOf(request), {
     directory: (await requireBucket(request)).inode,
     initiator: { uid: request.user.uid, name: request.user.name },

@@ -5,6 +5,7 @@ import { isExcluded, isExpected, type Validators } from "../../http/conditions.t
 import { S3Error } from "../errors.ts";
 import type { S3Request } from "../request.ts";
 import { noSuchKey } from "./describe.ts";
+import { versionEtag } from "./record.ts";
 
 export const writeConditions = ["if-match", "if-none-match"];
 export const readConditions = [...writeConditions, "if-modified-since", "if-unmodified-since"];
@@ -16,6 +17,15 @@ interface Version {
 
 export function validatorsOf({ status, etag }: Version): Validators {
   return { etag: `"${etag}"`, mtime: status.mtime };
+}
+
+/**
+ * Returns the version under the ETag by which the client knows it. A file from another interface
+ * takes the bucket's ETag at write-back, which must not fail a download that began before.
+ */
+export function asMatched<T extends Version>(version: T, ifMatch: string | undefined): T {
+  const etag = versionEtag(version.status);
+  return ifMatch?.includes(etag) === true ? { ...version, etag } : version;
 }
 
 export function preconditionFailed(): S3Error {
@@ -33,7 +43,7 @@ export function isConditionalWrite(headers: IncomingHttpHeaders): boolean {
 export function checkWrite(request: S3Request, current: Version | undefined): void {
   const { headers } = request;
   if (current === undefined && headers["if-match"] !== undefined) throw noSuchKey(request);
-  const validators = current && validatorsOf(current);
+  const validators = current && validatorsOf(asMatched(current, headers["if-match"]));
   if (!isExpected(headers, validators) || isExcluded(headers, validators)) {
     throw preconditionFailed();
   }

@@ -8,14 +8,9 @@ import { undefinedOn, WeirError } from "../../../lib/errors.ts";
 import { S3Error } from "../errors.ts";
 import { objectPath, requireBucket } from "../paths.ts";
 import type { S3Request } from "../request.ts";
-import {
-  decodeRecord,
-  digestXattr,
-  headersXattr,
-  type ObjectRecord,
-  partsXattr,
-  tagsXattr,
-} from "./record.ts";
+import { decodeRecord, digestXattr, type ObjectDigest, partsXattr } from "./record.ts";
+import { isStoredHeader } from "../../../lib/object-properties.ts";
+import type { ObjectMetadata } from "./metadata.ts";
 
 // `cachesEagerly` is for query engines. They repeat small reads of file footers and columns, which
 // would otherwise stay uncached.
@@ -23,7 +18,7 @@ const forReading = { read: true, write: false, snapshot: true, cachesEagerly: tr
 
 export type ObjectAddress = Pick<S3Request, "client" | "bucket" | "key">;
 
-export interface S3Object extends ObjectRecord, ResolvedFile {
+export interface S3Object extends ObjectDigest, ObjectMetadata, ResolvedFile {
   /** In bytes; 0 for a directory marker. */
   readonly size: number;
 }
@@ -32,6 +27,8 @@ export interface FindOptions {
   /** Also locates the data, which saves a call when the object is opened. */
   readonly withLayout?: boolean | undefined;
   readonly withParts?: boolean | undefined;
+  /** Also reads the headers and tags, which are otherwise left empty. */
+  readonly withProperties?: boolean | undefined;
 }
 
 /**
@@ -41,11 +38,17 @@ export interface FindOptions {
 export async function findObject(
   client: WeirClient,
   path: string,
-  { withLayout, withParts = false }: FindOptions = {},
+  { withLayout, withProperties, withParts = false }: FindOptions = {},
 ): Promise<S3Object | undefined> {
-  const names = [digestXattr, headersXattr, tagsXattr, ...(withParts ? [partsXattr] : [])];
+  const names = [digestXattr, ...(withParts ? [partsXattr] : [])];
   const found = await client
-    .resolve(path, { noSymlinks: true, forReading: true, withLayout, xattrs: names })
+    .resolve(path, {
+      noSymlinks: true,
+      forReading: true,
+      withLayout,
+      withProperties,
+      xattrs: names,
+    })
     .catch(undefinedOn("NotFound", "NotDirectory"));
   if (found === undefined) return undefined;
   const { status, layout, xattrs = [] } = found;
@@ -53,7 +56,21 @@ export async function findObject(
     status.kind === "directory" &&
     (status.size === 0 || xattrs.some(({ name }) => name === digestXattr));
   if (status.kind !== "file" && !isMarker) return undefined;
-  return { status, layout, size: isMarker ? 0 : status.size, ...decodeRecord(status, xattrs) };
+  return {
+    status,
+    layout,
+    size: isMarker ? 0 : status.size,
+    ...decodeRecord(status, xattrs),
+    ...metadataIn(found),
+  };
+}
+
+/** Omits headers from a UFS that cannot be sent in a response. */
+function metadataIn({ properties }: ResolvedFile): ObjectMetadata {
+  const headers = Object.entries(properties?.headers ?? {}).filter((each) =>
+    isStoredHeader(...each),
+  );
+  return { headers: Object.fromEntries(headers), tags: properties?.tags ?? {} };
 }
 
 /** Like `findObject`, for a key. @throws S3Error `NoSuchBucket`, `NoSuchKey` */

@@ -11,9 +11,9 @@ import { sendRange } from "../../send-range.ts";
 import { checksumHeader } from "../checksums.ts";
 import { S3Error } from "../errors.ts";
 import type { S3Operation, S3Reply, S3Request } from "../request.ts";
-import { preconditionFailed, readConditions, validatorsOf } from "./conditions.ts";
+import { asMatched, preconditionFailed, readConditions, validatorsOf } from "./conditions.ts";
 import { openObject, requireObject, type S3Object } from "./describe.ts";
-import { contentHeaders, isStoredHeader } from "./metadata.ts";
+import { contentHeaders, isStoredHeader } from "../../../lib/object-properties.ts";
 import { checksumTypeOf } from "./record.ts";
 import { isCached, maxSmallBytes, readSmall } from "./small-objects.ts";
 
@@ -42,10 +42,11 @@ interface Selection extends ReadRange {
 async function getObject(request: S3Request): Promise<S3Reply | undefined> {
   const { method, query, response } = request;
   const withLayout = method === "GET" && !isCached(nameOf(request));
-  const options = { withLayout, withParts: query.has("partNumber") };
+  const options = { withLayout, withProperties: true, withParts: query.has("partNumber") };
   for (let attempt = 1; ; attempt++) {
     try {
-      return await respond(request, await requireObject(request, options));
+      const object = await requireObject(request, options);
+      return await respond(request, asMatched(object, request.headers["if-match"]));
     } catch (error) {
       if (response.headersSent || !hasCode(error, "Stale", "Lost", "NotFound")) throw error;
       if (attempt < maxAttempts) continue;

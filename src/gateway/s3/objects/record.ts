@@ -1,10 +1,10 @@
 /**
- * Stores the properties of an object in extended attributes of its file. Anyone who may write the
- * file can set these attributes, so a malformed one counts as absent.
+ * Stores the digest and parts of an object in extended attributes of its file. Anyone who may write
+ * the file can set these attributes, so a malformed one counts as absent.
  *
  * Invariant: the digest attribute (ETag and checksum) records the inode and version that it
- * describes. The digest, headers and parts are therefore ignored once the content changes, and in a
- * copy of the file. Tags stay with the file.
+ * describes. The digest and parts are therefore ignored once the content changes, and in a copy of
+ * the file.
  */
 import {
   decode,
@@ -14,19 +14,15 @@ import {
   type Schema,
   struct,
   text,
-  textMap,
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
 import { maxXattrValueBytes, type Xattr } from "../../../rpc/inode-rules/xattr.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { type Checksum, checksumAlgorithms } from "../checksums.ts";
-import { isStoredHeader, type ObjectMetadata, type TextMap } from "./metadata.ts";
 
 export const digestXattr = "user.s3.digest";
-export const headersXattr = "user.s3.headers";
 export const partsXattr = "user.s3.parts";
-export const tagsXattr = "user.s3.tags";
 /** The MD5 of no bytes, which is the ETag of a directory marker. */
 export const emptyEtag = "d41d8cd98f00b204e9800998ecf8427e";
 
@@ -45,8 +41,6 @@ export interface ObjectDigest {
   readonly parts?: readonly ObjectPart[] | undefined;
 }
 
-export interface ObjectRecord extends ObjectDigest, ObjectMetadata {}
-
 export const digestSchema = struct({
   inode: unsigned(),
   version: unsigned(),
@@ -56,20 +50,13 @@ export const digestSchema = struct({
 export const partsSchema = struct({ sizes: list(unsigned()), checksums: list(text) });
 
 /** Returns the attributes that describe this version of `file`. */
-export function encodeRecord(file: FileStatus, record: ObjectRecord): Xattr[] {
-  const { etag, checksum, parts, headers, tags } = record;
+export function encodeRecord(file: FileStatus, record: ObjectDigest): Xattr[] {
+  const { etag, checksum, parts } = record;
   const { inode, version } = file;
   return Object.entries({
     [digestXattr]: encode(digestSchema, { inode, version, etag, checksum }),
-    [headersXattr]: encodeTextMap(headers),
-    [tagsXattr]: encodeTextMap(tags),
     [partsXattr]: parts && encodeParts(parts),
   }).flatMap(([name, value]) => (value === undefined ? [] : [{ name, value }]));
-}
-
-/** Encodes headers or tags. Returns undefined if there are none. */
-export function encodeTextMap(map: TextMap): Buffer | undefined {
-  return Object.keys(map).length === 0 ? undefined : encode(textMap, map);
 }
 
 /**
@@ -84,19 +71,15 @@ function encodeParts(parts: readonly ObjectPart[]): Buffer {
   return isUsable ? full : encode(partsSchema, { sizes, checksums: [] });
 }
 
-export function decodeRecord(file: FileStatus, xattrs: readonly Xattr[] = []): ObjectRecord {
+export function decodeRecord(file: FileStatus, xattrs: readonly Xattr[] = []): ObjectDigest {
   const valueOf = (wanted: string) => xattrs.find(({ name }) => name === wanted)?.value;
   const digest = digestOf(file, valueOf(digestXattr));
-  const tags = tryDecode(textMap, valueOf(tagsXattr)) ?? {};
-  if (digest === undefined) return { etag: versionEtag(file), headers: {}, tags };
-  const headers = Object.entries(tryDecode(textMap, valueOf(headersXattr)) ?? {});
+  if (digest === undefined) return { etag: etagOf(file, undefined) };
   const parts = tryDecode(partsSchema, valueOf(partsXattr));
   const isWhole = parts?.sizes.reduce((sum, size) => sum + size, 0) === file.size;
   return {
     etag: digest.etag,
     checksum: digest.checksum,
-    headers: Object.fromEntries(headers.filter(([name, value]) => isStoredHeader(name, value))),
-    tags,
     parts: isWhole
       ? parts.sizes.map((size, index) => ({ size, checksum: parts.checksums[index] }))
       : undefined,
@@ -105,7 +88,7 @@ export function decodeRecord(file: FileStatus, xattrs: readonly Xattr[] = []): O
 
 /** Returns the ETag without quotes, given the value of the file's `digestXattr`. */
 export function etagOf(file: FileStatus, value: Uint8Array | undefined): string {
-  return digestOf(file, value)?.etag ?? versionEtag(file);
+  return digestOf(file, value)?.etag ?? file.ufsEtag ?? versionEtag(file);
 }
 
 export function checksumTypeOf({ value }: Checksum): "COMPOSITE" | "FULL_OBJECT" {
@@ -123,10 +106,10 @@ function digestOf(file: FileStatus, value: Uint8Array | undefined): ObjectDigest
 }
 
 /**
- * The ETag of a file without a digest. The suffix tells clients that it is not an MD5. The mtime is
- * left out, because a listing of a mounted bucket may not know it yet.
+ * The ETag of a file that has no digest and is not in a bucket. The suffix tells clients that it is
+ * not an MD5. The mtime is left out, because a listing may not know it yet.
  */
-function versionEtag({ inode, version, size }: FileStatus): string {
+export function versionEtag({ inode, version, size }: FileStatus): string {
   const hex = (value: number, digits: number) => value.toString(16).padStart(digits, "0");
   return `${hex(inode, 14)}${hex(version, 10)}${hex(size % 2 ** 32, 8)}-1`;
 }

@@ -6,7 +6,7 @@ import { hasCode } from "../../../lib/errors.ts";
 import { isExpected, isUnmodified } from "../../http/conditions.ts";
 import { S3Error } from "../errors.ts";
 import type { S3Request } from "../request.ts";
-import { preconditionFailed, readConditions, validatorsOf } from "./conditions.ts";
+import { asMatched, preconditionFailed, readConditions, validatorsOf } from "./conditions.ts";
 import { type ObjectAddress, openObject, requireObject, type S3Object } from "./describe.ts";
 
 /** The headers that an operation must declare if it calls `withCopySource`. */
@@ -23,11 +23,14 @@ export async function withCopySource<T>(
   request: S3Request,
   work: (object: S3Object, read: SourceReader) => Promise<T>,
 ): Promise<T> {
-  const object = await requireObject(copySourceOf(request), { withLayout: true });
+  const object = await requireObject(copySourceOf(request), {
+    withLayout: true,
+    withProperties: true,
+  });
   const conditions = Object.fromEntries(
     readConditions.map((name) => [name, request.headers[`x-amz-copy-source-${name}`]]),
   );
-  const validators = validatorsOf(object);
+  const validators = validatorsOf(asMatched(object, conditions["if-match"]));
   if (!isExpected(conditions, validators) || isUnmodified(conditions, validators)) {
     throw preconditionFailed();
   }

@@ -8,17 +8,8 @@ import { bucketPath, objectPath } from "../paths.ts";
 import type { S3Request } from "../request.ts";
 import { checkWrite, isConditionalWrite } from "./conditions.ts";
 import { findObject } from "./describe.ts";
-import type { ObjectMetadata } from "./metadata.ts";
-import {
-  digestXattr,
-  emptyEtag,
-  encodeRecord,
-  etagOf,
-  headersXattr,
-  type ObjectDigest,
-  tagsXattr,
-} from "./record.ts";
-import { setTextMap } from "./tags.ts";
+import { type ObjectMetadata, requireStorable } from "./metadata.ts";
+import { digestXattr, emptyEtag, encodeRecord, etagOf, type ObjectDigest } from "./record.ts";
 
 export interface StoreOptions extends Omit<ReplaceOptions, "xattrs"> {
   readonly metadata: ObjectMetadata;
@@ -36,6 +27,7 @@ export async function storeObject(
   source: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
   { metadata, digest, precondition, ...options }: StoreOptions,
 ): Promise<FileStatus> {
+  await requireStorable(request, metadata);
   if (request.key.endsWith("/")) return storeMarker(request, source, metadata);
   const path = objectPath(request);
   const check = async (status: FileStatus | undefined) => {
@@ -48,7 +40,8 @@ export async function storeObject(
     ...options,
     beneath: bucketPath(request.bucket),
     precondition: isConditionalWrite(request.headers) ? check : precondition,
-    xattrs: (file) => encodeRecord(file, { ...metadata, ...digest() }),
+    xattrs: (file) => encodeRecord(file, digest()),
+    properties: metadata,
   });
   return status;
 }
@@ -70,11 +63,7 @@ async function storeMarker(
   const status = await putMarker(client, bucketPath(bucket), path, Buffer.from(emptyEtag), {
     exclusive,
   });
-  await Promise.all([
-    setTextMap(client, status.inode, headersXattr, metadata.headers),
-    setTextMap(client, status.inode, tagsXattr, metadata.tags),
-  ]);
-  return status;
+  return client.inodes.setProperties(status.inode, metadata);
 }
 
 /**

@@ -1,13 +1,10 @@
 /** Operations on an object's tags. They change neither its ETag nor its modification time. */
 import { z } from "zod";
-import type { WeirClient } from "../../../client/client.ts";
-import { undefinedOn } from "../../../lib/errors.ts";
-import type { InodeId } from "../../../lib/ids.ts";
 import type { S3Operation, S3Reply, S3Request } from "../request.ts";
 import { readXml } from "../xml.ts";
 import { requireObject } from "./describe.ts";
-import { tagsOf, type TextMap } from "./metadata.ts";
-import { encodeTextMap, tagsXattr } from "./record.ts";
+import { requireStorable, tagsOf, type TextMap } from "./metadata.ts";
+import { writeThrough } from "../../../client/files/whole-files.ts";
 
 const tagList = z.object({ Tag: z.array(z.object({ Key: z.string(), Value: z.string() })) });
 const tagging = z.object({
@@ -22,7 +19,7 @@ export const tagOperations: readonly S3Operation[] = [
 ];
 
 async function getTags(request: S3Request): Promise<S3Reply> {
-  const { tags } = await requireObject(request);
+  const { tags } = await requireObject(request, { withProperties: true });
   const keys = Object.keys(tags).sort();
   return { xml: { Tagging: { TagSet: { Tag: keys.map((Key) => ({ Key, Value: tags[Key] })) } } } };
 }
@@ -30,26 +27,19 @@ async function getTags(request: S3Request): Promise<S3Reply> {
 async function putTags(request: S3Request): Promise<S3Reply> {
   const { TagSet } = (await readXml(request, tagging, ["Tag"])).Tagging;
   const given = typeof TagSet === "string" ? [] : TagSet.Tag;
-  const tags = tagsOf(given.map(({ Key, Value }) => [Key, Value]));
-  const { status } = await requireObject(request);
-  await setTextMap(request.client, status.inode, tagsXattr, tags);
+  await setTags(request, tagsOf(given.map(({ Key, Value }) => [Key, Value])));
   return {};
 }
 
 async function deleteTags(request: S3Request): Promise<S3Reply> {
-  const { status } = await requireObject(request);
-  await setTextMap(request.client, status.inode, tagsXattr, {});
+  await setTags(request, {});
   return { status: 204 };
 }
 
-/** Stores tags or headers in the attribute `name`, or removes it if there are none. */
-export async function setTextMap(
-  { inodes }: WeirClient,
-  inode: InodeId,
-  name: string,
-  map: TextMap,
-): Promise<void> {
-  const value = encodeTextMap(map);
-  if (value === undefined) await inodes.removeXattr(inode, name).catch(undefinedOn("NoData"));
-  else await inodes.setXattr(inode, name, value);
+async function setTags(request: S3Request, tags: TextMap): Promise<void> {
+  const { client } = request;
+  const change = { headers: undefined, tags };
+  const { status } = await requireObject(request);
+  await requireStorable(request, change);
+  await writeThrough(client, await client.inodes.setProperties(status.inode, change));
 }

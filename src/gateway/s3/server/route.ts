@@ -1,35 +1,21 @@
 /**
- * Selects the operation for a request. Refuses every parameter and header that the operation would
- * ignore: `PUT /bucket/key?acl`, for example, must not overwrite the object.
+ * Selects the operation for a request. Refuses every parameter that the operation would ignore:
+ * `PUT /bucket/key?acl`, for example, must not overwrite the object. Refuses an unsupported header
+ * only where S3 would act on it.
  */
-import { checksumAlgorithms, checksumHeader } from "../checksums.ts";
 import { S3Error } from "../errors.ts";
 import type { S3Operation } from "../request.ts";
 import { isHeaderParameter, type ParsedRequest } from "./parse.ts";
 import { signatureV2Parameters } from "../auth/signature-v2.ts";
 
-/** Headers that every operation accepts, because the server handles them or they have no effect. */
-const commonHeaders = new Set([
-  "x-amz-algorithm",
-  "x-amz-credential",
-  "x-amz-date",
-  "x-amz-expires",
-  "x-amz-signature",
-  "x-amz-signedheaders",
-  "x-amz-content-sha256",
-  "x-amz-decoded-content-length",
-  "x-amz-trailer",
-  "x-amz-sdk-checksum-algorithm",
-  ...checksumAlgorithms.map(checksumHeader),
-  "x-amz-api-version",
-  "x-amz-bypass-governance-retention",
-  "x-amz-checksum-mode",
-  "x-amz-optional-object-attributes",
-  "x-amz-request-payer",
-  "x-amz-security-token",
-  "x-amz-te",
-  "x-amz-user-agent",
-]);
+/** Headers with which S3 configures a new object or bucket, and that it ignores elsewhere. */
+const creationHeaders =
+  /^x-amz-(acl|grant-|storage-class|website-redirect-|object-(lock-|ownership|annotation-)|bucket-)/;
+const creations = ["PutObject", "CopyObject", "CreateMultipartUpload", "CreateBucket"];
+/** Headers that restrict a change, or make it a different operation. */
+const changeHeaders = /^(if-|content-range$|x-amz-(if-|write-offset-|rename-))/;
+/** Headers that ask for protection, on any request. */
+const protectionHeaders = /^x-amz-.*(server-side-encryption|expected-bucket-owner)/;
 
 /** Values that clients send when the user has not asked for the feature. */
 const defaultValues: Readonly<Record<string, readonly string[]>> = {
@@ -55,16 +41,22 @@ export function route(operations: readonly S3Operation[], request: ParsedRequest
     if (isCommonParameter(name, value) || declares(operation, "query", name)) continue;
     throw notImplemented(`the parameter "${name}"`);
   }
-  // A read may ignore a condition, since a full response is always correct.
-  const isRead = method === "GET" || method === "HEAD";
-  const significant = isRead ? /^x-amz-/ : /^(x-amz-|if-|content-range$)/;
   for (const name in headers) {
-    if (!significant.test(name) || commonHeaders.has(name)) continue;
+    if (!isSignificant(operation, name)) continue;
     const value = String(headers[name]).toLowerCase();
     if (value === "" || defaultValues[name]?.includes(value)) continue;
     if (!declares(operation, "headers", name)) throw notImplemented(`the header "${name}"`);
   }
   return operation;
+}
+
+function isSignificant({ name, method }: S3Operation, header: string): boolean {
+  if (creationHeaders.test(header)) return creations.includes(name);
+  // HTTP defines these two conditions for reads only (RFC 9110, 13.1.3 and 13.1.5).
+  if (header === "if-modified-since" || header === "if-range") return false;
+  // A read may ignore a condition, since a full response is always correct.
+  const isRead = method === "GET" || method === "HEAD";
+  return protectionHeaders.test(header) || (!isRead && changeHeaders.test(header));
 }
 
 function isCommonParameter(name: string, value: string): boolean {

@@ -290,6 +290,7 @@ export function patchInternal(
       | "extentCount"
       | "removeOp"
       | "attributesOp"
+      | "properties"
       | "aside"
       | "syncedAtMs"
       | "compaction"

@@ -61,6 +61,7 @@ import { inodeId, mountId, sessionId, workerId, writeId } from "../../../rpc/pro
 import { fileLock } from "../../../rpc/inode-rules/locks.ts";
 import { mountTarget } from "../../../rpc/protocol/tasks.ts";
 import { storedToken, user } from "../../../rpc/protocol/users.ts";
+import { clientProperties } from "../../../lib/object-properties.ts";
 
 /** Hidden directory that holds removed subtrees until they are reclaimed. */
 export const trashInodeId = 2 as InodeId;
@@ -367,6 +368,20 @@ export const inode = struct({
    * who may still access the inode.
    */
   lastParent: appended(unsigned<InodeId>()),
+  /** The headers and tags that an S3 client has set (writeback/properties.ts). */
+  properties: appended(
+    struct({
+      values: clientProperties,
+      /** The content version that the headers were set for. */
+      version: unsigned(),
+      /** The part of `values` that has not reached a bucket yet. */
+      unwritten: optional(word("all", "tags")),
+      /** The latest queued operation that changes only the properties. */
+      op: optional(unsigned<WritebackOpId>()),
+      /** Cluster time at which all of `values` was written to a bucket. */
+      writtenAtMs: optional(unsigned()),
+    }),
+  ),
   /**
    * Set for an unnamed temporary file, as with O_TMPFILE: the session that may link it into the
    * namespace, and the directory that it is meant for.
@@ -609,6 +624,8 @@ export const writebackOpAction = union({
      * discards the failed rename.
      */
     maySubstitute: appended(boolean),
+    /** Stands for the properties of the object at `to`, which the moved object may inherit. */
+    replacedProperties: appended(clientProperties),
   },
   mkdir: { path: name, inode: inodeId, mode: unsigned(), uid: unsigned(), gid: unsigned() },
   symlink: { path: name, inode: inodeId, target: name },
@@ -629,6 +646,8 @@ export const writebackOpAction = union({
     uid: optional(unsigned()),
     gid: optional(unsigned()),
     mtime: optional(timestamp),
+    /** If set, the operation changes these and no attributes. */
+    properties: appended(clientProperties),
   },
 });
 export type WritebackOpAction = Infer<typeof writebackOpAction>;

@@ -46,6 +46,7 @@ import {
 import { ufsMayHold, queueHardLink } from "../writeback/queue.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { withoutLineage } from "../content/content.ts";
+import { withoutHeaders } from "../writeback/properties.ts";
 
 /** Applies one page of a listing. `Stale` means that the directory must be listed again. */
 export function loadPage(context: Context, command: CommandOf<"loadPage">): CommandResult {
@@ -236,6 +237,7 @@ function adoptContent(
     source: { writeId: context.position as number as WriteId, fingerprint, size, holes },
     version: inode.version + 1,
     persistedVersion: inode.version + 1,
+    properties: withoutHeaders(inode),
     // The content was replaced outside Weir, so the job that produced the file can no longer
     // recompute it.
     ...withoutLineage(inode),

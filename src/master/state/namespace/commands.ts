@@ -78,6 +78,7 @@ import { countHardLink, failedLinkWrite } from "../writeback/hard-links.ts";
 import { timesOf, plausibleTime } from "./times.ts";
 import { updateAclForMode, putNewRights, rightsOfNew } from "../access/xattrs.ts";
 import { useReservedId } from "../sessions/reservations.ts";
+import { passOnProperties } from "../writeback/properties.ts";
 
 /** Returns a successful result with the inode's current status. */
 export function statusResult(context: Context, id: InodeId, writeId?: WriteId): CommandResult {
@@ -378,6 +379,8 @@ export function rename(context: Context, command: CommandOf<"rename">): CommandR
   }
   requireMovable(context, { sourceParent, source, targetParent, target });
   if (target !== undefined) requireReplaceable(source, target, to.name);
+  const replacedProperties = passOnProperties(context, source, target);
+  source = inodeOf(context.state, source.id)!;
   if (target !== undefined && prepareReplacement(context, source, target)) {
     forgetFileLink(context, target, to);
     moveLink(context, source, { from, to, isShown: true });
@@ -398,7 +401,7 @@ export function rename(context: Context, command: CommandOf<"rename">): CommandR
   }
   if (isMoved) {
     const replaces = isReplaced && target.kind === "file" ? { replaces: target } : {};
-    queueRename(context, source, { from, to, ...replaces });
+    queueRename(context, source, { from, to, ...replaces, replacedProperties });
   }
   if (unwritten !== undefined) {
     dequeueOp(context, unwritten);

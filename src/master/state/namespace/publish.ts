@@ -21,6 +21,7 @@ import { requireStorableName } from "../writeback/ufs-limits.ts";
 import { fileToReplace, requireWritableDirectory } from "./commands.ts";
 import { makeParents } from "./implicit-directories.ts";
 import { addLink, dropFileLink, forgetFileLink, requireFree } from "./links.ts";
+import { passOnProperties, putProperties } from "../writeback/properties.ts";
 
 /**
  * Links an unnamed temporary file into its directory, replacing any file of that name. Returns the
@@ -53,6 +54,8 @@ export function publish(context: Context, command: CommandOf<"publish">): Comman
     refuse("VersionConflict", `"${link.name}" has changed`);
   }
   if (old !== undefined) takeOver(context, { file, old }, link);
+  if (command.properties === undefined) passOnProperties(context, file, old);
+  else putProperties(context, file, command.properties);
   setInitialXattrs(context, requireInode(context, file.id), command.xattrs ?? []);
   const now = context.wallTime;
   const named = { nlink: 1, unpublished: undefined, mtime: now, ctime: now };

@@ -35,6 +35,7 @@ import {
   queueHardLink,
 } from "./queue.ts";
 import { isHardLinkWrite, requireDiscardable } from "./hard-links.ts";
+import { queueProperties, settleProperties } from "./properties.ts";
 
 function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"] }): WritebackOp {
   return writebackOpOf(context.state, id) ?? refuse("NotFound", `no operation ${id} is queued`);
@@ -165,6 +166,10 @@ export function retryWriteback(
       // A failed migration is not retried. The data policy that started it records the failure.
       break;
     case "setAttributes": {
+      if (action.properties !== undefined) {
+        queueProperties(context, inode);
+        break;
+      }
       // Retry with the inode's current attributes. The failed operation's own values could undo
       // later changes that have already reached the UFS.
       const now = <K extends "mode" | "uid" | "gid" | "mtime">(field: K) =>
@@ -231,6 +236,11 @@ interface Outcome {
 
 /** Updates an inode's persistence state and UFS fingerprint after its write-back operation ends. */
 function settle(context: Context, op: WritebackOp, done: Outcome): void {
+  settleContent(context, op, done);
+  settleProperties(context, op, done);
+}
+
+function settleContent(context: Context, op: WritebackOp, done: Outcome): void {
   const { action } = op;
   if (action.kind === "migrate") {
     fileMigrated(context, action, done);

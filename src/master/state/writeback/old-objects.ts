@@ -12,6 +12,7 @@ import { aclOf, edgeOf, inodeOf, linksOf, writebackOpOf } from "../core/queries.
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
 import { queueHardLink } from "./queue.ts";
 import { putNewRights } from "../access/xattrs.ts";
+import { withoutHeaders } from "./properties.ts";
 
 /** Returns the object that the UFS is known to hold for a file. */
 export function oldObjectOf({ source, mtime, oldObject }: Inode): Inode["oldObject"] {
@@ -137,6 +138,7 @@ function oldContent(context: Context, file: Inode, version: number): Partial<Ino
     mtime,
     version,
     persistedVersion: version,
+    properties: withoutHeaders(file),
     persistence: "persisted",
   };
 }

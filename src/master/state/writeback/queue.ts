@@ -46,6 +46,7 @@ import {
   primaryLinkOf,
 } from "../core/queries.ts";
 import { ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
+import type { ClientProperties } from "../../../lib/object-properties.ts";
 
 /** Returns whether the UFS has, had or is queued to get an object under the inode's name. */
 export function ufsMayHold(inode: Inode): boolean {
@@ -144,7 +145,17 @@ export function queueForgetAside(context: Context, mountId: MountId, inode: Inod
 export function queueRename(
   context: Context,
   inode: Inode,
-  { from, to, replaces }: { readonly from: Link; readonly to: Link; readonly replaces?: Inode },
+  {
+    from,
+    to,
+    replaces,
+    replacedProperties,
+  }: {
+    readonly from: Link;
+    readonly to: Link;
+    readonly replaces?: Inode;
+    readonly replacedProperties?: ClientProperties | undefined;
+  },
 ): void {
   const source = ufsPathOfLink(context.state, from);
   const target = ufsPathOfLink(context.state, to);
@@ -160,6 +171,7 @@ export function queueRename(
       inode: inode.id,
       of: kindOfMove(inode),
       replaces: replaced,
+      replacedProperties,
     },
     directories: from.parent === to.parent ? [from.parent] : [from.parent, to.parent],
     tombstone: from,
@@ -360,7 +372,7 @@ export function queueAttributes(
   inode: Inode,
   attributes: Pick<
     Extract<WritebackOpAction, { kind: "setAttributes" }>,
-    "mode" | "uid" | "gid" | "mtime"
+    "mode" | "uid" | "gid" | "mtime" | "properties"
   >,
 ): void {
   if (!ufsMayHold(inode) || !isWritable(context, inode.mountId)) return;

@@ -18,6 +18,7 @@ import { method } from "../../tcp/method.ts";
 import { fileLayout, fileStatus } from "../namespace.ts";
 import { blockToken } from "../../../security/block-tokens.ts";
 import { consistency, appliedIndex, optionalCaller, holder } from "./fields.ts";
+import { clientProperties, propertyFaultSchema } from "../../../lib/object-properties.ts";
 
 export const namespaceMethods = {
   lookup: method(
@@ -47,6 +48,10 @@ export const namespaceMethods = {
       noSymlinks: appended(boolean),
       /** Names of extended attributes to read together with the status. */
       xattrs: appended(list(name)),
+      /** With `forReading`, adds the S3 properties, which may take a request to the UFS. */
+      withProperties: appended(boolean),
+      /** Properties to check against the limits of the mount that the path is on. */
+      checkProperties: appended(clientProperties),
     }),
     struct({
       appliedIndex,
@@ -55,6 +60,9 @@ export const namespaceMethods = {
       layout: appended(fileLayout),
       /** The requested attributes that exist and that the caller may read. */
       xattrs: appended(list(struct({ name, value: bytes }))),
+      properties: appended(clientProperties),
+      /** The first limit that `checkProperties` violates. */
+      propertyFault: appended(propertyFaultSchema),
     }),
   ),
   /** Returns an inode's status, after checking the `access` permission bits if given. */

@@ -23,10 +23,21 @@ describe("S3 routing", () => {
       assert.throws(() => nameOf(line), refused);
     }
     const names = ["x-amz-acl", "x-amz-server-side-encryption", "x-amz-write-offset-bytes"];
-    for (const name of [...names, "content-range", "if-range"]) {
+    for (const name of [...names, "content-range", "if-unmodified-since"]) {
       assert.throws(() => nameOf("PUT /b/k", { [name]: "1" }), refused);
     }
     assert.throws(() => nameOf("PUT /b/k?x-amz-acl=public-read"), refused);
+  });
+
+  it("ignores the headers that S3 ignores", () => {
+    for (const name of ["x-amz-metadata-directive", "x-amz-tagging-directive", "x-amz-unknown"]) {
+      assert.equal(nameOf("PUT /b/k", { [name]: "REPLACE" }), "PutObject");
+      assert.equal(nameOf("POST /b/k?uploads", { [name]: "REPLACE" }), "CreateMultipartUpload");
+    }
+    const stray = { "x-amz-meta-a": "1", "x-amz-acl": "public-read", "x-amz-storage-class": "X" };
+    for (const line of ["GET /b/k", "DELETE /b/k", "PUT /b/k?uploadId=1&partNumber=1"]) {
+      assert.equal(nameOf(line, stray), nameOf(line));
+    }
   });
 
   it("takes the bucket from the path or from a virtual host", () => {

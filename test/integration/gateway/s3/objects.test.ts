@@ -17,11 +17,7 @@ import {
   PutObjectTaggingCommand,
   UploadPartCommand,
 } from "@aws-sdk/client-s3";
-import {
-  digestXattr,
-  encodeTextMap,
-  headersXattr,
-} from "../../../../src/gateway/s3/objects/record.ts";
+import { digestXattr } from "../../../../src/gateway/s3/objects/record.ts";
 import { assertS3Error, s3ClientOf, s3KeyOf } from "../../../support/s3-api.ts";
 import { useS3Cluster } from "./s3-cluster.ts";
 
@@ -83,10 +79,12 @@ describe("S3 objects", () => {
 
   it("ignores forged attributes", async () => {
     await put("forged", "data");
-    const headers = encodeTextMap({ "x-amz-version-id": "7", "x-amz-meta-a": "\r\nb: c" })!;
-    await parts.admin.setXattr("/objects/forged", headersXattr, headers);
-    const { VersionId, Metadata } = await head("forged");
-    assert.deepEqual([VersionId, Metadata], [undefined, {}]);
+    for (const headers of [{ "x-amz-version-id": "7" }, { "x-amz-meta-a": "\r\nb: c" }]) {
+      const forging = parts.admin.replaceFile("/objects/forged", [], {
+        properties: { headers, tags: {} },
+      });
+      await assert.rejects(forging, { code: "InvalidArgument" });
+    }
     await parts.admin.setXattr("/objects/forged", digestXattr, Buffer.from("garbage"));
     assert.equal((await get("forged")).text, "data");
   });

@@ -241,6 +241,14 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       name: of === undefined ? "user.x" : nameOfXattr(of),
     };
   },
+  setProperties: (present) => ({
+    kind: "setProperties",
+    inode: present.id(present.inodes()),
+    properties: {
+      headers: present.once(3) ? { "content-type": "x/y" } : undefined,
+      tags: present.one([{}, { a: "1" }, { "": "invalid" }]),
+    },
+  }),
   setPathPolicy: (present) => ({
     kind: "setPathPolicy",
     inode: present.once(4) ? present.file() : present.directory(),

@@ -1,0 +1,153 @@
+/**
+ * The properties that an S3 client sets on an object, and the limits on them. Gateways, masters and
+ * workers share this module, so that a request is refused if its write-back could not succeed.
+ */
+import { isUtf8 } from "node:buffer";
+import { type Infer, optional, struct, text, textMap, word } from "./codec/schema.ts";
+
+export const clientProperties = struct({
+  /**
+   * Content headers and `x-amz-meta-` headers, with lower-case names and latin1 values. In a change,
+   * they describe a new object that inherits nothing; without them, only the tags are replaced.
+   */
+  headers: optional(textMap),
+  tags: textMap,
+});
+export type ClientProperties = Infer<typeof clientProperties>;
+
+export const metadataPrefix = "x-amz-meta-";
+export const contentHeaders = [
+  "cache-control",
+  "content-disposition",
+  "content-encoding",
+  "content-language",
+  "content-type",
+  "expires",
+];
+/** Precedes a client's metadata name in a bucket if the name could be taken for one of Weir's. */
+export const escapedNamePrefix = "weir-user-";
+
+/** S3's limits, from "Working with object metadata" and "Categorizing your objects using tags". */
+const maxHeaderBytes = 8192;
+const maxTags = 10;
+const maxTagKeyLength = 128;
+const maxTagValueLength = 256;
+/** S3 stores 2 KiB of metadata. The rest is reserved for mode, owner and mtime. */
+const maxBucketMetadataBytes = 1900;
+/** The part of S3's 8 KiB of request headers that is left beside the key and the signature. */
+const maxBucketRequestBytes = 6144;
+
+/** A violated limit, with its S3 error code. `reason` is the part of a message after the colon. */
+export const propertyFaultSchema = struct({
+  code: word("InvalidArgument", "InvalidTag", "MetadataTooLarge"),
+  reason: text,
+});
+export type PropertyFault = Infer<typeof propertyFaultSchema>;
+
+/** Returns whether an object may have this header. */
+export function isStoredHeader(name: string, value: string): boolean {
+  const isKnown =
+    contentHeaders.includes(name) || /^x-amz-meta-[a-z\d_!#$%&'*+.^`|~-]*$/.test(name);
+  return isKnown && /^[\t -~\x80-\xff]*$/.test(value);
+}
+
+/** Returns the user metadata among `headers`, under the names that it has in a bucket. */
+export function storedMetadataOf(headers: ClientProperties["headers"] = {}): [string, string][] {
+  return Object.entries(headers)
+    .filter(([header]) => header.startsWith(metadataPrefix))
+    .map(([header, value]) => {
+      const name = header.slice(metadataPrefix.length);
+      // Some servers turn "_" into "-".
+      return [/^weir[-_]/.test(name) ? escapedNamePrefix + name : name, value];
+    });
+}
+
+/** Encodes tags as in `x-amz-tagging`. Returns undefined if there are none. */
+export function encodeTags(tags: ClientProperties["tags"]): string | undefined {
+  return new URLSearchParams(tags).toString().replaceAll("+", "%20") || undefined;
+}
+
+/** Returns the first limit that the properties violate, in Weir or in one of the buckets `uris`. */
+export function propertyFault(
+  { headers = {}, tags }: ClientProperties,
+  uris: readonly string[] = [],
+): PropertyFault | undefined {
+  let fault = generalFault({ headers, tags });
+  if (uris.length > 0) fault ??= bucketFault({ headers, tags });
+  if (uris.some((uri) => uri.startsWith("az:"))) fault ??= azureFault({ headers, tags });
+  return fault;
+}
+
+function generalFault({ headers = {}, tags }: ClientProperties): PropertyFault | undefined {
+  const size = Object.entries(headers).flat().join("").length;
+  if (size > maxHeaderBytes) return tooLarge("headers", size, maxHeaderBytes);
+  for (const [name, value] of Object.entries(headers)) {
+    if (!isStoredHeader(name, value)) return invalidHeader(name, "is not a valid header");
+  }
+  if (Object.keys(tags).length > maxTags) return invalidTags(`at most ${maxTags} tags`);
+  for (const [key, value] of Object.entries(tags)) {
+    if (key === "" || key.length > maxTagKeyLength) {
+      return invalidTags(`tag keys of 1 to ${maxTagKeyLength} characters`);
+    }
+    if (value.length > maxTagValueLength) {
+      return invalidTags(`tag values of at most ${maxTagValueLength} characters`);
+    }
+  }
+  return undefined;
+}
+
+function bucketFault({ headers = {}, tags }: ClientProperties): PropertyFault | undefined {
+  let requestBytes = encodeTags(tags)?.length ?? 0;
+  for (const [name, value] of Object.entries(headers)) {
+    if (name === metadataPrefix || /[^\w.-]/.test(name)) {
+      return invalidHeader(name, 'needs a name of letters, digits, ".", "_" and "-" in a bucket');
+    }
+    // Servers and SDKs disagree on the signature of any other value.
+    const bytes = Buffer.from(value, "latin1");
+    if (!isUtf8(bytes) || /[^\S ]|^ | $/.test(bytes.toString())) {
+      return invalidHeader(name, "must be UTF-8, with no white space other than inner spaces");
+    }
+    if (name === "content-encoding" && /aws-chunked/i.test(value)) {
+      return invalidHeader(name, "names a transfer encoding");
+    }
+    // The signature repeats each name.
+    requestBytes += 2 * name.length + value.length + ": \r\n;".length;
+  }
+  const size = storedMetadataOf(headers).flat().join("").length;
+  if (size > maxBucketMetadataBytes) return tooLarge("user metadata", size, maxBucketMetadataBytes);
+  if (requestBytes > maxBucketRequestBytes) {
+    return tooLarge("encoded headers and tags", requestBytes, maxBucketRequestBytes);
+  }
+  // Unicode classes would make the state machine depend on the version of Node.
+  if (/[^\w +=.:/@\u00a0-\ud7ff-]/.test(Object.entries(tags).flat().join(""))) {
+    return invalidTags("tags of letters, digits, spaces and + - = . _ : / @ in a bucket");
+  }
+  const isReserved = Object.keys(tags).some((key) => key.startsWith("aws:"));
+  return isReserved ? invalidTags('tag keys that do not begin with "aws:"') : undefined;
+}
+
+/** Source: Azure Storage REST reference, "Put Blob" and "Set Blob Tags". */
+function azureFault({ headers = {}, tags }: ClientProperties): PropertyFault | undefined {
+  for (const [name, value] of Object.entries(headers)) {
+    if (name === "expires")
+      return invalidHeader(name, "does not exist in Azure; use Cache-Control");
+    if (/[^ -~]/.test(value)) return invalidHeader(name, "must be ASCII in Azure");
+  }
+  if (!/[^\w +=.:/-]/.test(Object.entries(tags).flat().join(""))) return undefined;
+  return invalidTags("tags of ASCII letters, digits, spaces and + - = . _ : / in Azure");
+}
+
+function tooLarge(part: string, size: number, max: number): PropertyFault {
+  return {
+    code: "MetadataTooLarge",
+    reason: `got ${size} bytes of ${part}, expected at most ${max}`,
+  };
+}
+
+function invalidHeader(name: string, problem: string): PropertyFault {
+  return { code: "InvalidArgument", reason: `"${name}" ${problem}` };
+}
+
+function invalidTags(expected: string): PropertyFault {
+  return { code: "InvalidTag", reason: `expected ${expected}` };
+}

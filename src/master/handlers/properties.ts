@@ -1,0 +1,41 @@
+/** Adds an object's S3 properties to the result of a path lookup. */
+import { WeirError } from "../../lib/errors.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import type { ClientProperties } from "../../lib/object-properties.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import { inodeOf } from "../state/core/queries.ts";
+import { freshSinceMs } from "../state/mounts/sync-interval.ts";
+import { knownProperties } from "../ufs-sync/property-loader.ts";
+import type { MasterParts } from "./context.ts";
+
+const maxAttempts = 10;
+
+/**
+ * Runs `resolve` and adds the properties of the file that it finds. Starts again if the file is
+ * replaced meanwhile, so that content and headers belong together.
+ * @throws WeirError the UFS's error; `NotLeader` on a follower if the UFS must be asked
+ */
+export async function withProperties<T extends { status: FileStatus; parent: InodeId | undefined }>(
+  parts: MasterParts,
+  resolve: () => T | Promise<T>,
+  signal: AbortSignal,
+): Promise<T & { properties: ClientProperties }> {
+  const { metastore, config, leadership } = parts;
+  for (let attempt = 1; attempt <= maxAttempts; attempt++) {
+    const found = await resolve();
+    const inode = inodeOf(metastore, found.status.inode);
+    if (inode === undefined) continue;
+    const directory = inodeOf(metastore, found.parent ?? inode.id) ?? inode;
+    const nowMs = leadership.clusterTimeMs();
+    const dueMs = freshSinceMs(metastore, directory, config.master.syncIntervalMs, nowMs);
+    // Syncing a directory expires the properties of its entries.
+    const freshness = { nowMs, sinceMs: Math.max(dueMs, directory.syncedAtMs ?? -Infinity) };
+    const known = knownProperties(metastore, inode, freshness);
+    if (known !== undefined) return { ...found, properties: known };
+    const properties = await (await parts.leader(signal)).properties.load(inode, freshness, signal);
+    const now = inodeOf(metastore, inode.id);
+    const isSame = now?.persistedVersion === inode.persistedVersion && now.nlink > 0;
+    if (isSame && now.link?.name === inode.link?.name) return { ...found, properties };
+  }
+  throw new WeirError("Busy", "Cannot read the object's properties: it keeps changing");
+}

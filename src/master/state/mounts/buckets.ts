@@ -1,0 +1,41 @@
+/** Finds the object stores behind a mount or a file. */
+import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import type { Inode, Mount } from "../core/model.ts";
+import { mountOf } from "../core/queries.ts";
+import { layerOf } from "./fingerprints.ts";
+
+/** `name` is set for a layer of a union. */
+type Bucket = Pick<Mount, "uri" | "readOnly"> & { readonly name?: string };
+
+/** Returns the object stores of an inode's mount. */
+export function bucketsOf(reader: PointReader, { mountId }: Inode): Bucket[] {
+  const mount = mountOf(reader, mountId);
+  if (mount === undefined) return [];
+  const stores: readonly Bucket[] = mount.layers ?? [mount];
+  return stores.filter(({ uri }) => isObjectStoreUri(uri));
+}
+
+/** Returns the URIs of the object stores that write-back or a migration may put the inode in. */
+export function writableBucketsOf(reader: PointReader, inode: Inode): string[] {
+  return bucketsOf(reader, inode).flatMap(({ uri, readOnly }) => (readOnly ? [] : [uri]));
+}
+
+/** Returns the object store that has the object with this fingerprint, by default the file's. */
+export function bucketHolding(
+  reader: PointReader,
+  file: Inode,
+  fingerprint = (file.source ?? file.oldObject)?.fingerprint,
+): Bucket | undefined {
+  if (fingerprint === undefined) return undefined;
+  const layer = layerOf(fingerprint);
+  return bucketsOf(reader, file).find(({ name = layer }) => name === layer);
+}
+
+/** Returns the ETag of the file's current version, if an object store has that version. */
+export function ufsEtagOf(reader: PointReader, file: Inode): string | undefined {
+  if (file.source === undefined || file.persistedVersion !== file.version) return undefined;
+  const bucket = bucketHolding(reader, file);
+  const { fingerprint } = file.source;
+  return bucket && fingerprint.slice(bucket.name === undefined ? 0 : bucket.name.length + 1);
+}

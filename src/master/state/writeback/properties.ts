@@ -1,0 +1,150 @@
+/**
+ * Tracks the headers and tags that S3 clients set, until they reach a bucket. From then on the
+ * bucket is authoritative (master/ufs-sync/property-loader.ts). For any other UFS, the inode is.
+ *
+ * Invariants
+ * 1. An inode accepts only properties that every writable bucket of its mount can store.
+ * 2. Every upload and migration carries the unwritten properties, so it does not matter which
+ *    operations are superseded.
+ * 3. Properties count as written only when no later change of them is queued.
+ */
+import { type ClientProperties, propertyFault } from "../../../lib/object-properties.ts";
+import type { WritebackOpId } from "../../../lib/ids.ts";
+import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import { xattrRefusal } from "../access/xattr-permissions.ts";
+import {
+  type Context,
+  patchInode,
+  patchInternal,
+  refuse,
+  requireInode,
+  requireWritable,
+} from "../core/context.ts";
+import type { Inode, WritebackOp } from "../core/model.ts";
+import { inodeOf, nextId, statusOf } from "../core/queries.ts";
+import { bucketHolding, writableBucketsOf } from "../mounts/buckets.ts";
+import { queueAttributes } from "./queue.ts";
+
+/** Returns the change that the inode's object still needs, if any. */
+export function unwrittenProperties(inode: Inode | undefined): ClientProperties | undefined {
+  if (inode?.properties?.unwritten === undefined) return undefined;
+  const { values, unwritten } = inode.properties;
+  return unwritten === "all" ? values : { headers: undefined, tags: values.tags };
+}
+
+/** Changes properties, with the permissions of a user attribute. Returns the status. */
+export function setProperties(
+  context: Context,
+  command: CommandOf<"setProperties">,
+): CommandResult {
+  const { state, caller } = context;
+  const inode = requireInode(context, command.inode);
+  requireWritable(context, inode);
+  const refusal = xattrRefusal(state, caller, inode, { name: "user.s3", isWrite: true });
+  if (refusal !== undefined) refuse(refusal.code, refusal.detail);
+  if (inode.kind === "file" && command.properties.headers !== undefined) {
+    refuse("InvalidArgument", "the headers of a file change only when it is replaced");
+  }
+  if (inode.persistence === "persisted" && bucketHolding(state, inode)?.readOnly === true) {
+    refuse("ReadOnly", "the object is in a read-only layer; copy it onto itself first");
+  }
+  queueProperties(context, putProperties(context, inode, command.properties));
+  return { ok: true, status: statusOf(patchInode(context, inode.id, { ctime: context.wallTime })) };
+}
+
+/** Validates a change and records it in the inode. Queues nothing. */
+export function putProperties(context: Context, inode: Inode, change: ClientProperties): Inode {
+  const buckets = writableBucketsOf(context.state, inode);
+  const fault = propertyFault(change, buckets);
+  if (fault !== undefined) refuse("InvalidArgument", fault.reason);
+  const kept = change.headers === undefined ? inode.properties : undefined;
+  const unwritten = change.headers === undefined ? (kept?.unwritten ?? "tags") : "all";
+  return patchInode(context, inode.id, {
+    properties: {
+      values: { headers: change.headers ?? kept?.values.headers, tags: change.tags },
+      version: kept?.version ?? inode.version,
+      unwritten: buckets.length === 0 ? undefined : unwritten,
+      op: inode.properties?.op,
+      writtenAtMs: kept?.writtenAtMs,
+    },
+  });
+}
+
+/** Queues the unwritten properties. The headers of a file are left to its upload. */
+export function queueProperties(context: Context, inode: Inode): void {
+  const change = unwrittenProperties(inode);
+  if (change === undefined) return;
+  const op = nextId(context.state, "WritebackOp") as WritebackOpId;
+  queueAttributes(context, inode, {
+    mode: undefined,
+    uid: undefined,
+    gid: undefined,
+    mtime: undefined,
+    properties: inode.kind === "file" ? { ...change, headers: undefined } : change,
+  });
+  if (nextId(context.state, "WritebackOp") === op) return;
+  patchInternal(context, inode.id, { properties: { ...inode.properties!, op } });
+}
+
+/**
+ * Prepares for `file` to take the name of `old`. An edit inherits from the object in the bucket, but
+ * that object is outdated if `old` has unwritten properties. Returns the properties that a UFS
+ * rename must use in place of that object's.
+ */
+export function passOnProperties(
+  context: Context,
+  file: Inode,
+  old: Inode | undefined,
+): ClientProperties | undefined {
+  if (file.kind !== "file") return undefined;
+  // An object that a client has uploaded inherits nothing.
+  if (file.properties?.values.headers !== undefined) return { headers: {}, tags: {} };
+  const change = unwrittenProperties(old);
+  if (change?.headers === undefined) return undefined;
+  // A file that was loaded from the UFS has no write type, and has properties of its own.
+  if (file.writeType !== undefined && file.persistence !== "persisted") {
+    const values = { ...change, tags: file.properties?.values.tags ?? change.tags };
+    const { version, properties: own } = file;
+    patchInternal(context, file.id, {
+      properties: { ...old!.properties!, values, version, op: own?.op },
+    });
+  }
+  return change;
+}
+
+/** Updates an inode's unwritten properties after one of its operations has ended. */
+export function settleProperties(
+  context: Context,
+  { id, action }: WritebackOp,
+  done: { readonly fingerprint: string | undefined; readonly error: string | undefined },
+): void {
+  const inode = action.inode && inodeOf(context.state, action.inode);
+  if (inode?.properties === undefined || (inode.properties.op ?? id) !== id) return;
+  const { op, unwritten, writtenAtMs } = inode.properties;
+  if (action.kind === "mkdir" && done.error === undefined) {
+    queueProperties(context, inode);
+    return;
+  }
+  const isUpload = action.kind === "migrate" || (action.kind === "persist" && action.primary);
+  if (op !== id && !isUpload) return;
+  const isWritten =
+    done.error === undefined &&
+    (isUpload ? done.fingerprint !== undefined : inode.persistence === "persisted") &&
+    (inode.kind === "directory" || bucketHolding(context.state, inode) !== undefined);
+  patchInternal(context, inode.id, {
+    properties: {
+      ...inode.properties,
+      op: undefined,
+      unwritten: isWritten ? undefined : unwritten,
+      writtenAtMs: isWritten && unwritten === "all" ? context.clusterTimeMs : writtenAtMs,
+    },
+  });
+}
+
+/** Returns the inode's properties for when its content is replaced by an object from the UFS. */
+export function withoutHeaders({ properties }: Inode): Inode["properties"] {
+  if (properties === undefined) return undefined;
+  const values = { ...properties.values, headers: undefined };
+  return { ...properties, values, op: undefined, unwritten: undefined, writtenAtMs: undefined };
+}

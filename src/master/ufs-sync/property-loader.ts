@@ -1,0 +1,129 @@
+/**
+ * Finds the headers and tags that the S3 API shows. Listings do not include them, so the leader
+ * fetches them from the bucket on demand, and caches them in memory for the sync interval. No other
+ * interface causes such a request.
+ */
+import { LRUCache } from "lru-cache";
+import { timeoutSignal } from "../../lib/clock.ts";
+import type { ClientProperties } from "../../lib/object-properties.ts";
+import type { PointReader } from "../metastore/types.ts";
+import { abortable } from "../runtime/signals.ts";
+import { tombstoneKey } from "../state/core/keys.ts";
+import type { Inode } from "../state/core/model.ts";
+import { mountOf, mountTargetOf, primaryLinkOf } from "../state/core/queries.ts";
+import { bucketHolding, bucketsOf } from "../state/mounts/buckets.ts";
+import { baseOf } from "../state/writeback/base-versions.ts";
+import { ufsMayHold } from "../state/writeback/queue.ts";
+import { type AttributeLoaderOptions, possiblePaths } from "./attribute-loader.ts";
+import { failureOf } from "./ufs-lister.ts";
+
+const cacheBytes = 64 * 1024 * 1024;
+const entryOverheadBytes = 256;
+const taskTimeoutMs = 60_000;
+const operation = "Cannot read the object's properties from the UFS";
+const none: ClientProperties = { headers: undefined, tags: {} };
+
+/** Cluster times. Properties that were read before `sinceMs` have expired. */
+export interface Freshness {
+  readonly sinceMs: number;
+  readonly nowMs: number;
+}
+
+/** Returns an inode's properties, or undefined if the bucket must be asked. */
+export function knownProperties(
+  reader: PointReader,
+  inode: Inode,
+  { sinceMs }: Freshness,
+): ClientProperties | undefined {
+  const own = inode.properties;
+  if (own?.unwritten === "all") return own.values;
+  const recorded = recordedProperties(inode);
+  if (!hasObject(reader, inode)) return recorded ?? { ...none, tags: own?.values.tags ?? {} };
+  return own?.writtenAtMs !== undefined && own.writtenAtMs > sinceMs ? recorded : undefined;
+}
+
+/** Returns the properties that a client uploaded with the current content. */
+function recordedProperties({ properties, version, kind }: Inode): ClientProperties | undefined {
+  if (properties?.values.headers === undefined) return undefined;
+  return kind === "directory" || properties.version === version ? properties.values : undefined;
+}
+
+/** Returns whether a bucket has the inode's object, or one whose properties it will inherit. */
+function hasObject(reader: PointReader, inode: Inode): boolean {
+  if (inode.kind === "directory") return ufsMayHold(inode) && bucketsOf(reader, inode).length > 0;
+  const link = primaryLinkOf(reader, inode.id);
+  if (inode.kind !== "file" || link === undefined) return false;
+  const isLeaving = reader.get(tombstoneKey(link.parent, link.name)) !== undefined;
+  const object =
+    inode.source ?? inode.oldObject ?? (isLeaving ? undefined : baseOf(reader, link).object);
+  return bucketHolding(reader, inode, object?.fingerprint) !== undefined;
+}
+
+interface PropertyLoaderOptions extends Omit<AttributeLoaderOptions, "propose"> {
+  /** How long to wait for the UFS before using expired properties. */
+  readonly syncWaitMs: number;
+}
+
+export class PropertyLoader {
+  readonly #options: PropertyLoaderOptions;
+  readonly #inFlight = new Map<string, Promise<ClientProperties>>();
+  readonly #cache = new LRUCache<string, { atMs: number; properties: ClientProperties }>({
+    maxSize: cacheBytes,
+    sizeCalculation: (entry, key) => entryOverheadBytes + key.length + JSON.stringify(entry).length,
+  });
+
+  constructor(options: PropertyLoaderOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the properties of the inode's object. If the object turns out to have been replaced,
+   * syncs the inode, so the caller must read the inode again.
+   * @throws WeirError the UFS's error, unless earlier properties are known
+   */
+  async load(
+    inode: Inode,
+    { sinceMs, nowMs }: Freshness,
+    signal: AbortSignal,
+  ): Promise<ClientProperties> {
+    const { reader, renamesOf, syncWaitMs } = this.#options;
+    const paths = possiblePaths(reader, inode, renamesOf(inode.mountId));
+    const own = inode.properties;
+    // Every change that Weir makes to the object's properties changes the key.
+    const key = JSON.stringify([inode.id, inode.persistedVersion, inode.ctime, paths, own]);
+    let entry = this.#cache.get(key);
+    if (entry === undefined || entry.atMs <= sinceMs) {
+      const expired = entry?.properties ?? recordedProperties(inode);
+      const fetching =
+        this.#inFlight.get(key) ??
+        this.#fetch(inode, paths).finally(() => this.#inFlight.delete(key));
+      this.#inFlight.set(key, fetching);
+      const properties = await (expired === undefined
+        ? abortable(fetching, signal, operation)
+        : abortable(fetching, timeoutSignal(syncWaitMs), operation).catch(() => expired));
+      entry = { atMs: nowMs, properties };
+      this.#cache.set(key, entry);
+    }
+    const { headers, tags } = entry.properties;
+    return { headers, tags: own?.unwritten === undefined ? tags : own.values.tags };
+  }
+
+  async #fetch(inode: Inode, paths: readonly string[]): Promise<ClientProperties> {
+    const { reader, dispatcher, leaderTerm, syncName } = this.#options;
+    const mount = mountOf(reader, inode.mountId);
+    if (mount === undefined) return none;
+    const of = inode.kind === "directory" ? "directory" : "file";
+    const result = await dispatcher.run(
+      { kind: "readProperties", mount: mountTargetOf(mount), paths, of },
+      { urgent: true },
+      AbortSignal.any([leaderTerm.signal, timeoutSignal(taskTimeoutMs)]),
+    );
+    if (result.kind !== "properties") throw failureOf(result, operation);
+    const link = primaryLinkOf(reader, inode.id);
+    const isClean = inode.form === "source" && paths.length === 1;
+    if (link !== undefined && isClean && result.found?.fingerprint !== inode.source?.fingerprint) {
+      await syncName(link.parent, link.name, leaderTerm.signal);
+    }
+    return result.found?.properties ?? none;
+  }
+}

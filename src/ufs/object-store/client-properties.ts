@@ -1,0 +1,96 @@
+/**
+ * Translates between an object's properties and the form in which S3 clients see and set them.
+ *
+ * Invariant: a client neither sees nor sets Weir's own metadata, whose names begin with `weir-`.
+ */
+import { Readable } from "node:stream";
+import {
+  type ClientProperties,
+  encodeTags,
+  escapedNamePrefix,
+  metadataPrefix,
+  storedMetadataOf,
+} from "../../lib/object-properties.ts";
+import { requirePermit } from "../errors.ts";
+import { textOf } from "../paths.ts";
+import type { FoundProperties, OperationControl, PortableProperties } from "../types.ts";
+import { fromMetadata, toMetadata } from "./keys.ts";
+import { type ObjectProperties, toPortable, unknownType, userMetadataOf } from "./properties.ts";
+import { objectFingerprint } from "./responses.ts";
+import type { ObjectStore } from "./store.ts";
+
+const fields = [
+  ["cache-control", "CacheControl"],
+  ["content-disposition", "ContentDisposition"],
+  ["content-encoding", "ContentEncoding"],
+  ["content-language", "ContentLanguage"],
+  ["content-type", "ContentType"],
+  ["expires", "ExpiresString"],
+] as const;
+
+/** Returns the properties that result from a client's change. */
+export function withChange(
+  old: ObjectProperties,
+  change: ClientProperties | undefined,
+): ObjectProperties {
+  if (change === undefined) return old;
+  if (change.headers === undefined) return { ...old, Tagging: encodeTags(change.tags) };
+  return { ContentType: unknownType, ...objectPropertiesOf(change) };
+}
+
+export function portableOf(properties: ClientProperties): PortableProperties {
+  return toPortable(objectPropertiesOf(properties));
+}
+
+function objectPropertiesOf({ headers = {}, tags }: ClientProperties): ObjectProperties {
+  const metadata = storedMetadataOf(headers).map(([name, value]) => [name, textOf(value)] as const);
+  const properties: ObjectProperties = {
+    Metadata: Object.fromEntries(metadata),
+    Tagging: encodeTags(tags),
+  };
+  for (const [name, field] of fields) {
+    if (headers[name]) properties[field] = textOf(headers[name]);
+  }
+  return properties;
+}
+
+/** Reads an object's properties with one request, and a second one if it has tags. */
+export async function readClientProperties(
+  store: ObjectStore,
+  key: string,
+  operation: string,
+): Promise<FoundProperties | undefined> {
+  const head = await store.describe(key, operation);
+  if (head === undefined) return undefined;
+  const headers: Record<string, string> = {};
+  for (const [name, field] of fields) {
+    if (head[field]) headers[name] = head[field];
+  }
+  for (const [stored, value] of Object.entries(userMetadataOf(head))) {
+    const name = stored.slice(stored.startsWith(escapedNamePrefix) ? escapedNamePrefix.length : 0);
+    headers[metadataPrefix + name.toLowerCase()] = value;
+  }
+  const tags = head.TagCount ? await store.properties.tagsOf(key, operation) : undefined;
+  return { fingerprint: objectFingerprint(head), properties: { headers, tags: tags ?? {} } };
+}
+
+/** Replaces an object's tags. A change with headers replaces the directory marker at `key`. */
+export async function writeClientProperties(
+  store: ObjectStore,
+  key: string,
+  change: ClientProperties,
+  control: OperationControl,
+  operation: string,
+): Promise<void> {
+  if (change.headers === undefined || !key.endsWith("/")) {
+    requirePermit(control, operation);
+    await store.properties.setTags(key, change.tags, operation);
+    return;
+  }
+  const head = await store.head(key, operation);
+  if (head === undefined) return;
+  const given = withChange({}, change);
+  const Metadata = { ...given.Metadata, ...toMetadata(fromMetadata(head.Metadata ?? {})) };
+  const marker = { size: 0, properties: { ...given, Metadata }, expected: objectFingerprint(head) };
+  await store.put(key, Readable.from([]), { ...control, ...marker }, operation);
+}

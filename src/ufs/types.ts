@@ -97,7 +97,7 @@ export interface UfsAttributes {
   readonly mode?: number | undefined;
   /**
    * Replaces both ACLs, and requires `mode`. A UFS that cannot store them stores a mode that grants
-   * no more. Default: an existing entry keeps its ACLs.
+   * no more. Default: a written file has none, and other entries keep theirs.
    */
   readonly acls?: EncodedAcls | undefined;
   readonly uid?: number | undefined;

@@ -11,6 +11,7 @@ import type { Config } from "../../lib/config/config.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { lru } from "../../lib/collections/lru.ts";
+import { accessAclName } from "../../rpc/inode-rules/acl.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { tombstoneKey } from "../state/core/keys.ts";
 import { isValidName } from "../state/namespace/links.ts";
@@ -88,6 +89,8 @@ export class Revalidation {
           this.#addFile(names, inode);
       } else if (command.kind === "setProperties") {
         this.#addFile(names, command.inode);
+      } else if (command.kind === "setXattr" || command.kind === "removeXattr") {
+        if (command.name === accessAclName) this.#addFile(names, command.inode);
       } else if (command.kind === "lease" && command.append === true) {
         // Check the UFS before an append, so that it continues from the latest content. Other
         // writes are not checked here; write-back reports a newer UFS version as a conflict.

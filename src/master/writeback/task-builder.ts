@@ -15,7 +15,7 @@ import { conflictOf, nameOf, siblingPath } from "../state/writeback/conflicts.ts
 import { currentLinkObjects } from "../state/writeback/hard-links.ts";
 import type { Inode, WritebackOp } from "../state/core/model.ts";
 import { takesLaterVersion } from "../state/writeback/superseded.ts";
-import { inodeOf } from "../state/core/queries.ts";
+import { aclsFieldOf, inodeOf } from "../state/core/queries.ts";
 import { ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { unwrittenProperties } from "../state/writeback/properties.ts";
@@ -61,6 +61,7 @@ export async function workOf(
           uid,
           gid,
           mtime,
+          ...aclsFieldOf(reader, file),
           base,
           salvage: action.salvage,
           properties: unwrittenProperties(file),
@@ -91,8 +92,8 @@ export async function workOf(
       });
     }
     case "mkdir": {
-      const { path, mode, uid, gid } = action;
-      return anywhere({ kind: "mkdir", path, mode, uid, gid });
+      const { path, mode, uid, gid, acls } = action;
+      return anywhere({ kind: "mkdir", path, mode, uid, gid, ...(acls && { acls }) });
     }
     case "symlink": {
       const link = inodeOf(reader, action.inode);
@@ -112,7 +113,7 @@ export async function workOf(
       return anywhere({ kind: "migrate", path, from, to, keep, fingerprint, properties });
     }
     case "setAttributes": {
-      const { path, mode, uid, gid, mtime } = action;
+      const { path, mode, uid, gid, mtime, acls } = action;
       const isDirectory = inodeOf(reader, action.inode)?.kind === "directory";
       const { properties } = action;
       if (properties !== undefined) {
@@ -134,6 +135,7 @@ export async function workOf(
         uid,
         gid,
         mtime,
+        ...(acls && { acls }),
         base: isDirectory ? undefined : base,
       });
     }

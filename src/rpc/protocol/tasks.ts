@@ -18,6 +18,7 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
+import { encodedAcls } from "./acls.ts";
 import { baseVersion, objectVersion, ufsObstacle } from "./conflicts.ts";
 import { attemptOutput, ufsEntry } from "./leader-commands.ts";
 import {
@@ -90,6 +91,7 @@ export const ufsAction = union({
     uid: unsigned(),
     gid: unsigned(),
     mtime: timestamp,
+    acls: appended(encodedAcls),
     base: appended(baseVersion),
     /**
      * Write zeros for ranges that cannot be read because the file's previous UFS object is gone.
@@ -133,7 +135,13 @@ export const ufsAction = union({
     /** Stands for the properties of the object at `to`, which the moved object may inherit. */
     replacedProperties: appended(clientProperties),
   },
-  mkdir: { path: name, mode: unsigned(), uid: unsigned(), gid: unsigned() },
+  mkdir: {
+    path: name,
+    mode: unsigned(),
+    uid: unsigned(),
+    gid: unsigned(),
+    acls: appended(encodedAcls),
+  },
   symlink: {
     path: name,
     target: name,
@@ -157,6 +165,8 @@ export const ufsAction = union({
     uid: optional(unsigned()),
     gid: optional(unsigned()),
     mtime: optional(timestamp),
+    /** The ACLs that go with `mode`. A mode without them removes those of the UFS entry. */
+    acls: appended(encodedAcls),
     base: appended(baseVersion),
   },
   /** Batched `delete`, with one operation per file. The task's `op` is that of the first file. */

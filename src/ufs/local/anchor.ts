@@ -6,7 +6,7 @@
  * systems check each component with lstat, which leaves a race.
  */
 import * as fs from "node:fs";
-import { type FileHandle, lstat, open, opendir } from "node:fs/promises";
+import { lstat, open, opendir } from "node:fs/promises";
 import { promisify } from "node:util";
 import { WeirError } from "../../lib/errors.ts";
 
@@ -15,7 +15,8 @@ const O_PATH = 0o10000000;
 const { constants } = fs;
 const directoryFlags = O_PATH | constants.O_DIRECTORY | constants.O_NOFOLLOW;
 const openDescriptor = promisify(fs.open);
-const hasDescriptorPaths = process.platform === "linux";
+const statDescriptor = promisify(fs.fstat);
+export const hasDescriptorPaths = process.platform === "linux";
 
 export interface Anchor {
   /** The host path of a name in the directory; valid until `close`. */
@@ -111,16 +112,33 @@ function symlinkInPathError(operation: string): WeirError {
   );
 }
 
-/**
- * Opens a file without following a symbolic link, and returns a host path for the handle. Changing
- * attributes through that path is safe even if a link replaces the file.
- */
-export async function openNoFollow(
-  path: Buffer,
-): Promise<{ handle: FileHandle; path: Buffer } | undefined> {
-  if (!hasDescriptorPaths) return undefined;
-  const handle = await open(path, O_PATH | constants.O_NOFOLLOW);
-  return { handle, path: Buffer.from(`/proc/self/fd/${handle.fd}`) };
+/** Returns a host path that refers to an open file (Linux only). */
+export function descriptorPath(fd: number): Buffer {
+  return Buffer.from(`/proc/self/fd/${fd}`);
+}
+
+/** A file of any type, held open where `hasDescriptorPaths`. */
+export interface OpenEntry {
+  /** A host path that keeps referring to this file even if a symbolic link replaces it. */
+  readonly path: Buffer;
+  readonly stat: () => Promise<fs.BigIntStats>;
+}
+
+/** Runs `use` on the file at `host`, without following a symbolic link. */
+export async function withEntry<T>(
+  host: Buffer,
+  use: (entry: OpenEntry) => Promise<T>,
+): Promise<T> {
+  if (!hasDescriptorPaths) return use({ path: host, stat: () => lstat(host, { bigint: true }) });
+  const fd = await openDescriptor(host, O_PATH | constants.O_NOFOLLOW);
+  try {
+    return await use({
+      path: descriptorPath(fd),
+      stat: () => statDescriptor(fd, { bigint: true }),
+    });
+  } finally {
+    fs.closeSync(fd);
+  }
 }
 
 /** Yields the names in a directory as latin1 strings, reading `bufferSize` of them at a time. */

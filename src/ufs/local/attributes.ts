@@ -1,13 +1,14 @@
 /**
- * Sets the mode, owner and mtime of local files, as far as the process has permission.
+ * Sets the mode, ACLs, owner and mtime of local files, as far as the process has permission.
  *
  * Invariant: a file whose mode or owner was set here has neither setuid nor setgid.
  */
 import type { BigIntStats } from "node:fs";
-import { chmod, chown, type FileHandle, lchown, lstat, lutimes, utimes } from "node:fs/promises";
+import { chmod, chown, type FileHandle, lchown, lutimes, utimes } from "node:fs/promises";
 import { ignoring } from "../../lib/os/file-io.ts";
 import type { UfsAttributes } from "../types.ts";
-import { openNoFollow } from "./anchor.ts";
+import { writeAcls } from "./acls.ts";
+import { descriptorPath, hasDescriptorPaths, withEntry } from "./anchor.ts";
 import { secondsOf, timestampOf } from "./stat.ts";
 
 const fileBits = 0o1777;
@@ -16,6 +17,11 @@ const fileBits = 0o1777;
  * selects the group of new files.
  */
 const directoryBits = 0o3777;
+/**
+ * The mode of a new directory until it gets its attributes. Nobody has a use for a private sticky
+ * directory, so a retry can tell this one from a directory that another program created.
+ */
+export const unfinishedDirectoryMode = 0o1700;
 
 /**
  * Returns the mode that an entry gets in the UFS. A worker that is not root owns all that it
@@ -29,9 +35,10 @@ export function storedMode(mode: number, { isDirectory }: { isDirectory: boolean
 /** Sets the attributes of a new file. Call after the last write. */
 export async function applyToHandle(handle: FileHandle, attributes: UfsAttributes): Promise<void> {
   const stat = await handle.stat();
-  const { uid = stat.uid, gid = stat.gid, mode, mtime } = attributes;
+  const { uid = stat.uid, gid = stat.gid, mode = 0o644, acls = {}, mtime } = attributes;
   if (uid !== stat.uid || gid !== stat.gid) await ignoreEperm(handle.chown(uid, gid));
-  if (mode !== undefined) await handle.chmod(storedMode(mode, { isDirectory: false }));
+  const file = { path: descriptorPath(handle.fd), isDirectory: false };
+  await handle.chmod(await writeAcls(file, storedMode(mode, file), acls));
   if (mtime !== undefined) await handle.utimes(stat.atimeMs / 1000, secondsOf(mtime));
 }
 
@@ -40,21 +47,18 @@ export async function applyToHandle(handle: FileHandle, attributes: UfsAttribute
  * status first, and may throw to prevent the change. The file is kept open, so that a concurrent
  * rename cannot redirect the change to another file.
  */
-export async function applyToEntry(
+export function applyToEntry(
   host: Buffer,
   attributes: UfsAttributes,
   check: (stat: BigIntStats) => void,
 ): Promise<BigIntStats> {
-  const opened = await openNoFollow(host);
-  const statNow = () => opened?.handle.stat({ bigint: true }) ?? lstat(host, { bigint: true });
   // Using the /proc/self/fd path is safe even for a symbolic link: it resolves to the link itself,
   // so the link's target is never changed.
-  const path = opened?.path ?? host;
-  const [setOwner, setTimes] = opened === undefined ? [lchown, lutimes] : [chown, utimes];
-  try {
+  const [setOwner, setTimes] = hasDescriptorPaths ? [chown, utimes] : [lchown, lutimes];
+  return withEntry(host, async ({ path, stat: statNow }) => {
     const stat = await statNow();
     check(stat);
-    const { uid = Number(stat.uid), gid = Number(stat.gid), mode, mtime } = attributes;
+    const { uid = Number(stat.uid), gid = Number(stat.gid), mode, acls, mtime } = attributes;
     const bits = stat.isDirectory() ? directoryBits : fileBits;
     if (uid !== Number(stat.uid) || gid !== Number(stat.gid)) {
       // Clear setuid and setgid before changing the owner, because chown(2) does not clear them in
@@ -64,18 +68,19 @@ export async function applyToEntry(
       await ignoreEperm(setOwner(path, uid, gid));
     }
     const setModeAndTime = async () => {
-      if (mode !== undefined && !stat.isSymbolicLink())
-        await chmod(path, storedMode(mode, { isDirectory: stat.isDirectory() }));
+      if (mode !== undefined && !stat.isSymbolicLink()) {
+        const file = { path, isDirectory: stat.isDirectory() };
+        const stored = storedMode(mode, file);
+        await chmod(path, acls === undefined ? stored : await writeAcls(file, stored, acls));
+      }
       if (mtime === undefined) return;
       await setTimes(path, secondsOf(timestampOf(stat.atimeNs)), secondsOf(mtime));
     };
     // Ignore EPERM for a directory: on a shared file system it is often writable but owned by
     // another user. Failing here would block the write-back of everything below it.
     await (stat.isDirectory() ? ignoreEperm(setModeAndTime()) : setModeAndTime());
-    return await statNow();
-  } finally {
-    await opened?.handle.close();
-  }
+    return statNow();
+  });
 }
 
 /** Ignores EPERM, because the data matters more than attributes that this user may not set. */

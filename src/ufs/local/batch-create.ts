@@ -4,6 +4,7 @@
  * Invariants
  * 1. A file gets its name only after it has been synced, and by link(2), which replaces nothing.
  * 2. A fingerprint is returned only after the file's directory has been synced.
+ * 3. A file that has an ACL or would inherit one is not created, and so is left to `write`.
  */
 import { link } from "node:fs/promises";
 import pMap from "p-map";
@@ -12,6 +13,7 @@ import { syncPath } from "../../lib/os/file-io.ts";
 import { requirePermit } from "../errors.ts";
 import { splitPath } from "../paths.ts";
 import type { CreateOptions, NewFile } from "../types.ts";
+import { mayHaveDefaultAcl } from "./acls.ts";
 import type { Anchor } from "./anchor.ts";
 import { isHole, temporaryName } from "./content.ts";
 import type { LocalChanges } from "./removal.ts";
@@ -28,6 +30,7 @@ export async function createFiles(
 ): Promise<(string | undefined)[]> {
   const directories = new Map<string, NewFile[]>();
   for (const file of files) {
+    if (file.attributes.acls?.access !== undefined) continue;
     const { parent } = splitPath(file.path);
     const others = directories.get(parent);
     if (others === undefined) directories.set(parent, [file]);
@@ -40,6 +43,7 @@ export async function createFiles(
   const concurrency = Math.min(Math.ceil(largest / filesPerStep), options.concurrency);
   const fill = ([directory, group]: [string, NewFile[]]) =>
     changes.changing(directory, async (anchor) => {
+      if (await mayHaveDefaultAcl(anchor.self)) return;
       // Ignore errors; the caller retries those files individually. A rejection here would close
       // the directory while other threads are still using it.
       const create = (some: readonly NewFile[]) =>

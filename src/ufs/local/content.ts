@@ -1,9 +1,9 @@
 /** Reads local files with fingerprint checks, and replaces them atomically. */
 import { randomBytes } from "node:crypto";
 import { constants } from "node:fs";
-import { type FileHandle, link, open, rename, unlink } from "node:fs/promises";
+import { type FileHandle, link, lstat, open, rename, unlink } from "node:fs/promises";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { writeAll, syncPath } from "../../lib/os/file-io.ts";
+import { ignoring, writeAll, syncPath } from "../../lib/os/file-io.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Anchor } from "./anchor.ts";
@@ -11,7 +11,7 @@ import { requireExpected } from "../conditions.ts";
 import { requirePermit, refuseIfAborted } from "../errors.ts";
 import { applyToHandle } from "./attributes.ts";
 import { keepReplaced } from "./replaced.ts";
-import { entryOf, fingerprintOf, statMatchesFingerprint } from "./stat.ts";
+import { fingerprintOf, statMatchesFingerprint } from "./stat.ts";
 import { applyProperties, readProperties } from "./xattrs.ts";
 import { assertLength } from "../paths.ts";
 import type { Conditional, Expected, ReadOptions, WriteOptions } from "../types.ts";
@@ -116,7 +116,7 @@ export async function replaceFile(
     refuseIfAborted(options.signal, operation);
     const properties = options.properties ?? (await readProperties(anchor.child(name)));
     if (properties !== undefined) await applyProperties(handle, properties);
-    await applyToHandle(handle, { ...options.attributes, mode: options.attributes?.mode ?? 0o644 });
+    await applyToHandle(handle, options.attributes ?? {});
     await handle.sync();
     const written = await handle.stat({ bigint: true });
     requirePermit(options, operation);
@@ -147,7 +147,8 @@ export async function requireExpectedEntry(
   operation: string,
 ): Promise<void> {
   if (expected === undefined) return;
-  requireExpected(expected, (await entryOf(anchor, name))?.fingerprint, operation);
+  const stat = await ignoring(lstat(anchor.child(name), { bigint: true }), "ENOENT");
+  requireExpected(expected, stat && fingerprintOf(stat), operation);
 }
 
 /** Gives a temporary file or symbolic link its final name. @throws WeirError `Conflict` */

@@ -105,13 +105,17 @@ export class LocalDirectories {
   }
 
   /** Creates a directory unless it already exists. */
-  async make(path: string, operation: string, control: OperationControl): Promise<void> {
+  async make(
+    path: string,
+    operation: string,
+    control: OperationControl & { readonly mode?: number | undefined },
+  ): Promise<void> {
     const { parent, name } = splitPath(path);
     await this.changing(parent, operation, async (anchor) => {
       const host = anchor.child(name);
       requirePermit(control, operation);
       try {
-        await mkdir(host, path === stagingDirectory ? 0o700 : 0o755);
+        await mkdir(host, control.mode ?? (path === stagingDirectory ? 0o700 : 0o755));
         await syncPath(anchor.self);
       } catch (thrown) {
         const exists = (thrown as NodeJS.ErrnoException).code === "EEXIST";

@@ -9,13 +9,13 @@
  * Ownership is set only if the process has permission. Times are set with the precision of a
  * double, about a quarter of a microsecond.
  */
-import { lstat, opendir, rename, symlink, unlink, writeFile } from "node:fs/promises";
+import { opendir, rename, symlink, unlink, writeFile } from "node:fs/promises";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
 import type { Anchor } from "./anchor.ts";
 import { requireExpected } from "../conditions.ts";
 import { requirePermit, refuseIfAborted } from "../errors.ts";
-import { applyToEntry } from "./attributes.ts";
+import { applyToEntry, unfinishedDirectoryMode } from "./attributes.ts";
 import { type HostBoundary, resolveRoot } from "./boundary.ts";
 import {
   requireExpectedEntry,
@@ -30,7 +30,7 @@ import { createFiles } from "./batch-create.ts";
 import { removeFiles } from "./batch-delete.ts";
 import { readProperties } from "./xattrs.ts";
 import { LocalListing } from "./listing.ts";
-import { entryOf, fingerprintOf, toStat } from "./stat.ts";
+import { entryOf, fingerprintOf } from "./stat.ts";
 import { dropReplaced, moveReplaced, openVersion } from "./replaced.ts";
 import { isPresent, retainRenameTarget, removeEmpty, removeFile } from "./removal.ts";
 import {
@@ -68,6 +68,8 @@ import { syncPath } from "../../lib/os/file-io.ts";
 
 /** Number of concurrent stat calls per listing. */
 const listingConcurrency = 32;
+/** A page ends early once its ACLs reach this size, so that it fits in a message. */
+const maxPageAclBytes = 256 * 1024;
 
 export class LocalFileSystem implements UnderFileSystem {
   readonly uri: string;
@@ -122,40 +124,41 @@ export class LocalFileSystem implements UnderFileSystem {
           operation,
         });
         const visible = names.filter((name) => !this.#directories.isHidden(joinPath(path, name)));
-        const entries = await this.#entriesOf(anchor, visible, options.signal, operation);
-        if (entries.length > 0 || last) return { entries, last };
+        const page = await this.#pageOf(anchor, visible, options.signal, operation);
+        if (page.entries.length > 0 || last) return { ...page, last: last && page.last };
         // All entries of this page are hidden or were deleted after the scan, so try the next page.
         after = names.at(-1)!;
       }
     });
   }
 
-  async #entriesOf(
+  async #pageOf(
     anchor: Anchor,
     names: readonly string[],
     signal: AbortSignal | undefined,
     operation: string,
-  ): Promise<UfsListEntry[]> {
+  ): Promise<UfsPage> {
     const entries: UfsListEntry[] = [];
+    let aclBytes = 0;
     for (let at = 0; at < names.length; at += listingConcurrency) {
+      if (aclBytes >= maxPageAclBytes) return { entries, last: false };
       refuseIfAborted(signal, operation);
       const batch = names.slice(at, at + listingConcurrency);
       const stats = await Promise.all(batch.map((name) => entryOf(anchor, name)));
       for (const [index, stat] of stats.entries()) {
         if (stat !== undefined) entries.push({ name: batch[index]!, ...stat });
+        aclBytes += (stat?.acls?.access?.length ?? 0) + (stat?.acls?.defaults?.length ?? 0);
       }
     }
-    return entries;
+    return { entries, last: true };
   }
 
   async stat(path: string): Promise<UfsStat | undefined> {
     const operation = cannot(this, "stat", path);
     if (this.#directories.isHidden(path)) return undefined;
     try {
-      return await this.#directories.at(path, operation, async (host, anchor, name) =>
-        name === ""
-          ? toStat(await lstat(host, { bigint: true }), undefined)
-          : entryOf(anchor, name),
+      return await this.#directories.at(path, operation, (_, anchor, name) =>
+        entryOf(anchor, name || "."),
       );
     } catch (thrown) {
       if (hasCode(thrown, "NotFound", "NotDirectory")) return undefined;
@@ -298,7 +301,9 @@ export class LocalFileSystem implements UnderFileSystem {
     rejectExchangePath(path, operation);
     const { parent } = this.#target(path, operation);
     await this.#directories.makeParents(parent, operation, control);
-    await this.#directories.make(path, operation, control);
+    // Keep the directory private until it has its owner and ACLs.
+    const mode = attributes?.mode === undefined ? undefined : unfinishedDirectoryMode;
+    await this.#directories.make(path, operation, { ...control, mode });
     if (attributes === undefined) return;
     await this.#directories.at(path, operation, (host) =>
       applyToEntry(host, attributes, (stat) => {

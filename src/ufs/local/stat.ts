@@ -1,16 +1,22 @@
 /** Converts lstat(2) results to UFS statuses and fingerprints. */
 import type { BigIntStats } from "node:fs";
-import { lstat, readlink } from "node:fs/promises";
-import type { Anchor } from "./anchor.ts";
+import { readlink } from "node:fs/promises";
+import { readPermissions } from "./acls.ts";
+import { type Anchor, withEntry } from "./anchor.ts";
 import type { UfsStat, UfsTimestamp } from "../types.ts";
 
 /** Returns the status of an entry in an open directory, or undefined if it is missing. */
 export async function entryOf(anchor: Anchor, name: string): Promise<UfsStat | undefined> {
   const host = anchor.child(name);
   try {
-    const stat = await lstat(host, { bigint: true });
-    const target = stat.isSymbolicLink() ? await readlink(host, { encoding: "latin1" }) : undefined;
-    return toStat(stat, target);
+    // Hold the file open, or a rename could pair its status with another file's ACL.
+    return await withEntry(host, async (entry) => {
+      const stat = await entry.stat();
+      if (stat.isSymbolicLink()) return toStat(stat, await readlink(host, { encoding: "latin1" }));
+      const status = toStat(stat, undefined);
+      const file = { path: entry.path, isDirectory: stat.isDirectory() };
+      return { ...status, ...(await readPermissions(file, status.mode)) };
+    });
   } catch (thrown) {
     // The entry was deleted or replaced after the directory was read.
     const code = (thrown as NodeJS.ErrnoException).code;
@@ -19,7 +25,7 @@ export async function entryOf(anchor: Anchor, name: string): Promise<UfsStat | u
   }
 }
 
-export function toStat(stat: BigIntStats, target: string | undefined): UfsStat {
+function toStat(stat: BigIntStats, target: string | undefined): UfsStat {
   const holes = stat.isFile() ? Number(stat.size - stat.blocks * 512n) : 0;
   return {
     kind: kindOf(stat),

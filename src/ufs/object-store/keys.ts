@@ -10,6 +10,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { encodeTarget, maxKeyBytes, maxTargetBytes } from "../../lib/s3-limits.ts";
 import { latin1Of, percentDecoded, replacedName } from "../paths.ts";
+import { plainModeOf } from "../permissions.ts";
 import type { UfsAttributes, UfsTimestamp } from "../types.ts";
 
 export const defaultFileMode = 0o644;
@@ -78,7 +79,8 @@ export function possiblyHidden(page: ListedParts, after: string): string[] {
 /** Encodes attributes as object metadata. */
 export function toMetadata(attributes: UfsAttributes): Record<string, string> {
   const metadata: Record<string, string> = {};
-  if (attributes.mode !== undefined) metadata["weir-mode"] = (attributes.mode & 0o1777).toString(8);
+  const mode = plainModeOf(attributes);
+  if (mode !== undefined) metadata["weir-mode"] = (mode & 0o1777).toString(8);
   if (attributes.uid !== undefined) metadata["weir-uid"] = String(attributes.uid);
   if (attributes.gid !== undefined) metadata["weir-gid"] = String(attributes.gid);
   if (attributes.mtime !== undefined) {

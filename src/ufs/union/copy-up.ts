@@ -5,6 +5,7 @@
  * Invariant: each file stays visible at its path and readable by its old fingerprint, because
  * readers use the source path until the rename completes.
  */
+import { rightsOf } from "../permissions.ts";
 import type { OperationControl, UnderFileSystem } from "../types.ts";
 import { type VisibleEntry, parseUnionFingerprint, type UnionLayers } from "./layers.ts";
 
@@ -30,11 +31,11 @@ export async function copyUpTree(
   const { layers, control } = context;
   const { write } = layers;
   if ((await layers.having(layers.others, path)).length === 0) return;
-  const { kind, mode, uid, gid } = found.stat;
+  const { kind } = found.stat;
   if (kind === "directory") {
     if (found.layer !== write) {
       await layers.makeParents(path, control);
-      await write.ufs.mkdir(path, { mode, uid, gid }, control);
+      await write.ufs.mkdir(path, rightsOf(found.stat), control);
     }
     if (found.contributing.some((layer) => layer !== write)) {
       // Repeat to pick up files that were added concurrently.

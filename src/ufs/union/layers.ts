@@ -8,6 +8,7 @@ import { isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { areSameBytes, requireExpected } from "../conditions.ts";
 import { secondsOf } from "../local/stat.ts";
 import { internalComponentsOf, quoteUfsPath, splitPath } from "../paths.ts";
+import { rightsOf } from "../permissions.ts";
 import type {
   Conditional,
   Expected,
@@ -267,7 +268,7 @@ export class UnionLayers {
     }
   }
 
-  /** Creates a path's missing parents in a layer, with the mode and owner that the union shows. */
+  /** Creates a path's missing parents in a layer, with the rights that the union shows. */
   async makeParents(path: string, control: OperationControl, layer = this.write): Promise<void> {
     const { parent } = splitPath(path);
     if (parent === "") return;
@@ -282,9 +283,10 @@ export class UnionLayers {
       );
     }
     await this.makeParents(parent, control, layer);
-    const above = await this.find(parent, operation).catch(ignoreUnreachable);
-    const { mode, uid, gid } = above?.stat ?? {};
-    const attributes = above?.stat.kind === "directory" ? { mode, uid, gid } : undefined;
+    // This waits for unreachable layers. The new directory's rights may replace those of a private
+    // directory there, so they cannot be guessed.
+    const above = await this.find(parent, operation);
+    const attributes = above?.stat.kind === "directory" ? rightsOf(above.stat) : undefined;
     await ufs.mkdir(parent, attributes, control);
   }
 
@@ -331,9 +333,9 @@ export class UnionLayers {
         `Cannot copy ${quoteUfsPath(path)} from ${source.ufs.uri} to ${target.ufs.uri}: it is a ${stat.kind}`,
       );
     }
-    const { size, fingerprint, mode, uid, gid, mtime } = stat;
+    const { size, fingerprint, mtime } = stat;
     const content = source.ufs.read(path, { offset: 0, length: size, fingerprint });
-    const attributes = { mode, uid, gid, mtime };
+    const attributes = { ...rightsOf(stat), mtime };
     const properties = await propertiesIn(source, path);
     const now = await target.ufs.write(path, content, {
       size,

@@ -9,7 +9,8 @@
  * 2. After a delete or rename, no layer's entry shows at the old path. After a write, the new file
  *    shows. A whiteout is created before any delete that would expose a shadowed entry.
  * 3. Lookups and listings fail while a layer that might contribute is unreachable.
- * 4. A write needs only the write layer. It assumes that unreachable layers have the same path.
+ * 4. A write needs only the write layer, if that has the parent directory. It assumes that
+ *    unreachable layers have the same path.
  */
 import { WeirError } from "../../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
@@ -22,6 +23,7 @@ import {
   quoteUfsPath,
   joinPath,
 } from "../paths.ts";
+import { rightsOf } from "../permissions.ts";
 import type {
   Conditional,
   FileDeleteResult,
@@ -570,8 +572,7 @@ export class UnionFileSystem implements UnderFileSystem {
     to: string,
     control: OperationControl,
   ): Promise<void> {
-    const { mode, uid, gid } = found.stat;
-    await this.#layers.write.ufs.setAttributes(to, { mode, uid, gid }, control);
+    await this.#layers.write.ufs.setAttributes(to, rightsOf(found.stat), control);
     for (;;) {
       // Always list the first page, since moved entries disappear from the listing.
       const { entries } = await this.list(from, { limit: movedAtOnce });

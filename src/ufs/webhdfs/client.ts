@@ -22,6 +22,8 @@ export interface FileStatus {
   readonly length: number;
   /** Permission bits in octal. */
   readonly permission: string;
+  /** The entry has an access ACL or a default ACL. */
+  readonly aclBit?: boolean;
   readonly owner: string;
   readonly group: string;
   /** Milliseconds since the epoch. */
@@ -126,7 +128,7 @@ export class WebHdfs {
     operation: string,
     signal?: AbortSignal,
   ): Promise<void> {
-    const url = this.#urlOf(path, { op: "CREATE", overwrite: "true" });
+    const url = this.#urlOf(path, { op: "CREATE", overwrite: "true", permission: "600" });
     const response = await this.#http.sendWithRetries({ method: "PUT", url, signal }, operation);
     // In response to CREATE, a plain IOException means that no datanode is available. Its HTTP
     // status is 403, but it is not a permission error.
@@ -144,8 +146,13 @@ export class WebHdfs {
     discard(await requireSuccess(stored, operation, codes));
   }
 
-  async makeDirectory(path: string, operation: string): Promise<void> {
-    await this.#call("PUT", path, { op: "MKDIRS" }, operation);
+  async makeDirectory(path: string, operation: string, { isPrivate = false } = {}): Promise<void> {
+    await this.#call(
+      "PUT",
+      path,
+      { op: "MKDIRS", permission: isPrivate ? "1700" : undefined },
+      operation,
+    );
   }
 
   /** Renames, replacing the target. Not retried: after a lost response the caller must check. */

@@ -42,6 +42,7 @@ import {
   splitPath,
   latin1Of,
 } from "../paths.ts";
+import { ownerOnly, plainModeOf } from "../permissions.ts";
 import type {
   Conditional,
   FileDeleteResult,
@@ -194,7 +195,8 @@ class WebHdfsFileSystem implements UnderFileSystem {
     requirePermit(options, operation);
     try {
       await this.#hdfs.create(hidden, counted(source, options, operation), size, operation, signal);
-      const written = await this.#change(hidden, options.attributes ?? {}, operation);
+      const attributes = { ...options.attributes, mode: options.attributes?.mode ?? 0o644 };
+      const written = await this.#change(hidden, attributes, operation);
       const present = await this.#hdfs.status(place, operation);
       requireExpected(options.expected, fingerprintIfAny(present), operation);
       if (present !== undefined && fingerprintOf(present) === keeps) {
@@ -301,7 +303,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
       throw new WeirError("AlreadyExists", `${operation}: the path exists and is not a directory`);
     }
     requirePermit(control, operation);
-    await this.#hdfs.makeDirectory(place, operation);
+    await this.#hdfs.makeDirectory(place, operation, { isPrivate: attributes?.mode !== undefined });
     if (attributes !== undefined) await this.#change(place, attributes, operation);
   }
 
@@ -343,7 +345,11 @@ class WebHdfsFileSystem implements UnderFileSystem {
   /** Sets the owner, the mtime and then the mode (chown may clear bits). Returns the new status. */
   async #change(place: string, attributes: UfsAttributes, operation: string): Promise<FileStatus> {
     const status = await this.#requireStatus(place, operation);
-    const { uid, gid, mode, mtime } = attributes;
+    const { uid, gid, acls, mtime } = attributes;
+    let mode = plainModeOf(attributes);
+    // Weir does not replace HDFS ACLs, such as inherited ones. An empty mask disables them.
+    if (mode !== undefined && acls !== undefined && status.aclBit === true)
+      ({ mode } = ownerOnly(mode));
     const owner =
       uid === undefined || uid === this.#users.uidOf(status.owner)
         ? undefined
@@ -418,7 +424,9 @@ class WebHdfsFileSystem implements UnderFileSystem {
     control: OperationControl,
     operation: string,
   ): Promise<void> {
-    await this.#hdfs.makeDirectory(`${this.#root}/${unlinkedDirectory}`, operation);
+    await this.#hdfs.makeDirectory(`${this.#root}/${unlinkedDirectory}`, operation, {
+      isPrivate: true,
+    });
     requirePermit(control, operation);
     await this.#hdfs.rename(place, this.#hdfsPathOf(retainedPath, operation), operation);
   }
@@ -455,11 +463,12 @@ class WebHdfsFileSystem implements UnderFileSystem {
 
   #statOf(status: FileStatus): UfsStat {
     const { type, length, permission, owner, group, modificationTime } = status;
+    const mode = Number.parseInt(permission, 8);
     const sec = Math.floor(modificationTime / 1000);
     return {
       kind: type === "FILE" ? "file" : type === "DIRECTORY" ? "directory" : "symlink",
       size: length,
-      mode: Number.parseInt(permission, 8),
+      ...(status.aclBit === true ? ownerOnly(mode) : { mode }),
       uid: this.#users.uidOf(owner),
       gid: this.#users.gidOf(group),
       mtime: { sec, nsec: (modificationTime - sec * 1000) * 1_000_000 },

@@ -72,7 +72,7 @@ export class WritebackExecutor {
       this.#attempt.signal.throwIfAborted();
       this.#attempt.permit?.();
       try {
-        return await this.#perform(action);
+        return await this.#perform(withExplicitAcls(action));
       } catch (thrown) {
         if (hasCode(thrown, "Conflict") && round < maxRounds) continue;
         if (
@@ -118,8 +118,8 @@ export class WritebackExecutor {
       case "rename":
         return action.of === "directory" ? this.#renameDirectory(action) : this.#renameFile(action);
       case "mkdir": {
-        const { mode, uid, gid } = action;
-        await ufs.mkdir(action.path, { mode, uid, gid }, attempt);
+        const { mode, uid, gid, acls } = action;
+        await ufs.mkdir(action.path, { mode, uid, gid, acls }, attempt);
         return {};
       }
       case "symlink": {
@@ -194,7 +194,7 @@ export class WritebackExecutor {
 
   /** Uploads a file. Read errors are returned as `readError`; UFS write errors are thrown. */
   async #upload(
-    { path, base, mode, uid, gid, mtime, properties }: ActionOf<"persist">,
+    { path, base, mode, uid, gid, mtime, acls, properties }: ActionOf<"persist">,
     layout: FileLayout,
     lost?: WriteId,
   ): Promise<Outcome | { readonly readError: unknown }> {
@@ -219,8 +219,8 @@ export class WritebackExecutor {
       const fingerprint = await this.#ufs.write(path, bytes(), {
         size,
         expected,
-        attributes: { mode: mode & ~revoked, uid, gid, mtime },
         clientProperties: properties,
+        attributes: { mode: mode & ~revoked, uid, gid, mtime, acls },
         keeps: replacedSource(layout, path),
         holeBytes: () => holeBytesOf(layout, signal),
         ...this.#attempt,
@@ -365,6 +365,7 @@ export class WritebackExecutor {
     uid,
     gid,
     mtime,
+    acls,
   }: ActionOf<"setAttributes">): Promise<Outcome> {
     const seen = await this.#checks.look(path);
     if (seen === undefined) return skipped;
@@ -376,8 +377,8 @@ export class WritebackExecutor {
     const options = { ...this.#attempt, expected: base && seen.fingerprint };
     const fingerprint =
       seen.hasHardLinks && mtime !== undefined
-        ? await this.#separate(seen, { mode, uid, gid, mtime })
-        : await this.#ufs.setAttributes(path, { mode, uid, gid, mtime }, options);
+        ? await this.#separate(seen, { mode, uid, gid, mtime, acls })
+        : await this.#ufs.setAttributes(path, { mode, uid, gid, mtime, acls }, options);
     const now = { fingerprint: fingerprint ?? seen.fingerprint, mtime: mtime ?? seen.mtime };
     const stored = versionOf({ ...seen, ...now });
     // Report the new mode as stored only if the UFS confirmed the change with a fingerprint. A
@@ -395,15 +396,27 @@ export class WritebackExecutor {
    */
   #separate(seen: Seen, attributes: UfsAttributes): Promise<string> {
     const { path, size, fingerprint } = seen;
-    const { mode = seen.mode, uid = seen.uid, gid = seen.gid, mtime } = attributes;
+    const {
+      mode = seen.mode,
+      uid = seen.uid,
+      gid = seen.gid,
+      acls = seen.acls,
+      mtime,
+    } = attributes;
     const range = { offset: 0, length: size, fingerprint, signal: this.#attempt.signal };
     return this.#ufs.write(path, this.#ufs.read(path, range), {
       size,
       expected: fingerprint,
-      attributes: { mode, uid, gid, mtime },
+      attributes: { mode, uid, gid, acls, mtime },
       ...this.#attempt,
     });
   }
+}
+
+/** In a task, a mode without ACLs means that there are none. A UFS would keep those it has. */
+function withExplicitAcls(action: UfsAction): UfsAction {
+  if (!("mode" in action)) return action;
+  return { ...action, acls: action.mode === undefined ? undefined : (action.acls ?? {}) };
 }
 
 function occupied(path: string): Outcome {

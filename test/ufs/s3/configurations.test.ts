@@ -412,17 +412,11 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
       assert.deepEqual(await propertiesAt("a/f"), { ...before, grants: ["weir FULL_CONTROL"] });
     });
 
-    it("survive as extended attributes and ACL of a replaced local file", async () => {
+    it("survive as extended attributes of a replaced local file", async () => {
       const ufs = await openLocal("a");
       await put(ufs, "f", "old");
       const set = koffi.load(null).func("int setxattr(str, str, void *, size_t, int)");
-      // user::rw- user:1234:r-- group::--- mask::r-- other::r--
-      const acl =
-        "0200000001000600ffffffff02000400d204000004000000ffffffff10000400ffffffff20000400ffffffff";
-      const xattrs = new Map([
-        ["user.team", Buffer.from("blue")],
-        ["system.posix_acl_access", Buffer.from(acl, "hex")],
-      ]);
+      const xattrs = new Map([["user.team", Buffer.from("blue")]]);
       for (const [name, value] of xattrs)
         assert.equal(set(`${directory}/a/f`, name, value, value.length, 0), 0);
       await put(ufs, "f", "new");

@@ -369,7 +369,8 @@ describe("a union UFS", () => {
         assert.equal(await text(ufs, "d/hot", inHot), "hot");
         assert.equal(await text(ufs, "d/archive", inArchive), "archive");
         await put(ufs, "d/cold", "new");
-        await put(ufs, "new/f", "new");
+        // The layer may have a private directory of that name, which a new one would open up.
+        await assert.rejects(put(ufs, "new/f", "new"), { code: "Unavailable" });
         stubborn.mood = "well";
         assert.equal(await text(ufs, "d/cold"), "new");
         assert.deepEqual(await namesIn(ufs, "d"), ["archive", "cold", "hot"]);

@@ -106,6 +106,7 @@ export function removeXattr(context: Context, command: CommandOf<"removeXattr">)
     if (name.startsWith("system.")) return statusResult(context, inode.id);
     refuse("NoData", `it has no attribute "${name}"`);
   }
+  if (name.startsWith("system.")) return setAcl(context, inode, name, undefined);
   const fields = putXattr(context, inode, name, undefined);
   patchInode(context, inode.id, { ...fields, ctime: context.wallTime });
   return statusResult(context, inode.id);
@@ -121,20 +122,15 @@ function requireAcl(value: Uint8Array): Acl | undefined {
 function setAcl(context: Context, inode: Inode, name: string, acl: Acl | undefined): CommandResult {
   const { caller, wallTime: ctime } = context;
   trackChange(context, inode);
-  if (name !== accessAclName || acl === undefined) {
-    const value = acl === undefined ? undefined : encodeAcl(acl);
-    patchInode(context, inode.id, { ...putXattr(context, inode, name, value), ctime });
-    return statusResult(context, inode.id);
-  }
-  const mode = chmodMode(caller, modeOfAcl(acl, inode.mode), inode.gid);
-  requirePrivate(context, inode, mode);
-  const value = isEquivalentToMode(acl) ? undefined : encodeAcl(acl);
-  const changed = patchInode(context, inode.id, {
-    ...putXattr(context, inode, name, value),
-    mode,
-    ctime,
-  });
-  if (mode !== inode.mode) {
+  const isAccess = name === accessAclName;
+  const setsMode = isAccess && acl !== undefined;
+  const mode = setsMode ? chmodMode(caller, modeOfAcl(acl, inode.mode), inode.gid) : inode.mode;
+  if (setsMode) requirePrivate(context, inode, mode);
+  const isStored = acl !== undefined && !(isAccess && isEquivalentToMode(acl));
+  const fields = putXattr(context, inode, name, isStored ? encodeAcl(acl) : undefined);
+  const changed = patchInode(context, inode.id, { ...fields, mode, ctime });
+  // `cp -p` sets a minimal ACL on every file, which need not cost a request to the UFS.
+  if (mode !== inode.mode || (inode.acl ?? changed.acl) !== undefined) {
     queueAttributes(context, changed, { mode, uid: undefined, gid: undefined, mtime: undefined });
   }
   return statusResult(context, inode.id);

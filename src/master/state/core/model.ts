@@ -30,6 +30,7 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
+import { encodedAcls } from "../../../rpc/protocol/acls.ts";
 import {
   caller,
   dataPolicyRun,
@@ -627,7 +628,14 @@ export const writebackOpAction = union({
     /** Stands for the properties of the object at `to`, which the moved object may inherit. */
     replacedProperties: appended(clientProperties),
   },
-  mkdir: { path: name, inode: inodeId, mode: unsigned(), uid: unsigned(), gid: unsigned() },
+  mkdir: {
+    path: name,
+    inode: inodeId,
+    mode: unsigned(),
+    uid: unsigned(),
+    gid: unsigned(),
+    acls: appended(encodedAcls),
+  },
   symlink: { path: name, inode: inodeId, target: name },
   /** Moves or copies a file version between union layers for a data policy. */
   migrate: {
@@ -648,6 +656,8 @@ export const writebackOpAction = union({
     mtime: optional(timestamp),
     /** If set, the operation changes these and no attributes. */
     properties: appended(clientProperties),
+    /** The ACLs that go with `mode`. A mode without them removes those of the UFS entry. */
+    acls: appended(encodedAcls),
   },
 });
 export type WritebackOpAction = Infer<typeof writebackOpAction>;

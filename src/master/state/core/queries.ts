@@ -21,6 +21,7 @@ import {
   type Acl,
   decodeAcl,
   defaultAclName,
+  type EncodedAcls,
 } from "../../../rpc/inode-rules/acl.ts";
 import {
   type Caller,
@@ -245,6 +246,13 @@ export function defaultAclOf(reader: PointReader, inode: Inode): Acl | undefined
   return ((inode.acl ?? 0) & defaultAclBit) === 0
     ? undefined
     : readAcl(reader, inode.id, defaultAclName);
+}
+
+/** Returns the inode's ACLs as the field of a write-back action, or no field if it has none. */
+export function aclsFieldOf(reader: PointReader, { id, acl }: Inode): { acls?: EncodedAcls } {
+  if (acl === undefined) return {};
+  const access = xattrOf(reader, id, accessAclName);
+  return { acls: { access, defaults: xattrOf(reader, id, defaultAclName) } };
 }
 
 function readAcl(reader: PointReader, id: InodeId, name: string): Acl {

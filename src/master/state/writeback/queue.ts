@@ -37,6 +37,7 @@ import {
 import { isUnfinished } from "./superseded.ts";
 import { enterNames, leaveNames } from "./pending-names.ts";
 import {
+  aclsFieldOf,
   inodeOf,
   isMove,
   linksOf,
@@ -246,7 +247,7 @@ export function queueCreate(context: Context, node: Inode): void {
   const { id: inode, mode, uid, gid } = node;
   const action: WritebackOpAction =
     node.kind === "directory"
-      ? { kind: "mkdir", path, inode, mode, uid, gid }
+      ? { kind: "mkdir", path, inode, mode, uid, gid, ...aclsFieldOf(context.state, node) }
       : { kind: "symlink", path, inode, target: node.target! };
   const op = queue(context, { mountId: node.mountId, action, directories: [link.parent] });
   patchInode(context, node.id, { persistence: "pending", persistOp: op });
@@ -382,11 +383,12 @@ export function queueAttributes(
   for (const link of others) {
     paths.push([ufsPathOfLink(context.state, link), link]);
   }
+  const acls = attributes.mode === undefined ? {} : aclsFieldOf(context.state, inode);
   for (const [path, link] of paths) {
     if (path === undefined) continue;
     const op = queue(context, {
       mountId: inode.mountId,
-      action: { kind: "setAttributes", path, inode: inode.id, ...attributes },
+      action: { kind: "setAttributes", path, inode: inode.id, ...attributes, ...acls },
       directories: link === undefined ? [] : [link.parent],
     });
     const isItsObject = link === first && inode.source !== undefined;

@@ -164,6 +164,17 @@ export class WeirClient {
     return this.#paths.resolve(path, options);
   }
 
+  /**
+   * Returns a directory's status after the masters have loaded its first entries from the UFS, or
+   * have synced them if that is due.
+   * @throws WeirError as `list`
+   */
+  async listedStatus(directory: InodeId): Promise<FileStatus> {
+    const request = { directory, after: undefined, limit: 1, namesOnly: true };
+    return (await this.#paths.read(masterApi.list, { ...request, consistency: "linearizable" }))
+      .status!;
+  }
+
   async exists(path: string): Promise<boolean> {
     return (await this.stat(path).catch(undefinedOn("NotFound", "NotDirectory"))) !== undefined;
   }

@@ -159,11 +159,6 @@ export interface NodeOptions extends Ownership {
   readonly rdev?: number | undefined;
   /** Target of a symbolic link. */
   readonly target?: string | undefined;
-  /**
-   * Marks a new directory as implicit, like an S3 prefix: `prune` removes it when its last entry is
-   * removed.
-   */
-  readonly implicit?: boolean | undefined;
 }
 
 export type SymlinkOptions = Readonly<{ target: string; uid: number; gid: number }>;

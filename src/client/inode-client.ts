@@ -25,6 +25,7 @@ import { FileLocks } from "./locks/file-locks.ts";
 import {
   type PublishOptions,
   InodeCommands,
+  type MarkerOptions,
   type PruneOptions,
   type Published,
 } from "./metadata/inode-commands.ts";
@@ -196,11 +197,19 @@ export class InodeClient implements FileSystem {
 
   /**
    * Removes the file or empty directory at `place`, whose status is `found`. Also removes implicit
-   * parent directories (see `NodeOptions.implicit`) that become empty. The cache learns of those
+   * parent directories (S3 key prefixes) that become empty. The cache learns of those
    * removals only through the masters' change notifications.
    */
   prune(place: PathPlace, found: FileStatus, options: PruneOptions = {}): Promise<void> {
     return this.#commands.prune(place, found, options);
+  }
+
+  /**
+   * Gives the directory at `place` an S3 directory marker, creating it and its parents if necessary.
+   * @throws WeirError `VersionConflict` if `exclusive` is set and the marker exists; `NotDirectory`
+   */
+  putMarker(place: Required<DeepPlace>, options: MarkerOptions): Promise<FileStatus> {
+    return this.#commands.putMarker(place, options);
   }
 
   /** Removes a tree. @throws WeirError `NotEmpty` if the caller must remove it entry by entry */

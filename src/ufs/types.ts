@@ -41,6 +41,11 @@ export interface UfsStat {
   readonly holes?: number | undefined;
   /** The file has other hard links in the UFS, which share its attributes. */
   readonly hasHardLinks?: true;
+  /**
+   * From `stat` of a directory in an object store that keeps attributes: whether it has a marker.
+   * Without one, its mode and owner are only defaults.
+   */
+  readonly hasMarker?: boolean | undefined;
 }
 
 /** The status of a directory for which the UFS stores no attributes. */
@@ -81,6 +86,8 @@ export interface UfsPage {
   readonly last: boolean;
   /** Cursor for the next page. Defaults to the name of the last entry. */
   readonly after?: string | undefined;
+  /** In the first page from an object store: whether the directory has a marker. */
+  readonly hasMarker?: boolean | undefined;
 }
 
 export interface ListOptions {
@@ -103,6 +110,14 @@ export interface UfsAttributes {
   readonly uid?: number | undefined;
   readonly gid?: number | undefined;
   readonly mtime?: UfsTimestamp | undefined;
+}
+
+export interface DirectoryAttributes extends UfsAttributes {
+  /**
+   * Whether the directory should have a marker, in an object store. If false, `mkdir` writes none
+   * and `setAttributes` deletes it. Other kinds of UFS ignore this.
+   */
+  readonly hasMarker?: boolean | undefined;
 }
 
 /** Lets the caller cancel a UFS operation, or veto it just before it changes anything. */
@@ -317,12 +332,12 @@ export interface UnderFileSystem {
    * missing and the target exists. Returns whether the replaced file was retained.
    */
   rename(from: string, to: string, options: Move & OperationControl): Promise<{ aside: boolean }>;
-  mkdir(path: string, attributes?: UfsAttributes, control?: OperationControl): Promise<void>;
+  mkdir(path: string, attributes?: DirectoryAttributes, control?: OperationControl): Promise<void>;
   symlink(path: string, target: string, control?: LinkOptions): Promise<void>;
   /** Sets attributes. Returns the new fingerprint, or undefined if attributes do not affect it. */
   setAttributes(
     path: string,
-    attributes: UfsAttributes,
+    attributes: DirectoryAttributes,
     control?: Conditional,
   ): Promise<string | undefined>;
   /**

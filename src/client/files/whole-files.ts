@@ -33,7 +33,7 @@ export interface ReplaceOptions {
     | undefined;
   /**
    * An existing ancestor directory of the path. Missing directories below it are created atomically
-   * with the file and marked implicit (see `NodeOptions.implicit`). Symbolic links are not
+   * with the file and are implicit (see `InodeClient.prune`). Symbolic links are not
    * followed.
    */
   readonly beneath?: string | undefined;

@@ -51,6 +51,8 @@ export interface Published {
   readonly isNew: boolean;
 }
 
+export type MarkerOptions = Pick<CommandOf<"putMarker">, "uid" | "exclusive" | "properties">;
+
 export interface PruneOptions {
   /**
    * For a file: fail with `VersionConflict` if it has been changed or replaced. Always on if this
@@ -99,14 +101,14 @@ export class InodeCommands {
   }> {
     const { kind: fileKind, mode, uid, gid, umask, target, rdev, lease, exclusive } = options;
     const own = fileKind === "file" ? this.#ownWriteType : undefined;
-    const { writeType = own, unnamed, implicit } = options;
+    const { writeType = own, unnamed } = options;
     const draft = (lease && unnamed !== true) || undefined;
     const byDefault = options.writeType === undefined && own !== undefined ? true : undefined;
     const wantsLease = this.#metadata.leases?.wantsNewDirectories === true;
     const created = this.#session.execute(
       {
         ...{ kind: "create", parent, name, fileKind, mode, uid, gid, target },
-        ...{ lease, exclusive, writeType, rdev, umask, byDefault, draft, unnamed, implicit },
+        ...{ lease, exclusive, writeType, rdev, umask, byDefault, draft, unnamed },
         ...(fileKind === "directory" && wantsLease && { leaseDirectory: true }),
       },
       `Cannot create "${name}" in directory ${parent}`,
@@ -133,6 +135,17 @@ export class InodeCommands {
       return { status: status!, isNew: id === undefined };
     }
     return { status: this.#cacheNewName(parent, name, status, at), isNew: id === undefined };
+  }
+
+  async putMarker(place: Required<DeepPlace>, options: MarkerOptions): Promise<FileStatus> {
+    const { parent, name, below } = place;
+    const { status, ...at } = await this.#session.execute(
+      { kind: "putMarker", parent, name, below, ...options },
+      `Cannot write "${below.at(-1) ?? name}/"`,
+    );
+    this.#invalidateName(parent, name, at.index);
+    this.#cache.putResult(status!, at);
+    return status!;
   }
 
   async link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {

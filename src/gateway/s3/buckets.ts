@@ -177,8 +177,9 @@ async function deleteBucket(request: S3Request): Promise<S3Reply> {
   try {
     for (const { inode: parent } of directories) {
       for await (const { name, status } of client.inodes.list(parent)) {
-        const { inode, kind, mountPoint, hasXattrs } = status;
-        const isPlain = kind === "directory" && !mountPoint && hasXattrs !== true;
+        const { inode, kind, mountPoint, hasXattrs, prefix } = status;
+        const isPlain =
+          kind === "directory" && !mountPoint && hasXattrs !== true && prefix !== "marked";
         if (!isPlain || directories.push({ parent, name, inode }) > maxLeftovers) {
           throw notEmpty(`it contains the ${kind} "${toText(name)}"`);
         }

@@ -2,11 +2,12 @@
 import { posix } from "node:path";
 import pMap from "p-map";
 import { z } from "zod";
-import { hasCode, undefinedOn } from "../../lib/errors.ts";
+import { hasCode } from "../../lib/errors.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { isExpected } from "../http/conditions.ts";
 import { S3Error, toS3Error } from "./errors.ts";
 import { modifiedAt } from "./listing/parameters.ts";
+import { findsMarker } from "./markers.ts";
 import { asMatched, preconditionFailed, validatorsOf } from "./objects/conditions.ts";
 import { digestXattr, etagOf } from "./objects/record.ts";
 import { objectPath, requireBucket } from "./paths.ts";
@@ -121,8 +122,9 @@ async function deleteCurrent({ client, bucket }: S3Request, object: Deletion): P
   const { status, xattrs = [] } = found;
   const digest = xattrs.find(({ name }) => name === digestXattr)?.value;
   if (status.kind !== (isDirectory ? "directory" : "file")) return false;
-  const isMarker = isDirectory && digest !== undefined;
-  if (isDirectory && !isMarker && status.size > 0) return false;
+  const isMarker = isDirectory && (await findsMarker(client, status));
+  // An empty prefix is no object, but S3 clients have no other way to free its name.
+  if (isDirectory && !isMarker && (status.size > 0 || !status.loaded)) return false;
   if (!matches(object, status, etagOf(status, digest))) throw preconditionFailed();
   if (status.mountPoint) {
     throw new S3Error("InvalidRequest", `Cannot delete "${key}": it is a mount point`);
@@ -131,13 +133,6 @@ async function deleteCurrent({ client, bucket }: S3Request, object: Deletion): P
     ifUnchanged: (ETag ?? LastModifiedTime ?? Size) !== undefined,
     whenEmpty: isMarker,
   });
-  // If the marker's directory has entries, it was not removed. Remove its attributes instead, so
-  // that it is no longer listed as an object.
-  if (isMarker && (await client.exists(path))) {
-    for (const { name } of xattrs) {
-      await client.inodes.removeXattr(status.inode, name).catch(undefinedOn("NoData"));
-    }
-  }
   return true;
 }
 

@@ -162,6 +162,7 @@ const commandRoles: Record<ClientCommand["kind"], Roles> = {
   reserveInodes: writers,
   releaseInodes: writers,
   publish: writers,
+  putMarker: writers,
   startUpload: writers,
   putPart: writers,
   abortUpload: writers,

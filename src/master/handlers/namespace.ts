@@ -267,6 +267,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
             ? entries
             : await withXattr(metastore, entries, request.xattr, caller),
         more: more || upTo !== undefined,
+        status: statusOf(inodeOf(metastore, directory) ?? found),
         ...listedLease(parts, request, leaseId),
       };
       if (request.withLayouts !== true) return page;

@@ -70,7 +70,7 @@ import { abortUpload, putPart, reapUpload, startUpload } from "./multipart/comma
 import { type StateClock, stateClock } from "./core/model.ts";
 import { bootstrap, mount, refuseCommand, unmount, updateMount } from "./mounts/commands.ts";
 import { create, link, rename, setAttributes } from "./namespace/commands.ts";
-import { rmdirAndPrune, unlinkAndPrune } from "./namespace/implicit-directories.ts";
+import { putMarker, rmdirAndPrune, unlinkAndPrune } from "./namespace/implicit-directories.ts";
 import { loadAttributes } from "./mounts/pending-attributes.ts";
 import { clockOf, clusterOf } from "./core/queries.ts";
 import { reapGarbage, reapTrash } from "./namespace/reap-commands.ts";
@@ -306,7 +306,10 @@ function executeEach(scope: RequestScope, request: Request): CommandResult[] {
       scope.notes.undo(mark);
       scope.usage.undo(charged);
       scope.depths.undo(moved);
-      if (command.kind === "publish" && command.below?.[0] !== undefined) {
+      if (
+        command.kind === "putMarker" ||
+        (command.kind === "publish" && command.below?.[0] !== undefined)
+      ) {
         // The rollback may have undone directories that the command created. Their inode ids will
         // be reused, so drop the ancestor information cached under those ids.
         scope.usage.invalidateAncestors();
@@ -503,6 +506,7 @@ const handlers: Handlers = {
   revert,
   endDraft,
   publish,
+  putMarker,
   startUpload,
   putPart,
   abortUpload,

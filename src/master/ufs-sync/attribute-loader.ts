@@ -32,9 +32,9 @@ const taskTimeoutMs = 60_000;
 const maxReadAhead = 128;
 /**
  * Maximum attempts to fetch an inode's attributes. A fetch must be repeated if a rename moves the
- * UFS object while it is in flight.
+ * UFS object while it is in flight, or if a prefix's task overtakes that of its parent.
  */
-const maxAttempts = 5;
+const maxAttempts = 10;
 const rememberedScans = 1000;
 const operation = "Cannot read attributes from the UFS";
 
@@ -74,7 +74,10 @@ export class AttributeLoader {
   readonly load: LoadAttributes = async (inodes, signal) => {
     const { reader } = this.#options;
     const isPending = (inode: InodeId) => hasPendingAttributes(reader, inode);
-    const needed = new Set(inodes.filter(isPending).flatMap((id) => [...ancestorsOf(reader, id)]));
+    // Parents come first, because a directory without a marker inherits their rights.
+    const needed = new Set(
+      inodes.filter(isPending).flatMap((id) => [...ancestorsOf(reader, id)].reverse()),
+    );
     for (let attempt = 0; ; attempt++) {
       const pending = [...needed].filter(isPending);
       if (pending.length === 0) return;
@@ -157,7 +160,7 @@ export class AttributeLoader {
         if (paths.length === 1) await this.#syncIfChanged(inode, entry);
         // An inode missing from the UFS keeps its placeholder attributes, which grant no access.
         const { mode, uid, gid, mtime } = entry ?? inode;
-        return { inode: inode.id, mode, uid, gid, mtime };
+        return { inode: inode.id, mode, uid, gid, mtime, hasMarker: entry?.hasMarker };
       });
     await propose(
       [{ kind: "loadAttributes", inodes: await Promise.all(loaded) }],

@@ -304,9 +304,13 @@ export class DirectorySync {
     isLast: boolean,
     signal: AbortSignal,
   ): Promise<boolean> {
-    if (entries.length === 0 && missing.length === 0 && !isLast) return false;
     const { reader, propose } = this.#options;
     const { directory, startedAtMs, counts } = run;
+    const { hasMarker } = listing;
+    const known = inodeOf(reader, directory);
+    const isSame =
+      known?.mountPoint === true || (hasMarker ?? known?.hasMarker) === known?.hasMarker;
+    if (entries.length === 0 && missing.length === 0 && isSame && !isLast) return false;
     const exists = (name: string) => edgeOf(reader, directory, name) !== undefined;
     const present = entries.filter(({ name }) => exists(name)).length;
     const command: Command = {
@@ -318,6 +322,7 @@ export class DirectorySync {
       missing,
       startedAtMs,
       omitsChanged,
+      hasMarker,
     };
     const [result] = await propose([command], signal);
     if (result?.ok === true) {

@@ -76,7 +76,11 @@ export class Revalidation {
     for (const command of commands) {
       if (command.kind === "create" && command.reserved === undefined) {
         this.#add(names, command, { opensExisting: !command.exclusive });
-      } else if (command.kind === "link" || command.kind === "publish") {
+      } else if (
+        command.kind === "link" ||
+        command.kind === "putMarker" ||
+        command.kind === "publish"
+      ) {
         this.#add(names, command);
       } else if (command.kind === "rename") {
         this.#add(names, { parent: command.sourceParent, name: command.sourceName });

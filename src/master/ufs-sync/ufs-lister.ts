@@ -30,6 +30,8 @@ export interface Listing {
    */
   readonly upTo: string | undefined;
   readonly listedAtIndex: number;
+  /** In the first page from an object store: whether the directory has a marker. */
+  readonly hasMarker?: boolean | undefined;
   /** The directory does not exist in the UFS and is treated as empty. */
   readonly isGone: boolean;
   /** The directory had the same path, and no pending rename, before and after the listing. */
@@ -102,9 +104,9 @@ export class UfsLister {
     const isPresent = this.#locationOf(directory)?.path === path;
     const isSteady = isPresent && moveOf(mount.id, path) === undefined;
     if (result.kind === "listed") {
-      const { entries, last } = result;
+      const { entries, last, hasMarker } = result;
       const upTo = last ? undefined : (result.after ?? entries.at(-1)?.name);
-      return { entries, upTo, listedAtIndex, isGone: false, isSteady };
+      return { entries, upTo, listedAtIndex, hasMarker, isGone: false, isSteady };
     }
     if (path !== "" && isMissing(result)) {
       await this.#checkRoot(mount, signal);

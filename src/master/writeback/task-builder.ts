@@ -71,7 +71,12 @@ export async function workOf(
       };
     }
     case "delete": {
-      return anywhere({ kind: "delete", of: action.of, ...objectOf(context, op) });
+      return anywhere({
+        kind: "delete",
+        of: action.of,
+        keepsMarker: action.keepsMarker,
+        ...objectOf(context, op),
+      });
     }
     case "rename": {
       const { from, to, of, replaces, inode } = action;
@@ -92,8 +97,8 @@ export async function workOf(
       });
     }
     case "mkdir": {
-      const { path, mode, uid, gid, acls } = action;
-      return anywhere({ kind: "mkdir", path, mode, uid, gid, ...(acls && { acls }) });
+      const { path, mode, uid, gid, hasMarker, acls } = action;
+      return anywhere({ kind: "mkdir", path, mode, uid, gid, hasMarker, ...(acls && { acls }) });
     }
     case "symlink": {
       const link = inodeOf(reader, action.inode);
@@ -136,6 +141,7 @@ export async function workOf(
         gid,
         mtime,
         ...(acls && { acls }),
+        hasMarker: action.hasMarker,
         base: isDirectory ? undefined : base,
       });
     }

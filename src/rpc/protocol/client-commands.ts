@@ -46,7 +46,7 @@ import { clientProperties } from "../../lib/object-properties.ts";
  */
 const expectedFile = appended(struct({ inode, version: unsigned() }));
 
-/** Also removes ancestor directories that become empty, if they were created with `implicit`. */
+/** Also removes ancestor directories that become empty, if they are implicit (see `publish`). */
 const prune = appended(boolean);
 
 /** Maximum number of reads in one `touchAtimes`. */
@@ -95,11 +95,6 @@ export const clientCommands = {
     seenAt: appended(timestamp),
     /** Also asks for an exclusive lease on a new directory; see `acquireDirectories`. */
     leaseDirectory: appended(boolean),
-    /**
-     * Marks a new directory as implicit: like an S3 prefix, it exists only to hold its entries. A
-     * removal with `prune` deletes it together with its last entry.
-     */
-    implicit: appended(boolean),
   },
   /**
    * Links a temporary file (created with `unnamed`) into `parent`. If a file has that name, the new
@@ -128,6 +123,20 @@ export const clientCommands = {
     /** The multipart upload that the file completes. Fails with `Conflict` unless it is open. */
     completes: appended(uploadCompletion),
   },
+  /**
+   * Gives a directory an S3 directory marker. The directory and its parents are created as for
+   * `publish`. Result: its status.
+   */
+  putMarker: {
+    parent: inode,
+    name,
+    below: list(name),
+    /** Stands for the caller's uid if the caller is the superuser. */
+    uid: unsigned(),
+    /** Fails with `VersionConflict` if the marker exists. */
+    exclusive: boolean,
+    properties: clientProperties,
+  },
   link: { inode, parent: inode, name },
   /**
    * Removes a directory entry. The client sets `held` if it still has the file open; the data is
@@ -135,8 +144,8 @@ export const clientCommands = {
    */
   unlink: { parent: inode, name, held: boolean, expected: expectedFile, prune },
   /**
-   * With `whenEmpty`, the command also succeeds for a directory that has entries. The directory is
-   * then marked `implicit` (see `create`), so that it can be pruned with its last entry.
+   * With `whenEmpty`, the command also succeeds for a directory that has entries. The directory
+   * then loses its marker and becomes implicit, so that it can be pruned with its last entry.
    */
   rmdir: { parent: inode, name, prune, whenEmpty: appended(boolean) },
   /**

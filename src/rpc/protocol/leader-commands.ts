@@ -39,6 +39,8 @@ export const ufsEntry = struct({
   acls: appended(encodedAcls),
   /** Bytes of a sparse file that take no space. */
   holes: appended(unsigned()),
+  /** For a directory of an object store: whether it has a marker, if that is known. */
+  hasMarker: appended(boolean),
 });
 export type UfsEntry = Infer<typeof ufsEntry>;
 
@@ -186,13 +188,22 @@ export const leaderCommands = {
      * This flag skips that check, because the leader has left the affected names out of the page.
      */
     omitsChanged: appended(boolean),
+    /** In the first page from an object store: whether the directory has a marker. */
+    hasMarker: appended(boolean),
   },
   /**
    * Stores the mode, owner and mtime fetched from the UFS for inodes that had only placeholders.
    */
   loadAttributes: {
     inodes: list(
-      struct({ inode, mode: unsigned(), uid: unsigned(), gid: unsigned(), mtime: timestamp }),
+      struct({
+        inode,
+        mode: unsigned(),
+        uid: unsigned(),
+        gid: unsigned(),
+        mtime: timestamp,
+        hasMarker: appended(boolean),
+      }),
     ),
   },
   /** Marks all cached UFS metadata as stale, regardless of the sync interval. */

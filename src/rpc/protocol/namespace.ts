@@ -266,6 +266,11 @@ export const fileStatus = struct({
    * attributes, and only if the caller may read the file.
    */
   ufsEtag: appended(text),
+  /**
+   * For a directory that is an S3 key prefix: whether it has a directory marker, or exists only to
+   * hold its entries.
+   */
+  prefix: appended(word("marked", "implicit")),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 

@@ -114,6 +114,8 @@ export const ufsAction = union({
     of: word("file", "emptyDirectory"),
     base: appended(baseVersion),
     aside: appended(aside),
+    /** Keep the directory if it has a marker, which another program must have written. */
+    keepsMarker: appended(boolean),
   },
   /**
    * Moves an object or tree. Succeeds if already moved. With `aside`, an existing target is moved
@@ -141,6 +143,8 @@ export const ufsAction = union({
     uid: unsigned(),
     gid: unsigned(),
     acls: appended(encodedAcls),
+    /** False if an object store must not get a directory marker. */
+    hasMarker: appended(boolean),
   },
   symlink: {
     path: name,
@@ -168,6 +172,8 @@ export const ufsAction = union({
     /** The ACLs that go with `mode`. A mode without them removes those of the UFS entry. */
     acls: appended(encodedAcls),
     base: appended(baseVersion),
+    /** Also creates or deletes a directory's marker in an object store. */
+    hasMarker: appended(boolean),
   },
   /** Batched `delete`, with one operation per file. The task's `op` is that of the first file. */
   deleteFiles: {
@@ -326,6 +332,8 @@ export const taskResult = union({
     last: boolean,
     /** Cursor for the next page, if it is not the last entry's name. */
     after: appended(name),
+    /** In the first page from an object store: whether the directory has a marker. */
+    hasMarker: appended(boolean),
   },
   ufsDone: {
     taskId: unsigned(),

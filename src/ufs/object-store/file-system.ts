@@ -28,6 +28,7 @@ import { requestConcurrency } from "../resilience/retries.ts";
 import {
   type Conditional,
   defaultDirectory,
+  type DirectoryAttributes,
   type FileDeleteResult,
   type FileToRemove,
   type LinkOptions,
@@ -68,7 +69,7 @@ import {
   toPortable,
   userMetadataOf,
 } from "./properties.ts";
-import { removeEmpty, removeObject } from "./removal.ts";
+import { removeEmpty, removeMarker, removeObject } from "./removal.ts";
 import { renameBelow, renameObject } from "./rename.ts";
 import { objectFingerprint, statOf } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
@@ -144,6 +145,7 @@ export class ObjectFileSystem implements UnderFileSystem {
       uid: attributes.uid ?? owner.uid,
       gid: attributes.gid ?? owner.gid,
       mtime: attributes.mtime ?? timestampOf(marker?.LastModified),
+      hasMarker: marker !== undefined && !marker.ContentLength,
     };
   }
 
@@ -399,7 +401,7 @@ export class ObjectFileSystem implements UnderFileSystem {
 
   async mkdir(
     path: string,
-    attributes?: UfsAttributes,
+    attributes?: DirectoryAttributes,
     control: OperationControl = {},
   ): Promise<void> {
     const operation = cannot(this, "make directory", path);
@@ -413,6 +415,7 @@ export class ObjectFileSystem implements UnderFileSystem {
     if ((await this.#store.head(key, operation)) !== undefined) {
       throw new WeirError("AlreadyExists", `${operation}: the path exists and is not a directory`);
     }
+    if (attributes?.hasMarker === false) return;
     await this.#putMarker(below(key), attributes ?? {}, control, operation);
   }
 
@@ -444,13 +447,18 @@ export class ObjectFileSystem implements UnderFileSystem {
 
   async setAttributes(
     path: string,
-    attributes: UfsAttributes,
+    attributes: DirectoryAttributes,
     control: Conditional = {},
   ): Promise<string | undefined> {
     const operation = cannot(this, "change attributes of", path);
     const { key, isObject } = await this.#locate(path, operation);
     // The root of a bucket has no object that could store attributes.
-    if (key === "" || !this.#store.options.attributes) return;
+    if (key === "") return;
+    if (attributes.hasMarker === false) {
+      await removeMarker(this.#store, key, control, operation);
+      return;
+    }
+    if (!this.#store.options.attributes && attributes.hasMarker !== true) return;
     if (path === "" || (!isObject && (await this.#store.hasBelow(key, operation)))) {
       await this.#putMarker(below(key), attributes, control, operation);
       return;

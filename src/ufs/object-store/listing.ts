@@ -46,7 +46,8 @@ export async function listBelow(
     requestConcurrency,
   );
   const isLast = found.last && page.length === parts.length;
-  return isLast ? { entries, last: true } : { entries, last: false, after: page.at(-1) };
+  const listed = { entries, ...(after === "" && { hasMarker: found.hasMarker }) };
+  return isLast ? { ...listed, last: true } : { ...listed, last: false, after: page.at(-1) };
 }
 
 /**
@@ -58,7 +59,7 @@ async function partsBelow(
   prefix: string,
   { after, limit, signal }: ListOptions & { readonly after: string },
   operation: string,
-): Promise<(Parts & { readonly last: boolean }) | undefined> {
+): Promise<(Parts & { readonly last: boolean; readonly hasMarker: boolean }) | undefined> {
   const objects = new Map<string, ListedObject>();
   const directories = new Set<string>();
   /**
@@ -72,12 +73,14 @@ async function partsBelow(
   let token: string | undefined;
   let last = false;
   let sawAnything = false;
+  let hasMarker = false;
   while (!last && seen() < limit) {
     const range = { prefix, delimiter: "/", startAfter, token, limit: limit - seen() + 1 };
     const page = await store.list(range, operation, signal);
     sawAnything ||= page.keys.length + page.prefixes.length > 0;
     for (const object of page.keys) {
       const part = latin1Of(object.key.slice(prefix.length));
+      hasMarker ||= part === "" && object.size === 0;
       // Skip names from earlier pages. Also skip an empty object at the prefix itself, which is the
       // directory's marker and not a file.
       if (part === "" ? after !== "" || object.size === 0 : part <= after) continue;
@@ -104,7 +107,7 @@ async function partsBelow(
       if (isPresent) directories.add(part);
     }
   }
-  return { objects, directories, last };
+  return { objects, directories, last, hasMarker };
 }
 
 /** Converts key components to directory entries, pairing each file with its object. */

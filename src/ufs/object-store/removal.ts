@@ -89,3 +89,16 @@ export async function removeEmpty(
   requirePermit(control, operation);
   await Promise.all(keys.map((each) => store.delete(each.key, operation)));
 }
+
+/** Deletes only a directory's marker. An object with that key that has content is not a marker. */
+export async function removeMarker(
+  store: ObjectStore,
+  key: string,
+  control: OperationControl,
+  operation: string,
+): Promise<void> {
+  const head = await store.head(below(key), operation);
+  if (head?.ContentLength !== 0) return;
+  requirePermit(control, operation);
+  await store.delete(below(key), operation, objectFingerprint(head));
+}

@@ -35,7 +35,11 @@ export async function copyUpTree(
   if (kind === "directory") {
     if (found.layer !== write) {
       await layers.makeParents(path, control);
-      await write.ufs.mkdir(path, rightsOf(found.stat), control);
+      await write.ufs.mkdir(
+        path,
+        { ...rightsOf(found.stat), hasMarker: found.stat.hasMarker },
+        control,
+      );
     }
     if (found.contributing.some((layer) => layer !== write)) {
       // Repeat to pick up files that were added concurrently.

@@ -286,7 +286,10 @@ export class UnionLayers {
     // This waits for unreachable layers. The new directory's rights may replace those of a private
     // directory there, so they cannot be guessed.
     const above = await this.find(parent, operation);
-    const attributes = above?.stat.kind === "directory" ? rightsOf(above.stat) : undefined;
+    const attributes =
+      above?.stat.kind === "directory"
+        ? { ...rightsOf(above.stat), hasMarker: above.stat.hasMarker }
+        : { hasMarker: false };
     await ufs.mkdir(parent, attributes, control);
   }
 

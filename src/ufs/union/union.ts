@@ -26,6 +26,7 @@ import {
 import { rightsOf } from "../permissions.ts";
 import type {
   Conditional,
+  DirectoryAttributes,
   FileDeleteResult,
   FileToRemove,
   OperationControl,
@@ -103,6 +104,8 @@ export class UnionFileSystem implements UnderFileSystem {
       : () => false;
     const counts = (name: string, layer: UnionLayer) =>
       !name.startsWith(markPrefix) && (layer === write || isMasked(name) !== true);
+    const { hasMarker } = found.stat;
+    const marker = options.after === undefined && hasMarker !== undefined && { hasMarker };
     for (let { after } = options; ; ) {
       const { names, upTo } = await mergedNames(contributing, path, { ...options, after, counts });
       const entries = await Promise.all(
@@ -113,8 +116,8 @@ export class UnionFileSystem implements UnderFileSystem {
         }),
       );
       const present = entries.filter((entry) => entry !== undefined);
-      if (upTo === undefined) return { entries: present, last: true };
-      if (present.length > 0) return { entries: present, last: false, after: upTo };
+      if (upTo === undefined) return { entries: present, last: true, ...marker };
+      if (present.length > 0) return { entries: present, last: false, after: upTo, ...marker };
       after = upTo;
     }
   }
@@ -268,7 +271,7 @@ export class UnionFileSystem implements UnderFileSystem {
 
   async mkdir(
     path: string,
-    attributes?: UfsAttributes,
+    attributes?: DirectoryAttributes,
     control: OperationControl = {},
   ): Promise<void> {
     const operation = cannot(this, "make directory", path);
@@ -284,7 +287,7 @@ export class UnionFileSystem implements UnderFileSystem {
     if (found === undefined || found.contributing.includes(write)) {
       await this.#layers.makeParents(path, control);
       await write.ufs.mkdir(path, attributes, control);
-    } else if (attributes !== undefined) {
+    } else if (attributes !== undefined && attributes.hasMarker !== false) {
       await this.setAttributes(path, attributes, control);
     }
   }

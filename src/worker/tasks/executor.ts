@@ -171,7 +171,9 @@ async function listIn(
   ufs: UnderFileSystem,
   { path, after, limit, only, paths }: Extract<Task, { kind: "listDirectory" }>,
   signal: AbortSignal,
-): Promise<Pick<Extract<TaskResult, { kind: "listed" }>, "entries" | "last" | "after">> {
+): Promise<
+  Pick<Extract<TaskResult, { kind: "listed" }>, "entries" | "last" | "after" | "hasMarker">
+> {
   if (paths !== undefined) {
     const found = await pMap(
       paths,

@@ -1,6 +1,6 @@
 /** Distinguishes Weir's own objects in a UFS from those written by other programs. */
 import { buffer } from "node:stream/consumers";
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { type BaseVersion, substitutePrefix } from "../../rpc/protocol/conflicts.ts";
 import type { UfsObject } from "../../rpc/protocol/namespace.ts";
 import { areSameBytes } from "../../ufs/conditions.ts";
@@ -123,6 +123,12 @@ export class BaseChecks {
       await this.look(path);
       return true;
     }
+  }
+
+  /** Returns whether `path` is a directory of an object store that has a marker. */
+  async hasMarker(path: string): Promise<boolean> {
+    const page = this.#ufs.list(path, { limit: 1, signal: this.#attempt.signal });
+    return (await page.catch(undefinedOn("NotFound", "NotDirectory")))?.hasMarker === true;
   }
 
   /** The first path above `path` that exists and is not a directory. */

@@ -118,8 +118,8 @@ export class WritebackExecutor {
       case "rename":
         return action.of === "directory" ? this.#renameDirectory(action) : this.#renameFile(action);
       case "mkdir": {
-        const { mode, uid, gid, acls } = action;
-        await ufs.mkdir(action.path, { mode, uid, gid, acls }, attempt);
+        const { mode, uid, gid, acls, hasMarker } = action;
+        await ufs.mkdir(action.path, { mode, uid, gid, acls, hasMarker }, attempt);
         return {};
       }
       case "symlink": {
@@ -149,7 +149,9 @@ export class WritebackExecutor {
         };
       }
       case "setAttributes":
-        return this.#setAttributes(action);
+        return action.hasMarker === undefined
+          ? this.#setAttributes(action)
+          : this.#setMarker(action);
       case "setProperties":
         return this.#setProperties(action);
     }
@@ -262,8 +264,9 @@ export class WritebackExecutor {
     return known ?? { aside: false, isChanged: true };
   }
 
-  async #delete({ path, of, base, aside }: ActionOf<"delete">): Promise<Outcome> {
+  async #delete({ path, of, base, aside, keepsMarker }: ActionOf<"delete">): Promise<Outcome> {
     if (of !== "file") {
+      if (keepsMarker === true && (await this.#checks.hasMarker(path))) return skipped;
       await this.#ufs.delete(path, { of, ...this.#attempt });
       // If the directory still exists, it contains files written outside Weir. Report the delete as
       // skipped.
@@ -351,6 +354,18 @@ export class WritebackExecutor {
     const of = base === undefined ? "directory" : "file";
     if (seen?.kind !== of || (base && !(await this.#checks.isOurs(seen, base)))) return skipped;
     await this.#ufs.setClientProperties?.(path, properties, { of, ...this.#attempt });
+    return {};
+  }
+
+  /** Creates or deletes a directory's marker. Its prefix may have no objects yet, or no longer. */
+  async #setMarker({ path, ...attributes }: ActionOf<"setAttributes">): Promise<Outcome> {
+    const seen = await this.#checks.look(path);
+    if (seen === undefined) await this.#ufs.mkdir(path, attributes, this.#attempt);
+    else if (seen.kind !== "directory") return skipped;
+    else {
+      const changes = attributes.hasMarker === true ? attributes : { hasMarker: false };
+      await this.#ufs.setAttributes(path, changes, this.#attempt);
+    }
     return {};
   }
 

@@ -6,6 +6,7 @@
 import { isUtf8 } from "node:buffer";
 import { hasCode } from "../../../lib/errors.ts";
 import { type FileStatus, maxNameBytes } from "../../../rpc/protocol/namespace.ts";
+import { isMarker } from "../markers.ts";
 
 export interface Entry {
   readonly name: string;
@@ -17,6 +18,8 @@ export interface Entry {
 interface Page {
   readonly entries: readonly Entry[];
   readonly more: boolean;
+  /** The directory's status, after any sync that the listing caused. */
+  readonly status?: FileStatus | undefined;
 }
 
 export interface Directories {
@@ -43,8 +46,8 @@ export class DirectoryCursor {
   /** The key of the directory with its final slash, or empty for the bucket. */
   readonly base: string;
   isDone = false;
-  /** Whether the directory exists and had no entries at the last read. */
-  isEmpty = false;
+  /** Whether the directory was itself an object at the last read. */
+  isMarker = false;
   readonly #directories: Directories;
   #status: FileStatus;
   readonly #namePrefix: string;
@@ -74,7 +77,7 @@ export class DirectoryCursor {
     const limit = Math.min(this.#limit, Math.max(count, limitAfterSkip));
     const page = await this.#read(limit);
     this.isDone = page?.more !== true;
-    this.isEmpty = this.isDone && this.#after === undefined && page?.entries.length === 0;
+    this.isMarker = page !== undefined && isMarker(page.status ?? this.#status);
     const ordered: Entry[] = [];
     for (const entry of page?.entries ?? []) {
       const { name, status } = entry;
@@ -86,6 +89,8 @@ export class DirectoryCursor {
       }
       while (held.length > 0 && `${held.at(-1)!.name}/` < name) ordered.push(held.pop()!);
       if (!isText(name)) continue;
+      // A prefix that was emptied through a mount has no keys.
+      if (status.prefix === "implicit" && status.loaded && status.size === 0) continue;
       if (status.kind === "directory") held.push(entry);
       else if (status.kind === "file") ordered.push(entry);
     }

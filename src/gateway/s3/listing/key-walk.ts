@@ -85,8 +85,7 @@ class KeyWalk {
   async #visit({ entry, cursor, first }: OpenDirectory): Promise<void> {
     const { base } = cursor;
     const entries = await first;
-    const isMarker = entry.xattr !== undefined || (cursor.isEmpty && entry.status.size === 0);
-    if (isMarker && base !== "") this.#add(base, entry);
+    if (cursor.isMarker && base !== "") this.#add(base, entry);
     await this.#addAll(base, entries);
     while (!cursor.isDone && this.#missing > 0) {
       await this.#addAll(base, await cursor.next(this.#from, this.#missing));

@@ -6,6 +6,7 @@ import type { WeirClient } from "../../../client/client.ts";
 import type { FileHandle, ResolvedFile } from "../../../client/file-system.ts";
 import { undefinedOn, WeirError } from "../../../lib/errors.ts";
 import { S3Error } from "../errors.ts";
+import { findsMarker } from "../markers.ts";
 import { objectPath, requireBucket } from "../paths.ts";
 import type { S3Request } from "../request.ts";
 import { decodeRecord, digestXattr, type ObjectDigest, partsXattr } from "./record.ts";
@@ -52,9 +53,7 @@ export async function findObject(
     .catch(undefinedOn("NotFound", "NotDirectory"));
   if (found === undefined) return undefined;
   const { status, layout, xattrs = [] } = found;
-  const isMarker =
-    status.kind === "directory" &&
-    (status.size === 0 || xattrs.some(({ name }) => name === digestXattr));
+  const isMarker = status.kind === "directory" && (await findsMarker(client, status));
   if (status.kind !== "file" && !isMarker) return undefined;
   return {
     status,

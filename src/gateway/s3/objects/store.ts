@@ -1,15 +1,15 @@
 /** Publishes an object's content and record in one step. */
+import { atDeepPlace } from "../../../client/files/deep-places.ts";
 import type { ReplaceOptions } from "../../../client/files/whole-files.ts";
 import { undefinedOn } from "../../../lib/errors.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { S3Error } from "../errors.ts";
-import { putMarker } from "../markers.ts";
 import { bucketPath, objectPath } from "../paths.ts";
 import type { S3Request } from "../request.ts";
 import { checkWrite, isConditionalWrite } from "./conditions.ts";
 import { findObject } from "./describe.ts";
 import { type ObjectMetadata, requireStorable } from "./metadata.ts";
-import { digestXattr, emptyEtag, encodeRecord, etagOf, type ObjectDigest } from "./record.ts";
+import { digestXattr, encodeRecord, etagOf, type ObjectDigest } from "./record.ts";
 
 export interface StoreOptions extends Omit<ReplaceOptions, "xattrs"> {
   readonly metadata: ObjectMetadata;
@@ -60,10 +60,9 @@ async function storeMarker(
   }
   if (isConditionalWrite(headers)) checkWrite(request, await findObject(client, path));
   const exclusive = headers["if-none-match"] === "*";
-  const status = await putMarker(client, bucketPath(bucket), path, Buffer.from(emptyEtag), {
-    exclusive,
-  });
-  return client.inodes.setProperties(status.inode, metadata);
+  return atDeepPlace(client, { path, beneath: bucketPath(bucket) }, (place) =>
+    client.inodes.putMarker(place, { uid: client.owner.uid, exclusive, properties: metadata }),
+  );
 }
 
 /**

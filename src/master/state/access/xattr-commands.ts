@@ -87,7 +87,7 @@ export function setXattr(context: Context, command: CommandOf<"setXattr">): Comm
   const exists = xattrOf(context.state, inode.id, name) !== undefined;
   if (exists && how === "create") refuse("AlreadyExists", `it has an attribute "${name}" already`);
   if (!exists && how === "replace") refuse("NoData", `it has no attribute "${name}"`);
-  if (inode.isImplicit === true) patchInode(context, inode.id, { isImplicit: undefined });
+  if (inode.kind === "directory") patchInode(context, inode.id, { isImplicit: false });
   if (name.startsWith("system.")) return setAcl(context, inode, name, requireAcl(value));
   patchInode(context, inode.id, {
     ...putXattr(context, inode, name, value),

@@ -400,9 +400,15 @@ export const inode = struct({
   trashPath: appended(name),
   /**
    * The directory acts like an S3 key prefix: deleting its last entry may remove the directory too
-   * (namespace/implicit-directories.ts).
+   * (namespace/implicit-directories.ts). False if it has settings that must not be discarded.
    */
   isImplicit: appended(boolean),
+  /**
+   * Whether the directory has an S3 directory marker, once write-back is done. Absent if that is not
+   * known yet, and for an ordinary directory outside object stores. The marker of an implicit
+   * directory only stores its rights (writeback/markers.ts), and is hidden from S3 clients.
+   */
+  hasMarker: appended(boolean),
 });
 export type Inode = Infer<typeof inode>;
 
@@ -612,6 +618,8 @@ export const writebackOpAction = union({
     of: word("file", "emptyDirectory"),
     /** The deleted file, if this path was its last hard link. */
     inode: appended(inodeId),
+    /** Keep the directory if it has a marker, which another program must have written. */
+    keepsMarker: appended(boolean),
   },
   rename: {
     from: name,
@@ -635,6 +643,8 @@ export const writebackOpAction = union({
     uid: unsigned(),
     gid: unsigned(),
     acls: appended(encodedAcls),
+    /** False if an object store must not get a directory marker. */
+    hasMarker: appended(boolean),
   },
   symlink: { path: name, inode: inodeId, target: name },
   /** Moves or copies a file version between union layers for a data policy. */
@@ -658,6 +668,8 @@ export const writebackOpAction = union({
     properties: appended(clientProperties),
     /** The ACLs that go with `mode`. A mode without them removes those of the UFS entry. */
     acls: appended(encodedAcls),
+    /** Also creates or deletes a directory's marker in an object store. */
+    hasMarker: appended(boolean),
   },
 });
 export type WritebackOpAction = Infer<typeof writebackOpAction>;

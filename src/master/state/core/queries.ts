@@ -197,6 +197,8 @@ export function statusOf(inode: Inode): FileStatus {
     parent: inode.kind === "directory" ? inode.link?.parent : undefined,
     isImmutable: undefined,
     attributesPending: inode.attributesPending,
+    prefix:
+      inode.isImplicit === true ? "implicit" : inode.hasMarker === true ? "marked" : undefined,
     draft: inode.pendingRestore === undefined ? inode.draft?.kind : "overwrite",
   };
 }

@@ -7,7 +7,6 @@
  * being written, non-empty directories and names with queued write-back are kept.
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
-import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
@@ -33,7 +32,7 @@ import {
 } from "../namespace/links.ts";
 import { requireDepthToLoad } from "../namespace/heights.ts";
 import type { Inode, Link, Mount } from "../core/model.ts";
-import { placeholdersFor } from "./pending-attributes.ts";
+import { placeholdersFor, settlePrefix } from "./pending-attributes.ts";
 import {
   edgeOf,
   inodeOf,
@@ -47,6 +46,8 @@ import { ufsMayHold, queueHardLink } from "../writeback/queue.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { withoutLineage } from "../content/content.ts";
 import { withoutHeaders } from "../writeback/properties.ts";
+import { noteMarker } from "../writeback/markers.ts";
+import { isObjectStore } from "./object-stores.ts";
 
 /** Applies one page of a listing. `Stale` means that the directory must be listed again. */
 export function loadPage(context: Context, command: CommandOf<"loadPage">): CommandResult {
@@ -63,6 +64,8 @@ export function loadPage(context: Context, command: CommandOf<"loadPage">): Comm
       `the UFS listing is outdated: the directory was changed or moved after it was listed at log index ${command.listedAtIndex}`,
     );
   }
+  const { hasMarker, listedAtIndex: seenAtIndex } = command;
+  if (hasMarker !== undefined) noteMarker(context, directory, { hasMarker, seenAtIndex });
   if (command.entries.length > 0) markInUfs(context, directory);
   for (const entry of command.entries) {
     if (isValidName(entry.name)) mergeEntry(context, { directory, mount }, entry);
@@ -189,6 +192,7 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
     },
   );
   addEdge(context, created, link);
+  settlePrefix(context, created.id, entry.hasMarker);
   adoptBase(context, link, entry);
   // Adding the entry updated the directory's timestamps. Undo that during the first load, because
   // discovering an existing entry is not a modification.
@@ -310,23 +314,13 @@ function promoteHardLink(context: Context, file: Inode): boolean {
  */
 export function survivesUfsRemoval(
   inode: Inode,
-  mount: Pick<Mount, "uri" | "layers" | "writeLayer">,
+  mount: Mount,
   { isReplaced }: { readonly isReplaced: boolean },
 ): boolean {
   if (inode.mountPoint || inode.persistence !== "persisted" || inode.lease !== undefined)
     return true;
   if (inode.kind !== "directory") return inode.kind === "file" && inode.form !== "source";
   return inode.hasLostNames === true && !isReplaced && isObjectStore(mount);
-}
-
-/** Returns whether the mount writes to an object store, which has no real directories. */
-function isObjectStore({
-  uri,
-  layers,
-  writeLayer,
-}: Pick<Mount, "uri" | "layers" | "writeLayer">): boolean {
-  const written = layers?.find(({ name }) => name === writeLayer)?.uri ?? uri;
-  return isObjectStoreUri(written);
 }
 
 /** Marks the directory as loaded and in sync with the UFS as of `startedAtMs`. */

@@ -16,6 +16,8 @@ import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInode } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";
 import { edgeOf, inodeOf } from "../core/queries.ts";
+import { inheritRights } from "../access/prefix-rights.ts";
+import { noteMarker } from "../writeback/markers.ts";
 
 /** Returns placeholder inode fields for a UFS entry whose attributes are not loaded yet. */
 export function placeholdersFor({ attributesPending, mode }: UfsEntry): Partial<Inode> {
@@ -30,7 +32,7 @@ export function loadAttributes(
   context: Context,
   { inodes }: CommandOf<"loadAttributes">,
 ): CommandResult {
-  for (const { inode: id, mode, uid, gid, mtime } of inodes) {
+  for (const { inode: id, mode, uid, gid, mtime, hasMarker } of inodes) {
     const inode = inodeOf(context.state, id);
     if (inode?.attributesPending !== true) continue;
     const ctime = inode.kind === "directory" ? laterOf(inode.ctime, mtime) : inode.ctime;
@@ -42,8 +44,26 @@ export function loadAttributes(
       ctime,
       attributesPending: undefined,
     });
+    settlePrefix(context, id, hasMarker);
   }
   return { ok: true };
+}
+
+/**
+ * Completes a directory whose attributes have just come from an object store. Without a marker,
+ * those are only the mount's defaults, and below the top level the parent's rights replace them.
+ */
+export function settlePrefix(context: Context, id: InodeId, hasMarker: boolean | undefined): void {
+  if (hasMarker === undefined) return;
+  const directory = inodeOf(context.state, id)!;
+  noteMarker(context, directory, { hasMarker, seenAtIndex: context.index });
+  const parent = directory.link && inodeOf(context.state, directory.link.parent);
+  if (hasMarker || parent === undefined || parent.mountPoint) return;
+  const rights =
+    parent.attributesPending === true
+      ? { attributesPending: true, mode: directory.mode & 0o700 }
+      : inheritRights(context, parent, directory);
+  patchInode(context, id, rights);
 }
 
 /** Returns the inodes whose attributes must be loaded before the commands are proposed. */

@@ -19,6 +19,7 @@ function dependenciesOf(command: Command): readonly Dependency[] {
     command.kind === "create" ||
     command.kind === "createFile" ||
     command.kind === "link" ||
+    command.kind === "putMarker" ||
     command.kind === "unlink"
   ) {
     return [{ ...command, needsChildren: false }];

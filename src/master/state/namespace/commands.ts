@@ -79,6 +79,8 @@ import { timesOf, plausibleTime } from "./times.ts";
 import { updateAclForMode, putNewRights, rightsOfNew } from "../access/xattrs.ts";
 import { useReservedId } from "../sessions/reservations.ts";
 import { passOnProperties } from "../writeback/properties.ts";
+import { ownerOfPrefix, rightsOfPrefix } from "../access/prefix-rights.ts";
+import { preserveRights } from "../writeback/markers.ts";
 
 /** Returns a successful result with the inode's current status. */
 export function statusResult(context: Context, id: InodeId, writeId?: WriteId): CommandResult {
@@ -123,9 +125,13 @@ export function create(context: Context, command: CommandOf<"create">): CommandR
 
 /**
  * Checks permissions and creates an inode. The caller must validate the name beforehand, and queue
- * the write-back afterwards.
+ * the write-back afterwards. With `isPrefix`, a directory inherits the rights of its parent.
  */
-export function addInode(context: Context, command: CommandOf<"create">): Inode {
+export function addInode(
+  context: Context,
+  command: CommandOf<"create">,
+  { isPrefix = false } = {},
+): Inode {
   const existing = edgeOf(context.state, command.parent, command.name);
   const isUnnamed = command.unnamed === true;
   const parent = requireWritableDirectory(context, command.parent);
@@ -159,18 +165,24 @@ export function addInode(context: Context, command: CommandOf<"create">): Inode 
   if (command.lease && command.fileKind !== "file") {
     refuse("InvalidArgument", `a ${command.fileKind} has no write lease`);
   }
-  const inherits = (parent.mode & setGroupId) !== 0;
-  const setsGroup = inherits && command.fileKind === "directory" ? setGroupId : 0;
+  const inherits = isPrefix || (parent.mode & setGroupId) !== 0;
+  const setsGroup = command.fileKind === "directory" ? parent.mode & setGroupId : 0;
   const lease = command.lease ? firstLease(context) : undefined;
   const { fileKind: kind, umask = 0 } = command;
   const gid = inherits ? parent.gid : command.gid;
   const { writeType, owner } =
     context.usage.tree.defaults > 0 ? defaultsBelow(context.state, parent.id) : noPolicy;
-  const rights = rightsOfNew(context, parent, {
-    kind,
-    mode: owner === undefined ? command.mode : policyMode(command, owner),
-    umask: umask & ~(owner?.mode ?? 0),
-  });
+  const rights = isPrefix
+    ? rightsOfPrefix(
+        context,
+        { ...parent, mode: parent.mode | (owner?.mode ?? 0) },
+        owner?.umask ?? 0,
+      )
+    : rightsOfNew(context, parent, {
+        kind,
+        mode: owner === undefined ? command.mode : policyMode(command, owner),
+        umask: umask & ~(owner?.mode ?? 0),
+      });
   const mode = checkedCreateMode(
     context,
     { kind, mode: rights.mode, uid: command.uid, gid },
@@ -183,7 +195,7 @@ export function addInode(context: Context, command: CommandOf<"create">): Inode 
     {
       kind,
       mode: mode | setsGroup,
-      uid: owner?.uid ?? command.uid,
+      uid: owner?.uid ?? (isPrefix ? ownerOfPrefix(parent, command.uid) : command.uid),
       gid: owner?.gid ?? gid,
       mountId: parent.mountId,
       target: command.target,
@@ -194,7 +206,6 @@ export function addInode(context: Context, command: CommandOf<"create">): Inode 
       link: isUnnamed ? undefined : link,
       lease,
       createdAtMs,
-      ...(command.implicit === true && kind === "directory" && { isImplicit: true }),
       ...(command.reserved && { id: useReservedId(context, command.reserved) }),
       ...(seenAt && { atime: seenAt, mtime: seenAt, ctime: seenAt }),
     },
@@ -386,6 +397,7 @@ export function rename(context: Context, command: CommandOf<"rename">): CommandR
     moveLink(context, source, { from, to, isShown: true });
     return statusResult(context, source.id);
   }
+  preserveRights(context, source, targetParent);
   source = inodeOf(context.state, source.id)!;
   if (target?.kind === "directory") dropDirectory(context, target, to);
   const unwritten = isPrimaryLink(context.state, source, from)
@@ -468,7 +480,7 @@ export function setAttributes(
     gid: gid ?? inode.gid,
     atime: atime ?? inode.atime,
     mtime: mtime ?? inode.mtime,
-    isImplicit: (mode ?? uid ?? gid) === undefined ? inode.isImplicit : undefined,
+    ...(inode.kind === "directory" && (mode ?? uid ?? gid) !== undefined && { isImplicit: false }),
     ctime: context.wallTime,
   });
   const mustResend = mayDifferInUfs(context, inode, { mode, uid, gid });

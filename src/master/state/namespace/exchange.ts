@@ -8,6 +8,7 @@ import { requireMovable } from "../access/permissions.ts";
 import { isInSubtree } from "../core/queries.ts";
 import { requireStorableName } from "../writeback/ufs-limits.ts";
 import { queueExchange, queueRename, ufsMayHold } from "../writeback/queue.ts";
+import { preserveRights } from "../writeback/markers.ts";
 
 /** A directory entry with its inode and parent. */
 interface Entry {
@@ -30,6 +31,8 @@ export function exchange(context: Context, first: Entry, second: Entry): void {
   requireStorableName(context.state, first.inode, { ...first.link, name: longestExchangeName });
   requireMovable(context, moveOf(first, second));
   requireMovable(context, moveOf(second, first));
+  preserveRights(context, first.inode, second.directory);
+  preserveRights(context, second.inode, first.directory);
   const [holdsFirst, holdsSecond] = [ufsMayHold(first.inode), ufsMayHold(second.inode)];
   if (holdsFirst && holdsSecond) queueExchange(context, first, second);
   else if (holdsFirst) queueRename(context, first.inode, { from: first.link, to: second.link });

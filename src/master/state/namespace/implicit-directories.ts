@@ -2,6 +2,7 @@
  * Directories that behave like the key prefixes of an object store. An implicit directory is
  * created by the command that publishes a file in it, and removed by the command that deletes its
  * last entry with `prune`. Concurrent uploads and deletions therefore need no coordination.
+ * A prefix that is found in an object store without a directory marker is implicit too.
  *
  * Invariant: pruning discards no settings. A directory stops being implicit when its owner, mode or
  * an extended attribute is set, and is kept while it has a policy or belongs to a job.
@@ -9,12 +10,22 @@
 import { type InodeId, rootInodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import { requireRemovable } from "../access/permissions.ts";
-import { type Context, patchInode, Refusal, refuse, requireAtMost } from "../core/context.ts";
+import { requireRemovable, requireWriteIn } from "../access/permissions.ts";
+import {
+  type Context,
+  patchInode,
+  patchInternal,
+  Refusal,
+  refuse,
+  requireAtMost,
+} from "../core/context.ts";
 import type { Inode, Link } from "../core/model.ts";
 import { edgeOf, inodeOf } from "../core/queries.ts";
-import { create, requireWritableDirectory, rmdir, unlink } from "./commands.ts";
-import { requireEdge } from "./links.ts";
+import { addInode, requireWritableDirectory, rmdir, unlink } from "./commands.ts";
+import { requireEdge, requireValidName } from "./links.ts";
+import { needsMarker, setMarker } from "../writeback/markers.ts";
+import { queueCreate } from "../writeback/queue.ts";
+import { setProperties } from "../writeback/properties.ts";
 
 /** Maximum number of path components, which is the most that an S3 key can have. */
 const maxLevels = 512;
@@ -27,22 +38,22 @@ const cheapLevels = 16;
 const maxEntryChanges = 10_000;
 
 /**
- * Creates the missing parent directories for a `publish` command, like `mkdir -p`. Returns the
- * parent and name under which to link the file.
+ * Creates the missing parent directories of a command's path, like `mkdir -p`. Returns the parent
+ * and name of its last component. `creator` applies if the caller is the superuser.
  */
-export function makeParents(context: Context, command: CommandOf<"publish">, file: Inode): Link {
+export function makeParents(
+  context: Context,
+  command: CommandOf<"publish" | "putMarker">,
+  creator: Pick<Inode, "uid">,
+): Link {
   const { below = [] } = command;
-  const { uid, gid } = context.caller ?? file;
+  const { uid } = context.caller ?? creator;
   requireAtMost(below.length, maxLevels, "names");
   let link: Link = { parent: command.parent, name: command.name };
   for (const [level, name] of below.entries()) {
     requireBudget(context, level);
     if (edgeOf(context.state, link.parent, link.name) === undefined) {
-      create(context, {
-        ...{ kind: "create", ...link, fileKind: "directory", mode: 0o777, umask: 0o022, uid, gid },
-        ...{ target: undefined, lease: false, exclusive: true, writeType: undefined },
-        implicit: true,
-      });
+      makePrefix(context, link, { uid, isMarker: false });
     }
     const { child } = edgeOf(context.state, link.parent, link.name)!;
     // Descend only into directories created through Weir. A directory found in the UFS may have
@@ -56,10 +67,63 @@ export function makeParents(context: Context, command: CommandOf<"publish">, fil
   return link;
 }
 
+function makePrefix(
+  context: Context,
+  link: Link,
+  { uid, isMarker }: { readonly uid: number; readonly isMarker: boolean },
+): InodeId {
+  requireValidName(link.name);
+  const parent = requireWritableDirectory(context, link.parent);
+  const created = addInode(
+    context,
+    {
+      kind: "create",
+      ...link,
+      fileKind: "directory",
+      mode: parent.mode,
+      uid,
+      gid: parent.gid,
+      target: undefined,
+      lease: false,
+      exclusive: true,
+      writeType: undefined,
+    },
+    { isPrefix: true },
+  );
+  const directory = patchInode(context, created.id, {
+    isImplicit: isMarker ? undefined : true,
+    hasMarker: isMarker || needsMarker(context, created, parent),
+  });
+  if (directory.writeType !== "MUST_CACHE") queueCreate(context, directory);
+  return directory.id;
+}
+
+export function putMarker(context: Context, command: CommandOf<"putMarker">): CommandResult {
+  const inode = markDirectory(context, command);
+  // The caller may write the marker, but need not own its directory.
+  const unchecked = { ...context, caller: undefined };
+  return setProperties(unchecked, { kind: "setProperties", inode, properties: command.properties });
+}
+
+function markDirectory(context: Context, command: CommandOf<"putMarker">): InodeId {
+  const { uid } = context.caller ?? command;
+  requireWritableDirectory(context, command.parent);
+  const link = makeParents(context, command, { uid });
+  const edge = edgeOf(context.state, link.parent, link.name);
+  if (edge === undefined) return makePrefix(context, link, { uid, isMarker: true });
+  const directory = requireWritableDirectory(context, edge.child);
+  if (directory.attributesPending === true) refuse("Stale", `"${link.name}" was found in the UFS`);
+  requireWriteIn(context, directory);
+  if (directory.isImplicit === true) patchInode(context, directory.id, { isImplicit: undefined });
+  else if (command.exclusive && directory.hasMarker === true) {
+    refuse("VersionConflict", `the marker "${link.name}/" exists already`);
+  }
+  setMarker(context, directory, true);
+  return directory.id;
+}
+
 export function unlinkAndPrune(context: Context, command: CommandOf<"unlink">): CommandResult {
-  const result = unlink(context, command);
-  if (command.prune === true) prune(context, command.parent);
-  return result;
+  return pruning(context, command, () => unlink(context, command));
 }
 
 export function rmdirAndPrune(context: Context, command: CommandOf<"rmdir">): CommandResult {
@@ -67,21 +131,44 @@ export function rmdirAndPrune(context: Context, command: CommandOf<"rmdir">): Co
     const parent = requireWritableDirectory(context, command.parent);
     const child = inodeOf(context.state, requireEdge(context, parent, command.name).child)!;
     requireRemovable(context, parent, child);
-    if (child.childCount > 0) {
-      patchInode(context, child.id, { isImplicit: true });
+    if (child.childCount > 0 && !child.mountPoint) {
+      patchInode(context, child.id, { isImplicit: true, properties: undefined });
+      if (!needsMarker(context, child, parent)) setMarker(context, child, false);
       return { ok: true };
     }
   }
-  const result = rmdir(context, command);
-  if (command.prune === true) prune(context, command.parent);
+  return pruning(context, command, () => rmdir(context, command));
+}
+
+/** Calls `remove`, and then prunes the parent if the command asks for that. */
+function pruning(
+  context: Context,
+  command: CommandOf<"unlink" | "rmdir">,
+  remove: () => CommandResult,
+): CommandResult {
+  if (command.prune !== true) return remove();
+  const result = removeKey(context, command.parent, remove);
+  prune(context, command.parent);
   return result;
 }
 
 /**
- * Removes the directory `from` and then its ancestors, as long as each is implicit and empty and
- * the caller may remove it.
+ * Calls `remove` for an entry of `parent`. Unlike after unlink(2), the parent need not outlive its
+ * prefix in the object store, whose other keys may be deleted outside Weir.
+ */
+function removeKey(context: Context, parent: InodeId, remove: () => CommandResult): CommandResult {
+  const hasLostNames = inodeOf(context.state, parent)?.hasLostNames;
+  const result = remove();
+  patchInternal(context, parent, { hasLostNames });
+  return result;
+}
+
+/**
+ * Removes the directory `from` and then its ancestors, as long as each is implicit and empty.
+ * That needs no permission: in a sticky bucket, another user may have created the prefix.
  */
 function prune(context: Context, from: InodeId): void {
+  const unchecked = { ...context, caller: undefined };
   for (let id = from, level = 0; ; level++) {
     const { isImplicit, childCount, policies, lineageId, link } = inodeOf(context.state, id)!;
     if (isImplicit !== true || childCount > 0 || (policies ?? lineageId) !== undefined) return;
@@ -90,7 +177,7 @@ function prune(context: Context, from: InodeId): void {
     if (link === undefined || link.parent === rootInodeId) return;
     requireBudget(context, level);
     try {
-      rmdir(context, { kind: "rmdir", ...link });
+      removeKey(context, link.parent, () => rmdir(unchecked, { kind: "rmdir", ...link }));
     } catch (thrown) {
       // If the removal is refused, just stop. There is nothing to roll back, because `rmdir` makes
       // all its checks before it changes anything.

@@ -19,6 +19,7 @@ export const limitedCommands: ReadonlySet<Command["kind"]> = new Set([
   "create",
   "createFile",
   "publish",
+  "putMarker",
   "link",
   "rename",
   "truncate",

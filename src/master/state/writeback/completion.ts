@@ -25,7 +25,6 @@ import { ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { migrationEnded } from "../tree-ops/progress.ts";
 import {
   attributesEnded,
-  directoryLosingEntry,
   persistByWriteType,
   persistFile,
   queueAttributes,
@@ -91,12 +90,9 @@ export function filesRemoved(
 function ufsChanged(context: Context, ended: readonly WritebackOp[]): void {
   const names = ended.flatMap((op) => [sourceNameOf(op), targetNameOf(op)]);
   context.notes.events.push({ kind: "ufsChanged", names });
-  const left = new Set(ended.map(directoryLosingEntry));
   for (const directory of new Set(ended.flatMap(({ directories }) => directories))) {
-    const inode = inodeOf(context.state, directory);
-    if (inode === undefined) continue;
-    const hasLostNames = left.has(directory) ? true : inode.hasLostNames;
-    patchInternal(context, directory, { removedIndex: context.index, hasLostNames });
+    if (inodeOf(context.state, directory) === undefined) continue;
+    patchInternal(context, directory, { removedIndex: context.index });
   }
 }
 
@@ -172,10 +168,14 @@ export function retryWriteback(
       }
       // Retry with the inode's current attributes. The failed operation's own values could undo
       // later changes that have already reached the UFS.
-      const now = <K extends "mode" | "uid" | "gid" | "mtime">(field: K) =>
+      const now = <K extends "mode" | "uid" | "gid" | "mtime" | "hasMarker">(field: K) =>
         action[field] === undefined ? undefined : inode[field];
       const attributes = { mode: now("mode"), uid: now("uid"), gid: now("gid") };
-      queueAttributes(context, inode, { ...attributes, mtime: now("mtime") });
+      queueAttributes(context, inode, {
+        ...attributes,
+        mtime: now("mtime"),
+        hasMarker: now("hasMarker"),
+      });
       break;
     }
   }

@@ -48,6 +48,7 @@ import {
 } from "../core/queries.ts";
 import { ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import type { ClientProperties } from "../../../lib/object-properties.ts";
+import { isObjectStore, storesRightsInMarkers } from "../mounts/object-stores.ts";
 
 /** Returns whether the UFS has, had or is queued to get an object under the inode's name. */
 export function ufsMayHold(inode: Inode): boolean {
@@ -94,7 +95,7 @@ export function queue(context: Context, request: Queued): WritebackOpId {
 }
 
 /** Returns the directory that loses a UFS entry through this delete or rename, if any. */
-export function directoryLosingEntry({
+function directoryLosingEntry({
   action: { kind },
   tombstone,
   directories,
@@ -119,7 +120,13 @@ export function queueDelete(
   const inode = isLast && child.source !== undefined ? child.id : undefined;
   const op = queue(context, {
     mountId: child.mountId,
-    action: { kind: "delete", path, of, inode },
+    action: {
+      kind: "delete",
+      path,
+      of,
+      inode,
+      ...(child.hasMarker === false && { keepsMarker: true }),
+    },
     directories: [link.parent],
     tombstone: link,
     moves: child.kind === "directory",
@@ -245,12 +252,24 @@ export function queueCreate(context: Context, node: Inode): void {
   if (path === undefined) return;
   ensureParents(context, link.parent);
   const { id: inode, mode, uid, gid } = node;
+  const getsMarker =
+    node.kind === "directory" && isObjectStore(mountOf(context.state, node.mountId));
+  const hasMarker = node.hasMarker ?? (getsMarker || undefined);
   const action: WritebackOpAction =
     node.kind === "directory"
-      ? { kind: "mkdir", path, inode, mode, uid, gid, ...aclsFieldOf(context.state, node) }
+      ? {
+          kind: "mkdir",
+          path,
+          inode,
+          mode,
+          uid,
+          gid,
+          hasMarker,
+          ...aclsFieldOf(context.state, node),
+        }
       : { kind: "symlink", path, inode, target: node.target! };
   const op = queue(context, { mountId: node.mountId, action, directories: [link.parent] });
-  patchInode(context, node.id, { persistence: "pending", persistOp: op });
+  patchInode(context, node.id, { persistence: "pending", persistOp: op, hasMarker });
 }
 
 /** Like `queueCreate`, but also for the additional hard links of a symbolic link. */
@@ -373,9 +392,11 @@ export function queueAttributes(
   inode: Inode,
   attributes: Pick<
     Extract<WritebackOpAction, { kind: "setAttributes" }>,
-    "mode" | "uid" | "gid" | "mtime" | "properties"
+    "mode" | "uid" | "gid" | "mtime" | "properties" | "hasMarker"
   >,
 ): void {
+  const marker =
+    (attributes.hasMarker ?? attributes.properties) === undefined && addMarkerFor(context, inode);
   if (!ufsMayHold(inode) || !isWritable(context, inode.mountId)) return;
   const [first, ...others] = linksOf(context.state, inode.id);
   requireEntryBudget(context, others.length + 1);
@@ -388,12 +409,22 @@ export function queueAttributes(
     if (path === undefined) continue;
     const op = queue(context, {
       mountId: inode.mountId,
-      action: { kind: "setAttributes", path, inode: inode.id, ...attributes, ...acls },
+      action: { kind: "setAttributes", path, inode: inode.id, ...attributes, ...marker, ...acls },
       directories: link === undefined ? [] : [link.parent],
     });
-    const isItsObject = link === first && inode.source !== undefined;
+    const isItsObject = link === first && (inode.source ?? inode.hasMarker) !== undefined;
     if (isItsObject) patchInternal(context, inode.id, { attributesOp: op });
   }
+}
+
+/**
+ * Gives a prefix the marker that it needs to store an attribute. Returns the further attributes to
+ * store, because a directory with a marker no longer inherits its rights.
+ */
+function addMarkerFor(context: Context, { id, mountId, hasMarker, mode, uid, gid }: Inode) {
+  if (hasMarker !== false || !storesRightsInMarkers(mountOf(context.state, mountId))) return {};
+  patchInode(context, id, { hasMarker: true, isImplicit: false });
+  return { mode, uid, gid, hasMarker: true };
 }
 
 /**

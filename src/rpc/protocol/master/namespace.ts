@@ -152,7 +152,7 @@ export const namespaceMethods = {
       token: appended(blockToken),
       /** The requested lease, if it was granted. It covers this page and `status`. */
       lease: appended(leaseGrant),
-      /** The directory's own status. Present with `lease`. */
+      /** The directory's own status. */
       status: appended(fileStatus),
     }),
   ),

@@ -19,7 +19,7 @@ class Tree implements Directories {
     this.#add("", "directory");
     for (const key of keys) {
       if (!key.endsWith("/")) this.#add(key, "file");
-      else Object.assign(this.#add(key.slice(0, -1), "directory"), { xattr: Buffer.alloc(0) });
+      else Object.assign(this.#add(key.slice(0, -1), "directory").status, { prefix: "marked" });
     }
     for (const [status, entries] of this.#children) {
       entries.sort((a, b) => (a.name < b.name ? -1 : 1));

@@ -101,7 +101,6 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       lease: isPlain && present.session !== 0 && !present.once(3),
       draft: present.once(2),
       leaseDirectory: present.once(4),
-      implicit: present.once(2),
       exclusive: !isPlain || present.once(2),
       writeType: present.one(writeTypes),
       ...(fileKind === "charDevice" ? { rdev: 5 } : {}),
@@ -139,6 +138,15 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     const completes = present.once(4) ? { upload: present.upload(), result: "" } : undefined;
     return { kind: "publish", completes, inode, parent, name: present.name(), below, expected };
   },
+  putMarker: (present) => ({
+    kind: "putMarker",
+    properties: { headers: {}, tags: { a: "b" } },
+    uid: 7,
+    parent: present.directory(),
+    name: present.name(),
+    below: present.some(names, 2),
+    exclusive: present.once(4),
+  }),
   startUpload: (present) => ({
     kind: "startUpload",
     ...{ directory: present.directory(), targetParent: present.directory(), key: present.name() },

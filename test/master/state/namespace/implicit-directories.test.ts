@@ -71,7 +71,7 @@ describe("implicit directories", () => {
     }
   });
 
-  it("stay once they have settings of their own, or if the caller may not remove them", () => {
+  it("stay once they have settings of their own", () => {
     const names = ["mode", "xattr", "quota", "plain"];
     for (const name of names) machine.done(upload(`${name}/1`), session);
     const unchanged = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
@@ -87,10 +87,7 @@ describe("implicit directories", () => {
     limit("/b/quota", 5);
     for (const name of names)
       machine.done({ ...deletion(`/b/${name}/1`), prune: name !== "plain" });
-    machine.mkdir("/b/open", { mode: 0o777, implicit: true });
-    machine.create("/b/open/1");
-    assert.ok(machine.runAs({ uid: 7, gid: 7, groups: [] }, deletion("/b/open/1")).ok);
-    assert.equal(machine.at("/b").childCount, 5);
+    assert.equal(machine.at("/b").childCount, 4);
   });
 
   it("allow the deepest key, but only a few of them in one log entry", () => {

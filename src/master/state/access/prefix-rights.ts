@@ -1,0 +1,56 @@
+/**
+ * The rights of directories that stand for key prefixes. An object store keeps a directory's rights
+ * in its marker, so a prefix without one takes them from its parent.
+ */
+import { chmodAcl } from "../../../rpc/inode-rules/acl.ts";
+import type { Context } from "../core/context.ts";
+import type { Inode } from "../core/model.ts";
+import { aclOf, defaultAclOf } from "../core/queries.ts";
+import { type NewRights, putNewRights, rightsOfNew } from "./xattrs.ts";
+
+/**
+ * A prefix that is found in a bucket is writable only by its owner. Otherwise sharing a directory
+ * would also share those of its subdirectories that Weir had not loaded yet.
+ */
+const foundUmask = 0o022;
+
+/** Returns the mode and ACLs of a prefix: its parent's, unless the parent has a default ACL. */
+export function rightsOfPrefix(context: Context, parent: Inode, umask: number): NewRights {
+  if (defaultAclOf(context.state, parent) !== undefined) {
+    const mode = (parent.mode | 0o777) & ~umask;
+    return rightsOfNew(context, parent, { kind: "directory", mode, umask });
+  }
+  const mode = parent.mode & ~umask;
+  const acl = aclOf(context.state, parent);
+  return { mode, access: acl && chmodAcl(acl, mode), defaults: undefined };
+}
+
+/**
+ * Returns the owner of a prefix that would otherwise belong to `uid`. An ordinary user who owns the
+ * parent must own the prefix too: a mode such as 0700 would lock them out of their own bucket.
+ */
+export function ownerOfPrefix(parent: Inode, uid: number): number {
+  return parent.uid === 0 ? uid : parent.uid;
+}
+
+/**
+ * Stores the ACLs of a prefix that was found without a marker, and returns the inode fields for its
+ * rights. `found` has the mount's default owner.
+ */
+export function inheritRights(context: Context, parent: Inode, found: Inode): Partial<Inode> {
+  const rights = rightsOfPrefix(context, parent, foundUmask);
+  return {
+    ...putNewRights(context, found.id, rights),
+    mode: rights.mode,
+    uid: ownerOfPrefix(parent, found.uid),
+    gid: parent.gid,
+  };
+}
+
+/** Returns whether anybody would gain rights if the directory inherited those of `parent`. */
+export function isStricterThan({ mode, uid, gid }: Inode, parent: Inode): boolean {
+  const inherited = parent.mode & 0o777 & ~foundUmask;
+  if (ownerOfPrefix(parent, uid) !== uid || (inherited & ~mode) !== 0) return true;
+  // With another group, a user can move from either class to the other.
+  return gid !== parent.gid && (((inherited >> 3) | inherited) & ~((mode >> 3) & mode) & 0o7) !== 0;
+}

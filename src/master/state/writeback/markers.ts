@@ -1,0 +1,52 @@
+/**
+ * Keeps a directory's `hasMarker` and its marker in an object store in agreement.
+ *
+ * Invariant: a directory that is stricter than its parent has a marker, because it would otherwise
+ * become more open when the bucket is mounted again (access/prefix-rights.ts).
+ */
+import { isStricterThan } from "../access/prefix-rights.ts";
+import { type Context, patchInode } from "../core/context.ts";
+import type { Inode } from "../core/model.ts";
+import { inodeOf, mountOf } from "../core/queries.ts";
+import { isObjectStore, storesRightsInMarkers } from "../mounts/object-stores.ts";
+import { queueAttributes } from "./queue.ts";
+
+/** Gives a directory a marker or removes it, and queues that change for an object store. */
+export function setMarker(context: Context, { id, mountId }: Inode, hasMarker: boolean): void {
+  const directory = patchInode(context, id, { hasMarker });
+  if (!isObjectStore(mountOf(context.state, mountId))) return;
+  const { mode, uid, gid } = directory;
+  queueAttributes(context, directory, { mode, uid, gid, mtime: undefined, hasMarker });
+}
+
+/** Returns whether only a marker can preserve the rights of a directory in `parent`. */
+export function needsMarker({ state }: Context, directory: Inode, parent: Inode): boolean {
+  return (
+    storesRightsInMarkers(mountOf(state, directory.mountId)) && isStricterThan(directory, parent)
+  );
+}
+
+/** Restores the invariant for an inode that is about to move into `parent`. */
+export function preserveRights(context: Context, inode: Inode, parent: Inode): void {
+  if (inode.hasMarker !== false || inode.link?.parent === parent.id) return;
+  if (needsMarker(context, inode, parent)) setMarker(context, inode, true);
+}
+
+/** Records whether the object store had the directory's marker at log index `seenAtIndex`. */
+export function noteMarker(
+  context: Context,
+  directory: Inode,
+  { hasMarker, seenAtIndex }: { readonly hasMarker: boolean; readonly seenAtIndex: number },
+): void {
+  const { id, link, mountPoint, persistOp, attributesOp, isImplicit } = directory;
+  if (mountPoint || link === undefined || hasMarker === directory.hasMarker) return;
+  // Weir's own change takes precedence if it is still queued, or may have ended since.
+  const isOutdated =
+    (persistOp ?? attributesOp) !== undefined ||
+    seenAtIndex < inodeOf(context.state, link.parent)!.removedIndex;
+  if (directory.hasMarker !== undefined && isOutdated) return;
+  patchInode(context, id, {
+    hasMarker,
+    isImplicit: isImplicit !== false && (hasMarker ? undefined : true),
+  });
+}

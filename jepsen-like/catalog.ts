@@ -4,6 +4,7 @@ import { leases } from "./leases/run.ts";
 import { mastersWorkloads } from "./masters-workloads.ts";
 import { outside } from "./outside/run.ts";
 import { onMasters } from "./run.ts";
+import { s3 } from "./s3/run.ts";
 import type { Workload } from "./workload.ts";
 
 export const workloads: Readonly<Record<string, Workload>> = {
@@ -22,4 +23,5 @@ export const workloads: Readonly<Record<string, Workload>> = {
   bytes,
   outside,
   leases,
+  s3,
 };

@@ -22,9 +22,16 @@ export interface Plan {
 }
 
 /** The default workloads, short enough for the test suite. */
-const usual = ["creates", "names", "append", "sessions", "bytes", "pipeline", "leases"].filter(
-  (name) => !(workloads[name]!.needsMount && lacks("fuse")),
-);
+const usual = [
+  "creates",
+  "names",
+  "append",
+  "sessions",
+  "bytes",
+  "pipeline",
+  "leases",
+  "s3",
+].filter((name) => !(workloads[name]!.needsMount && lacks("fuse")));
 /** Default duration of each run. */
 const matrixSeconds = 60;
 const soakSeconds = 300;

@@ -64,7 +64,15 @@ export function judgeTurns<State, Input extends Placed, Output>(
   history: readonly Operation<Input, Output>[],
 ): Violation[] {
   const objects = groupBy(history, ({ input }) => input.directory);
-  return [...objects.values()].flatMap((operations) => {
+  return judgeObjects(specification, [...objects.values()]);
+}
+
+/** Like `judgeTurns`, for a history that is already divided by object. */
+export function judgeObjects<State, Input, Output>(
+  specification: Specification<State, Input, Output>,
+  objects: readonly (readonly Operation<Input, Output>[])[],
+): Violation[] {
+  return objects.flatMap((operations) => {
     const found = checkLinearizable(specification, operations);
     if (found === undefined) return [];
     const why =

@@ -7,6 +7,7 @@ import { systemClock } from "../src/lib/clock.ts";
 import type { Config } from "../src/lib/config/config.ts";
 import { silentLogger } from "../src/lib/logger.ts";
 import { MasterConnection } from "../src/rpc/leader-discovery/master-connection.ts";
+import { freePorts } from "../test/support/free-ports.ts";
 import { LocalCluster, type LocalClusterOptions } from "../test/support/local-cluster.ts";
 import { runClient } from "./clients.ts";
 import { Proxies } from "./cluster/proxies.ts";
@@ -39,6 +40,8 @@ export interface Setup {
    * faults, as the root UFS.
    */
   readonly mountsBucket?: boolean;
+  /** Number of gateways, which run on the hosts of the first clients. Default: 0. */
+  readonly gateways?: number;
   /** Whether the host of a client has a FUSE mount. */
   readonly mounted?: (client: number) => boolean;
   /** Returns extra environment variables for a client's FUSE mount. */
@@ -201,7 +204,26 @@ async function makeWorld(
     clientMounts.push({ client, mountPoint: join(directory, name), supervisor: mount });
     await startAgain(mount);
   }
-  return { ...surroundings, cluster, masters, names, options, clientMounts, mountPoints };
+  const gateways = await gatewaysOn(
+    names.clients.slice(0, setup.gateways ?? 0),
+    cluster,
+    surroundings,
+  );
+  for (const gateway of gateways) atTheEnd(() => gateway.kill());
+  await Promise.all(gateways.map(startAgain));
+  return { ...surroundings, cluster, gateways, masters, names, options, clientMounts, mountPoints };
+}
+
+/** Returns unstarted gateways, whose S3 ports stay the same through restarts. */
+async function gatewaysOn(hosts: readonly string[], cluster: LocalCluster, around: Surroundings) {
+  const ports = await freePorts(hosts.length);
+  return hosts.map((name, i) =>
+    cluster.process(name, "gateway", [], {
+      WEIR_GATEWAY_HOST: hostIn(around, name).address,
+      WEIR_GATEWAY_PORT: "0",
+      WEIR_GATEWAY_S3_PORT: String(ports[i]),
+    }),
+  );
 }
 
 function namesOf({ faults, clients }: RunOptions, { workers }: Setup): Names {

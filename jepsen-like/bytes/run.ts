@@ -60,7 +60,11 @@ async function runIn(world: World): Promise<Verdict> {
   }
 }
 
-async function mountStores({ bucket, cluster }: World, client: WeirClient): Promise<Store[]> {
+/** Mounts the bucket, if there is one. Returns direct readers of it and of the local UFS. */
+export async function mountStores(
+  { bucket, cluster }: World,
+  client: WeirClient,
+): Promise<Store[]> {
   const read = (path: string) =>
     readFile(join(cluster.directory, "root", localMount, path)).catch((error: unknown) => {
       if ((error as NodeJS.ErrnoException).code === "ENOENT") return undefined;

@@ -1,6 +1,8 @@
 /** Disks that are full, fail, or lose their power. */
+import { join } from "node:path";
 import type { ControlledProcess } from "../../test/support/local-cluster.ts";
 import type { Strikes, Struck } from "../nemesis.ts";
+import { wipe } from "./files.ts";
 import { needRunning, startAgain } from "./processes.ts";
 import { one, some, together, type Victims } from "./victims.ts";
 
@@ -10,7 +12,8 @@ import { one, some, together, type Victims } from "./victims.ts";
  */
 export const copyFaults = ["fail-worker-disk", "cut-worker-power", "damage-blocks"] as const;
 
-export function diskStrikes({ cluster: { masters, workers }, disks }: Victims) {
+export function diskStrikes({ cluster, gateways, disks }: Victims) {
+  const { masters, workers, nats } = cluster;
   /** Fails all I/O on the process's disk until the simulated reboot. */
   const fail = async (owner: ControlledProcess): Promise<Struck> => {
     needRunning(owner);
@@ -32,6 +35,23 @@ export function diskStrikes({ cluster: { masters, workers }, disks }: Victims) {
   return {
     // Acknowledged writes must survive power loss on some or all masters.
     "cut-power": (random) => cutPower(random.below(2) === 0 ? masters : some(masters, random)),
+    // Every machine loses its memory tier and its unsynced writes at once.
+    blackout: async () => {
+      const owners = [...workers, ...masters];
+      const all = [...owners, ...gateways];
+      for (const each of all) needRunning(each);
+      // Cutting the disks takes a while, in which write-back must not catch up.
+      for (const each of all) each.pause();
+      await Promise.all(owners.map(({ name }) => disks.get(name)!.cutPower()));
+      await Promise.all([...all, nats].map((each) => each.kill()));
+      const heal = async () => {
+        await Promise.all(owners.map(({ name }) => disks.get(name)!.restorePower()));
+        await Promise.all(workers.map(({ name }) => wipe(join(cluster.directory, name, "mem"))));
+        nats.start();
+        await Promise.all(all.map(startAgain));
+      };
+      return { victim: "all machines", heal };
+    },
     "cut-worker-power": () => cutPower([workers[0]!]),
     "fail-disk": (random) => fail(one(masters, random)),
     "fail-worker-disk": () => fail(workers[0]!),

@@ -10,6 +10,7 @@ export type Means =
   | "shaping"
   | "masters' disks"
   | "workers' disks"
+  | "all disks"
   | "machines"
   | "bucket";
 
@@ -37,6 +38,7 @@ const table = {
   "kill-some": ["kill", "masters"],
   "kill-masters": ["kill", "masters"],
   "kill-worker": ["kill", "workers"],
+  "kill-gateway": ["kill", "mounts"],
   "lose-workers": ["kill", "workers"],
 
   "reboot-workers": ["reboot", "workers"],
@@ -58,6 +60,8 @@ const table = {
   "fail-worker-disk": ["disk", "workers", "workers' disks"],
   "cut-power": ["disk", "masters", "masters' disks"],
   "cut-worker-power": ["disk", "workers", "workers' disks"],
+
+  blackout: ["power", "masters", "all disks"],
 
   "damage-journal": ["damage", "masters", "hosts"],
   "damage-state": ["damage", "masters", "hosts"],
@@ -95,13 +99,16 @@ export const mountFaults: readonly FaultKind[] = ["kill-fuse", "restart-fuse"];
 /** These silence a mount for longer than its directory leases last. */
 export const holderFaults: readonly FaultKind[] = ["pause-mount", "isolate-mount"];
 
+/** These need a workload that writes only through gateways, which make every write durable. */
+export const gatewayFaults: readonly FaultKind[] = ["kill-gateway", "blackout"];
+
 /** The other clients' mounts are only restarted, so any failed call there is a violation. */
 export function mayBeKilled(client: number): boolean {
   return client % 2 === 0;
 }
 
 export const clusterFaults = faultKinds.filter(
-  (kind) => !mountFaults.includes(kind) && !holderFaults.includes(kind),
+  (kind) => ![...mountFaults, ...holderFaults, ...gatewayFaults].includes(kind),
 );
 
 /** Excludes the fault that legitimately loses unpersisted data without lineage. */
@@ -117,11 +124,14 @@ export function kindsNamed(word: string): readonly FaultKind[] | undefined {
 }
 
 export function inLanes(kinds: readonly string[]): string[][] {
+  // A blackout strikes every process, so no other fault may overlap it.
+  if (kinds.includes("blackout")) return [[...kinds]];
   return laneNames.map((lane) => kinds.filter((kind) => rows[kind]![1] === lane));
 }
 
 export function needing(means: Means, kinds: readonly string[]): string[] {
-  return kinds.filter((kind) => rows[kind]![2] === means);
+  const matching = means.endsWith("disks") ? [means, "all disks"] : [means];
+  return kinds.filter((kind) => matching.some((each) => each === rows[kind]![2]));
 }
 
 /** Returns a fault's requirement, named as in `WEIR_TEST_WITHOUT`. */

@@ -37,6 +37,7 @@ export function processStrikes(victims: Victims) {
     },
     "kill-some": (random) => together(some(masters, random).map(kill)),
     "kill-masters": () => together(masters.map(kill)),
+    "kill-gateway": (random) => kill(one(victims.gateways, random)),
     "kill-worker": (random) => kill(one(workers, random)),
     // Replaces workers with new ones that have empty disks.
     "lose-workers": (random) => together(some(workers, random).map(lose)),

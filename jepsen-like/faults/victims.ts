@@ -1,12 +1,13 @@
 /** Fault targets and their random selection. */
 import type { Random } from "../../src/lib/clock.ts";
 import type { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
-import type { LocalCluster } from "../../test/support/local-cluster.ts";
+import type { ControlledProcess, LocalCluster } from "../../test/support/local-cluster.ts";
 import type { Names, Surroundings } from "../cluster/surroundings.ts";
 import type { Struck } from "../nemesis.ts";
 
 export interface Victims extends Surroundings {
   readonly cluster: LocalCluster;
+  readonly gateways: readonly ControlledProcess[];
   readonly names: Names;
   /** A connection that network faults do not affect. */
   readonly masters: MasterConnection;

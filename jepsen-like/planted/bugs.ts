@@ -200,6 +200,18 @@ export const plantedBugs: readonly PlantedBug[] = [
     workload: "leases",
     nemesis: "isolate-mount",
   },
+
+  // Gateways
+  {
+    bug: {
+      name: "acknowledges uploads that are only in memory",
+      file: "src/client/files/file-streams.ts",
+      find: "if (!isMemoryOnly(handle.status)) await handle.sync();",
+      replace: "",
+    },
+    workload: "s3",
+    nemesis: "blackout",
+  },
 ];
 
 function mutant(name: string): Bug {

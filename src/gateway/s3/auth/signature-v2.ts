@@ -5,7 +5,13 @@
 import { createHmac } from "node:crypto";
 import { fromText } from "../../../client/path-names.ts";
 import { isHeaderParameter, type ParsedRequest } from "../server/parse.ts";
-import { deniedError, isSameSignature, mismatchError, type Signature } from "./signature.ts";
+import {
+  checkExpiry,
+  deniedError,
+  isSameSignature,
+  mismatchError,
+  type Signature,
+} from "./signature.ts";
 
 export const signatureV2Parameters = ["AWSAccessKeyId", "Expires", "Signature"];
 
@@ -15,9 +21,8 @@ export function parseSignatureV2(request: ParsedRequest, nowMs: number): Signatu
     request.query.get(name),
   );
   if (accessKeyId === undefined) return undefined;
-  if (!/^\d+$/.test(expires) || Number(expires) * 1000 <= nowMs) {
-    throw deniedError("the URL has expired");
-  }
+  if (!/^\d+$/.test(expires)) throw deniedError("expected Expires in seconds since 1970");
+  checkExpiry(Number(expires) * 1000 - nowMs);
   return {
     accessKeyId,
     verify(secret) {

@@ -6,12 +6,18 @@ import { createHmac, hash } from "node:crypto";
 import { LRUCache } from "lru-cache";
 import { S3Error } from "../errors.ts";
 import { type ParsedRequest, splitAt } from "../server/parse.ts";
-import { deniedError, isSameSignature, mismatchError, type Signature } from "./signature.ts";
+import {
+  checkExpiry,
+  deniedError,
+  isSameSignature,
+  maxLifetimeSeconds,
+  mismatchError,
+  type Signature,
+} from "./signature.ts";
 
 const algorithm = "AWS4-HMAC-SHA256";
 const emptySha256 = hash("sha256", "");
 const maxSkewMs = 15 * 60_000;
-const maxLifetimeSeconds = 7 * 24 * 3600;
 /** Signing keys are cached, because deriving one costs more than the rest of the verification. */
 const signingKeys = new LRUCache<string, Buffer>({ max: 1024 });
 
@@ -105,7 +111,7 @@ function checkTime({ headers }: ParsedRequest, expires: string | undefined, nowM
     if (!/^[1-9]\d*$/.test(expires) || Number(expires) > maxLifetimeSeconds) {
       throw deniedError(`expected X-Amz-Expires from 1 to ${maxLifetimeSeconds} seconds`);
     }
-    if (ageMs >= Number(expires) * 1000) throw deniedError("the URL has expired");
+    checkExpiry(Number(expires) * 1000 - ageMs);
   }
   return compact.test(text) ? text : new Date(signedAtMs).toISOString().replace(/[-:]|\.\d+/g, "");
 }

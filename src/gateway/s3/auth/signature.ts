@@ -15,6 +15,19 @@ export interface Signature {
  */
 export type ChunkVerifier = (kind: "PAYLOAD" | "TRAILER", sha256: string, sent: string) => void;
 
+export const maxLifetimeSeconds = 7 * 24 * 3600;
+
+/**
+ * Accepts a presigned URL only in the seven days before it expires, whenever it claims to have
+ * been signed. @throws S3Error `AccessDenied`
+ */
+export function checkExpiry(expiresInMs: number): void {
+  if (expiresInMs <= 0) throw deniedError("the URL has expired");
+  if (expiresInMs > maxLifetimeSeconds * 1000) {
+    throw deniedError("the URL expires in more than seven days. Hint: sign it for a shorter time");
+  }
+}
+
 /** Compares in constant time. */
 export function isSameSignature(expected: string, sent: string): boolean {
   const [left, right] = [Buffer.from(expected), Buffer.from(sent)];

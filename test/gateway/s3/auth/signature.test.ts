@@ -57,19 +57,28 @@ describe("S3 signatures", () => {
     assert.throws(() => verify(presigned.replace("86400", "86401"), { host }), mismatch);
   });
 
+  it("do not last longer than seven days by being dated in the future", () => {
+    verify(presigned, { host }, -14);
+    assert.throws(() => verify(presigned, { host }, -16), { code: "RequestTimeTooSkewed" });
+    const forWeek = presigned.replace("86400", "604800");
+    assert.throws(() => verify(forWeek, { host }, -14), /more than seven days/);
+  });
+
   it("do not let the holder of a URL add a header", () => {
     const headers = { host, "x-amz-copy-source": "/private/file" };
     assert.throws(() => verify(presigned, headers), { code: "AccessDenied" });
     assert.throws(() => verify(`${presigned}&x-amz-copy-source=a/b`, { host }), mismatch);
   });
 
-  it("of version 2 work in an unchanged URL until it expires", () => {
+  it("of version 2 work in an unchanged URL for at most seven days", () => {
     const line =
       "GET /johnsmith/photos/puppy.jpg?AWSAccessKeyId=AKIAIOSFODNN7EXAMPLE" +
       "&Signature=NpgCjnDzrM%2BWFzoENXmpNDUsSn8%3D&Expires=1175139620";
-    const check = (suffix: string, headers = {}, nowMs = 0) =>
+    const weekBeforeMs = 1175139620_000 - 604_800_000;
+    const check = (suffix: string, headers = {}, nowMs = weekBeforeMs) =>
       parseSignatureV2(requestOf(line + suffix, headers), nowMs)!.verify(secret);
     check("");
+    assert.throws(() => check("", {}, weekBeforeMs - 1), /more than seven days/);
     assert.throws(() => check("", {}, 1175139620_000), { code: "AccessDenied" });
     assert.throws(() => check("", { "x-amz-copy-source": "a/b" }), mismatch);
     for (const suffix of ["&tagging", "&X-Amz-Copy-Source=a/b"]) {

@@ -149,6 +149,11 @@ datasets:
   # The storage that new Datasets may mount, with everything below it. `s3://` allows all buckets.
   # Anyone who can create a Dataset can use the workers' cloud identity for these URIs.
   allowedUris: []
+  # The servers besides AWS that Datasets may use, such as http://minio:9000. For an Azure account,
+  # write https://ACCOUNT.blob.core.windows.net. They can receive the workers' cloud credentials.
+  allowedEndpoints: []
+  # The "UID:GID" pairs that a Dataset may have as its owner. Its token can use all files of these ids.
+  allowedOwners: ["20000:20000"]
 
 # Lineage jobs; see docs/operations/jobs.md.
 jobs:

@@ -8,6 +8,7 @@ import { type Config, loadConfig } from "../../lib/config/config.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { silentLogger } from "../../lib/logger.ts";
 import { secretText, undefinedIfNotFound } from "../client.ts";
+import { type DatasetPolicy, datasetPolicyOf } from "./dataset/policy.ts";
 import type { OperatorContext } from "./resource.ts";
 
 /** The namespace and the name of a WeirCluster or Helm release. */
@@ -21,8 +22,7 @@ export interface Admin {
   readonly config: Config;
   /** The cluster's trusted CAs, in PEM format. */
   readonly caCert: string;
-  /** The chart value `datasets.allowedUris`. */
-  readonly allowedUris: readonly string[];
+  readonly datasets: DatasetPolicy;
 }
 
 /**
@@ -55,8 +55,7 @@ export async function withAdmin<T>(
     const config = adminConfig(text, certsDir);
     const client = await WeirClient.connect({ config, logger: silentLogger, name: "operator" });
     try {
-      const allowedUris = configMap?.data?.["dataset-uris"]?.split("\n").filter(Boolean) ?? [];
-      return await use({ client, config, caCert, allowedUris });
+      return await use({ client, config, caCert, datasets: datasetPolicyOf(configMap?.data) });
     } finally {
       await client.close();
     }

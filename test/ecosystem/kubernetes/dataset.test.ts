@@ -111,6 +111,17 @@ describe("A Dataset [needs: kubernetes]", function () {
     await assert.rejects(patch({ options: { secretKey: "x" } }), /put credentials in the Secret/);
   });
 
+  it("refuses an owner that the cluster does not allow, and issues no token for it", async () => {
+    const renamed = dataset.replace("{ name: photos }", "{ name: intruder }");
+    await namespace.apply(renamed.replace("spec:", "spec:\n  owner: { uid: 1000, gid: 1000 }"));
+    await until("the refusal", async () => {
+      const { status } = await namespace.get<Dataset>("dataset/intruder");
+      return JSON.stringify(status ?? {}).includes("datasets.allowedOwners");
+    });
+    await assert.rejects(namespace.get("secret/intruder-dataset"), /NotFound/);
+    await namespace.kubectl("delete", "dataset/intruder");
+  });
+
   it("preloads, pins and frees, and shows the cached share and the nodes", async () => {
     await namespace.apply(secret);
     await reports(/Loaded: Files loaded: 1$/, "Preloaded");

@@ -1,12 +1,17 @@
 import assert from "node:assert/strict";
 import type { V1Pod, V1PodSpec } from "@kubernetes/client-node";
+import type { Admin } from "../../../src/kubernetes/operator/admin.ts";
 import { cacheSummary } from "../../../src/kubernetes/operator/dataset/cache.ts";
 import { affinityFor, levelsOf } from "../../../src/kubernetes/operator/dataset/locality.ts";
+import { hiddenOptions } from "../../../src/kubernetes/operator/dataset/mount.ts";
 import {
-  hiddenOptions,
+  datasetPolicyOf,
+  requireAllowedOptions,
+  requireAllowedOwner,
   requireAllowedUri,
-  requireSafeEndpoint,
-} from "../../../src/kubernetes/operator/dataset/mount.ts";
+} from "../../../src/kubernetes/operator/dataset/policy.ts";
+import type { DatasetPass } from "../../../src/kubernetes/operator/dataset/resource.ts";
+import { ensureToken } from "../../../src/kubernetes/operator/dataset/volume.ts";
 import { withoutCredentials } from "../../../src/rpc/protocol/credentials.ts";
 import { knownOptions } from "../../../src/ufs/open.ts";
 
@@ -23,16 +28,34 @@ describe("A Dataset", () => {
     }
   });
 
-  it("cannot send the workers' Entra ID token to its own endpoint", () => {
-    const endpoint = "https://example.com";
-    for (const options of [{ endpoint }, { endpoint, anonymous: "false" }]) {
-      assert.throws(() => requireSafeEndpoint("az://logs", options), { code: "NotPermitted" });
+  it("gets a token only for an owner that its cluster allows", async () => {
+    const datasets = datasetPolicyOf({ "dataset-owners": "20000:20000\n7:8" });
+    requireAllowedOwner({ uid: 7, gid: 8 }, datasets.allowedOwners);
+    for (const owner of [
+      { uid: 1000, gid: 20000 },
+      { uid: 20000, gid: 0 },
+      { uid: 20000, gid: 8 },
+    ]) {
+      const pass = { resource: { spec: { owner } } } as DatasetPass;
+      await assert.rejects(ensureToken(pass, { datasets } as Admin), /datasets.allowedOwners/);
     }
-    for (const own of [{ accountKey: "k" }, { sasToken: "t" }, { anonymous: "true" }]) {
-      requireSafeEndpoint("az://logs", { endpoint, ...own });
+  });
+
+  it("cannot choose another server, account or identity through its options", () => {
+    const allowed = ["http://s3:9000/", "https://contoso.blob.core.windows.net"];
+    const fine = [{ region: "eu-west-1" }, { endpoint: "http://s3:9000" }, { account: "contoso" }];
+    for (const options of fine) requireAllowedOptions(options, allowed);
+    for (const options of [
+      { endpoint: "http://s3:9000.example.com" },
+      { endpoint: "https://example.com", account: "contoso", sasToken: "t" },
+      { account: "other" },
+      { region: "example.com/" },
+      { profile: "admin" },
+      { uid: "0" },
+      { gid: "0" },
+    ]) {
+      assert.throws(() => requireAllowedOptions(options, allowed), { code: "NotPermitted" });
     }
-    requireSafeEndpoint("az://logs", { account: "contoso" });
-    requireSafeEndpoint("s3://photos", { endpoint });
   });
 
   it("rates nodes relative to the best one", () => {

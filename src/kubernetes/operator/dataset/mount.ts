@@ -5,6 +5,7 @@ import type { WritebackOpId } from "../../../lib/ids.ts";
 import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
 import { secretText, undefinedIfNotFound } from "../../client.ts";
 import type { Admin } from "../admin.ts";
+import { requireAllowedOptions, requireAllowedOwner, requireAllowedUri } from "./policy.ts";
 import { runningJobs } from "./preload.ts";
 import { type Dataset, type DatasetPass, datasetsDirectory, pathOf, warn } from "./resource.ts";
 
@@ -34,21 +35,23 @@ export async function findMount(
 
 /**
  * Creates or updates the mount. Masters test new options first, so bad ones change nothing.
- * @throws WeirError the error of the UFS; `NotFound` without the Secret
+ * @throws WeirError the error of the UFS; `NotFound` without the Secret; `NotPermitted` by policy.ts
  */
 export async function ensureMount(pass: DatasetPass, admin: Admin): Promise<void> {
-  const { client, allowedUris } = admin;
+  const { client, datasets } = admin;
   const { resource, status } = pass;
   const { uri, readOnly, shared, owner } = resource.spec;
   const path = pathOf(resource);
   const { credentials, version } = await readCredentials(pass);
   // Objects that other programs wrote would otherwise be root's, and pods could not change them.
   const ids = /^(s3|az):/.test(uri) && { uid: String(owner.uid), gid: String(owner.gid) };
-  const options = { ...ids, ...resource.spec.options, ...credentials };
-  requireSafeEndpoint(uri, options);
+  const chosen = { ...resource.spec.options, ...credentials };
+  requireAllowedOwner(owner, datasets.allowedOwners);
+  requireAllowedOptions(chosen, datasets.allowedEndpoints);
+  const options = { ...chosen, ...ids };
   let mount = await findMount(client, resource);
   if (mount === undefined) {
-    requireAllowedUri(uri, allowedUris);
+    requireAllowedUri(uri, datasets.allowedUris);
     await client.mkdir(datasetsDirectory, { parents: true });
     // Create the mount as private, because only a private mount accepts an owner. It keeps that
     // owner if the update below makes it shared.
@@ -74,36 +77,6 @@ export async function ensureMount(pass: DatasetPass, admin: Admin): Promise<void
     const message = `Cannot reach ${uri} from worker ${trouble.worker}: ${trouble.reason}`;
     throw new WeirError("Unavailable", message);
   }
-}
-
-/** @throws WeirError `NotPermitted` unless `uri` is at or below one of the allowed URIs */
-export function requireAllowedUri(uri: string, allowed: readonly string[]): void {
-  const asDirectory = (text: string) => (text.endsWith("/") ? text : `${text}/`);
-  // URL parsers resolve `..`, also if it is percent-encoded or mixed with white space.
-  const mayEscape = /\/(\.|%2e){2}([/?# ]|$)|%2f|%5c|[\\\p{Cc}]/iu.test(uri);
-  if (!mayEscape && allowed.some((each) => asDirectory(uri).startsWith(asDirectory(each)))) return;
-  throw new WeirError(
-    "NotPermitted",
-    `Cannot mount ${uri}: the cluster does not allow it. Hint: add it to the cluster's datasets.allowedUris`,
-  );
-}
-
-/**
- * An Entra ID token is valid for all storage that the workers can access, so the owner of an
- * endpoint that received it could bypass the allowed URIs.
- * @throws WeirError `NotPermitted`
- */
-export function requireSafeEndpoint(
-  uri: string,
-  options: Record<string, string | undefined>,
-): void {
-  const { endpoint, accountKey, sasToken, anonymous } = options;
-  if (!/^az:/.test(uri) || endpoint === undefined) return;
-  if ((accountKey ?? sasToken) !== undefined || anonymous === "true") return;
-  throw new WeirError(
-    "NotPermitted",
-    `Cannot mount ${uri}: the endpoint would receive the workers' Entra ID token. Hint: remove the option endpoint, or add accountKey or sasToken to the Secret`,
-  );
 }
 
 async function readCredentials({ context, resource }: DatasetPass) {

@@ -12,6 +12,7 @@ import type { User } from "../../../rpc/protocol/users.ts";
 import { dayMs } from "../../../security/tls/certificates.ts";
 import { secretText, undefinedIfNotFound } from "../../client.ts";
 import type { Admin } from "../admin.ts";
+import { requireAllowedOwner } from "./policy.ts";
 import { type Dataset, type DatasetPass, pathOf } from "./resource.ts";
 
 const datasetLabel = "weir.io/dataset";
@@ -65,8 +66,9 @@ function isSameUser(a: User, b: User): boolean {
 /** Keeps a valid token and the cluster's current CAs and addresses in the volume's Secret. */
 export async function ensureToken(
   { context, resource }: DatasetPass,
-  { client, config, caCert }: Admin,
+  { client, config, caCert, datasets }: Admin,
 ): Promise<void> {
+  requireAllowedOwner(resource.spec.owner, datasets.allowedOwners);
   const { core } = context.kubernetes;
   const names = namesOf(resource);
   const secret = await core.readNamespacedSecret(names.secret).catch(undefinedIfNotFound);

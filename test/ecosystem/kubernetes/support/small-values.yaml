@@ -12,4 +12,4 @@ worker:
   resources: *small
 nats: { replicas: 1, resources: *small }
 gateway: { replicas: 0, resources: *small }
-datasets: { allowedUris: ["s3://photos", "s3://lake"] }
+datasets: { allowedUris: ["s3://photos", "s3://lake"], allowedEndpoints: ["http://s3:9000"] }

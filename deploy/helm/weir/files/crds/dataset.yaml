@@ -78,7 +78,7 @@ spec:
                   type: boolean
                   default: false
                 owner:
-                  description: The ids with which all pods access the files.
+                  description: The ids with which all pods access the files. The cluster's datasets.allowedOwners must list them.
                   type: object
                   default: { uid: 20000, gid: 20000 }
                   required: [uid, gid]

@@ -5,6 +5,8 @@ metadata:
   {{- include "weir.metadata" (list . "config") | nindent 2 }}
 data:
   dataset-uris: {{ join "\n" .Values.datasets.allowedUris | quote }}
+  dataset-owners: {{ join "\n" .Values.datasets.allowedOwners | quote }}
+  dataset-endpoints: {{ join "\n" .Values.datasets.allowedEndpoints | quote }}
   weir.yaml: |
     {{- include "weir.config" . | nindent 4 }}
 {{- end }}

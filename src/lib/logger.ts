@@ -1,5 +1,6 @@
 /** A small logging interface over pino, so that pure modules do not depend on pino. */
 import { pino } from "pino";
+import { jsonWithoutJobOutput } from "./job-output.ts";
 import { LineOutput } from "./os/output.ts";
 import { LogBuffer, type LogLevel } from "./log-buffer.ts";
 
@@ -43,7 +44,8 @@ export function createLogger(component: string, level = "info"): Logger {
     base: { component, pid: process.pid },
     timestamp: pino.stdTimeFunctions.isoTime,
   };
-  const write = (line: string): void => {
+  const write = (record: string): void => {
+    const line = jsonWithoutJobOutput(record);
     processLog.recent.add(line);
     output.write(line);
   };

@@ -11,6 +11,7 @@ import {
 } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { WeirError } from "../lib/errors.ts";
+import { quoteJobOutput } from "../lib/job-output.ts";
 import { defaultJobPath } from "../rpc/protocol/lineage/job-validation.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
 import { withCopiedPaths, workingDirectoryOf } from "./code-tree.ts";
@@ -180,7 +181,7 @@ async function requireOutput(
   const hint = stat?.isDirectory() ? '; declare a directory output with a final "/"' : "";
   const problem =
     stat === undefined ? "did not write" : `created something other than ${expected} at`;
-  const detail = stderrTail === "" ? "" : `; its standard error ended with: ${stderrTail.trim()}`;
+  const detail = quoteJobOutput("error", stderrTail);
   throw new WeirError(
     "JobFailed",
     `Cannot use the outputs of "${program}": it exited with 0 and ${problem} "${path}"${hint}${detail}`,

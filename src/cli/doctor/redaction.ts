@@ -5,6 +5,7 @@
 import { readFileSync } from "node:fs";
 import type { Config } from "../../lib/config/config.ts";
 import type { ConfigPlace } from "../../lib/config/find-config.ts";
+import { withoutJobOutput } from "../../lib/job-output.ts";
 import { withoutCredentials } from "../../rpc/protocol/credentials.ts";
 import { certsLayout } from "../../security/tls/credentials.ts";
 
@@ -77,7 +78,7 @@ export class Redactor {
   json(value: unknown): string {
     const redact = (key: string, field: unknown) => {
       if (secretName.test(key)) return mask;
-      return typeof field === "string" ? this.text(field) : field;
+      return typeof field === "string" ? this.text(withoutJobOutput(field)) : field;
     };
     return `${JSON.stringify(value, redact, 2)}\n`;
   }

@@ -7,6 +7,7 @@ import { mkdir, mkdtemp, readFile, realpath } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
+import { quoteJobOutput } from "../../lib/job-output.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
 import { programOf, throwIfCancelled, startOf } from "../attempt-steps.ts";
 import { mountAliases, stageCode } from "../code-tree.ts";
@@ -46,7 +47,7 @@ export async function traceJob(
     );
     throwIfCancelled(attempt);
     if (exitCode !== 0) {
-      const detail = stderrTail === "" ? "" : `; standard error: ${stderrTail.trim()}`;
+      const detail = quoteJobOutput("error", stderrTail);
       throw new WeirError(
         "JobFailed",
         `Cannot trace "${programOf(job)}": it exited with status ${exitCode}${detail}`,

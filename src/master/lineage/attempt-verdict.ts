@@ -3,6 +3,7 @@
  */
 import { type ErrorCode, knownCode } from "../../lib/errors.ts";
 import type { LineageId } from "../../lib/ids.ts";
+import { quoteJobOutput } from "../../lib/job-output.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { stagedOutputOf } from "../state/lineage/outputs.ts";
@@ -74,9 +75,8 @@ export function evaluateAttempt(
     fault: { code: "JobFailed" as const, error, exitCode, blameless: false, durationMs },
   });
   if (exitCode !== 0) {
-    const stderr = stderrTail === "" ? "" : `: ${stderrTail}`;
-    const stdout =
-      stdoutTail === "" ? "" : `; its standard output ended with: ${tailOf(stdoutTail)}`;
+    const stderr = quoteJobOutput("error", stderrTail);
+    const stdout = quoteJobOutput("output", tailOf(stdoutTail));
     return refuse(`The job exited with status ${exitCode}${stderr}${stdout}`);
   }
   for (const [index, expected] of record.outputs.entries()) {

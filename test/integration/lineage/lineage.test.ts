@@ -5,6 +5,7 @@ import { mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { buffer } from "node:stream/consumers";
+import { gunzipSync } from "node:zlib";
 import { WeirClient } from "../../../src/client/client.ts";
 import { connect } from "../../../src/client/sdk.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -117,6 +118,30 @@ describe("Recorded jobs", function () {
     assert.equal(await client.exists("/fine"), false);
   });
 
+  it("show their output to their owner, but not in logs or the doctor bundle", async () => {
+    const print = String.raw`printf 'a "b\\\nprivate-%s' 42`;
+    // With status 0 the worker reports the missing output, and otherwise the leader reports.
+    for (const status of [0, 3]) {
+      const job = [
+        "--out",
+        "/unwritten",
+        "--",
+        "sh",
+        "-c",
+        `${print}; ${print} >&2; exit ${status}`,
+      ];
+      const { stderr } = await weirIn({}, ["run", "--config", cluster.configPath, ...job]);
+      assert.match(stderr, /private-42/);
+    }
+    const bundle = join(directory, "bundle.tar.gz");
+    await weir(cluster.configPath, "doctor", "--bundle", bundle);
+    const logs = [...cluster.masters, ...cluster.workers].map((each) => each.log());
+    for (const text of [await Promise.all(logs), gunzipSync(await readFile(bundle))].map(String)) {
+      assert.ok(text.includes("The job exited with status 3"));
+      assert.ok(!text.includes("private-42"));
+    }
+  });
+
   it("are run, planned, checkpointed and deleted from the command line", async () => {
     const command = (...args: string[]) => weir(cluster.configPath, ...args);
     const run = (output: string, ...argv: string[]) =>
@@ -125,7 +150,10 @@ describe("Recorded jobs", function () {
         ...["--", ...argv],
       ]);
     const failed = await run("/sorted", "sh", "-c", "echo so far; echo no >&2; exit 3");
-    assert.match(failed.stderr, /status 3: no; its standard output ended with: so far/);
+    assert.match(
+      failed.stderr,
+      /status 3; its standard error ended with: no; its standard output ended with: so far/,
+    );
     assert.equal(failed.status, 15);
     // The failure leaves nothing that blocks a retry.
     const done = await run("/sorted", ...sort);
@@ -271,7 +299,10 @@ describe("Recorded jobs", function () {
       const asked = await trace("--in", "/in", "--shell", "cat <> ../in");
       assert.match(asked.stderr, /wrote no file/);
       assert.match(await said("cat now"), /wrote no file/);
-      assert.match(await said("echo no >&2; exit 3"), /status 3; standard error: no/);
+      assert.match(
+        await said("echo no >&2; exit 3"),
+        /status 3; its standard error ended with: no/,
+      );
       assert.deepEqual(await readdir(mounted("/project")), ["now"]);
       assert.match(await contentOf("/project/now"), /^at\d+\n$/);
       assert.deepEqual(await all(), before);

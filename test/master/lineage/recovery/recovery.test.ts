@@ -459,7 +459,10 @@ describe("the recovery of lost files", () => {
     cluster.input("/in");
     const id = cluster.record(["/in"], ["/a"]);
     cluster.behaviour = async (assignment) => exited(assignment, 7, "no such column\n");
-    const failure = rejected("JobFailed", /"\/a".*failed 3 times.*status 7: no such column$/);
+    const failure = rejected(
+      "JobFailed",
+      /"\/a".*failed 3 times.*status 7; its standard error ended with: no such column$/,
+    );
     await assert.rejects(cluster.recover("/a"), failure);
     assert.equal(cluster.ran.length, 3);
     assert.equal(cluster.lineage(id).state, "failed");
@@ -504,7 +507,10 @@ describe("the recovery of lost files", () => {
     cluster.record(["/a"], ["/b"]);
     cluster.record(["/b"], ["/c"]);
     cluster.behaviour = async (assignment) => exited(assignment, 2, "broken");
-    await assert.rejects(cluster.recover("/c"), rejected("JobFailed", /status 2: broken/));
+    await assert.rejects(
+      cluster.recover("/c"),
+      rejected("JobFailed", /status 2; its standard error ended with: broken/),
+    );
     assert.deepEqual(new Set(cluster.order()), new Set([first]));
   });
 

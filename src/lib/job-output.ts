@@ -1,0 +1,25 @@
+/**
+ * Quotes a job's output in error messages, and removes it from logs. The output is private to the
+ * job's owner, but an error passes through many processes, any of which may log it.
+ *
+ * Invariant: a quotation extends to the end of its string, so no output can end it early.
+ */
+const opening = "(; its standard (?:error|output) ended with: )";
+const inMessage = new RegExp(`${opening}.*`, "s");
+const inJson = new RegExp(String.raw`${opening}(?:[^"\\]|\\.)*`, "g");
+const replacement = "$1[not logged]";
+
+/** Returns text for the end of an error message, or "" if the job printed nothing. */
+export function quoteJobOutput(stream: "error" | "output", tail: string): string {
+  return tail.trim() === "" ? "" : `; its standard ${stream} ended with: ${tail.trim()}`;
+}
+
+/** Removes quoted output from a message. */
+export function withoutJobOutput(message: string): string {
+  return message.replace(inMessage, replacement);
+}
+
+/** Removes quoted output from all strings of a JSON text. */
+export function jsonWithoutJobOutput(json: string): string {
+  return json.replace(inJson, replacement);
+}

@@ -315,6 +315,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
         return { appliedIndex: readAtIndex, layout: withReadTokens(parts, layout, principal) };
       }
       const leftMs = untilMs - clock.monotonicMs();
+      await leader.writeback.untilSearched(inode);
       const waitsFor =
         leftMs > 0
           ? await leader.recovery.untilReadable(inode, {

@@ -23,6 +23,7 @@ import { conflictCommand } from "./conflicts.ts";
 import { type WritebackWork, attemptOf, done, laterVersion, workOf } from "./task-builder.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { WritebackPacer } from "./pacer.ts";
+import { findUpload } from "./lost-uploads.ts";
 import { executeBatch } from "./small-batch.ts";
 import { deleteFileBatch } from "./batch-delete.ts";
 import { MountQueue, pathsOf, type PendingWriteback } from "./mount-queue.ts";
@@ -192,10 +193,27 @@ export class WritebackAttempts {
       this.#forgetReplaced(op, mount, work);
       if (result.skipped === true) this.#resync(op);
     } catch (thrown) {
-      if (leaderTerm.signal.aborted) return;
-      this.#failed(pending, toWeirError(thrown, "Cannot write back to the UFS"));
+      const error = toWeirError(thrown, "Cannot write back to the UFS");
+      if (error.code === "Lost" && (await this.#completeIfUploaded(pending, cancel.signal))) return;
+      if (!leaderTerm.signal.aborted) this.#failed(pending, error);
     } finally {
       pending.cancel = undefined;
+    }
+  }
+
+  /** Returns true if an earlier attempt has uploaded a file that is now lost. Never rejects. */
+  async #completeIfUploaded(pending: PendingWriteback, cancel: AbortSignal): Promise<boolean> {
+    try {
+      const command = await findUpload(this.#options, pending.op, cancel);
+      if (command === undefined) return false;
+      await this.#propose([pending], [command]);
+      this.#forgetInterruption(pending.op);
+      // The object's attributes may have been changed outside Weir since.
+      this.#resync(pending.op);
+      return true;
+    } catch {
+      // The next attempt searches again.
+      return false;
     }
   }
 

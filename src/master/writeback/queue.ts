@@ -17,6 +17,7 @@ import {
   producerOf,
   WritebackAttempts,
 } from "./attempts.ts";
+import { untilSearched } from "./lost-uploads.ts";
 import { isStillRead } from "./task-builder.ts";
 import { isSmall, opsPerBatch } from "./small-batch.ts";
 import { pendingWritebackOpsPage } from "../reads/listings.ts";
@@ -146,6 +147,15 @@ export class WritebackQueue {
   wake({ mountId, id }: WritebackOp): void {
     this.#queues.get(mountId)?.writeback.wake(id);
     this.#planRound();
+  }
+
+  /** Waits a few seconds at most while a file that seems lost may yet be found in the UFS. */
+  untilSearched(inode: InodeId): Promise<void> {
+    return untilSearched(this.#options, inode, (op) => {
+      if (this.#queues.get(op.mountId)?.writeback.get(op.id)?.isLost === true) return false;
+      this.wake(op);
+      return true;
+    });
   }
 
   /** Retries a mount's failing operations now, typically because its UFS is reachable again. */

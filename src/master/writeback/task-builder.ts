@@ -207,9 +207,10 @@ export function laterVersion(
  */
 export function attemptOf({ id: op }: WritebackOp, { action }: WritebackWork): Command[] {
   if (action.kind !== "persist") return [];
-  const upload = { size: action.layout.status.size, mtime: action.mtime };
+  const { size, version } = action.layout.status;
+  const upload = { size, mtime: action.mtime, op, version };
   if (isDeepStrictEqual(action.base?.uploads.at(-1), upload)) return [];
-  return [{ kind: "ufsAttempt", op, ...upload }];
+  return [{ kind: "ufsAttempt", ...upload }];
 }
 
 /** Returns the command that ends an operation. */

@@ -34,7 +34,15 @@ export const baseVersion = struct({
    * Upload attempts whose success was never confirmed, oldest first. Any of them may have reached
    * the UFS, so an object that matches one is not treated as an external change.
    */
-  uploads: list(struct({ size: unsigned(), mtime: timestamp })),
+  uploads: list(
+    struct({
+      size: unsigned(),
+      mtime: timestamp,
+      /** The write-back operation, and the version of its file that the attempt wrote. */
+      op: appended(unsigned()),
+      version: appended(unsigned()),
+    }),
+  ),
   /**
    * Each additional hard link of a file is written to the UFS as a separate object. For such an
    * object, this is the version of the file that it contains.

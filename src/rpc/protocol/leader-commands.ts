@@ -231,7 +231,12 @@ export const leaderCommands = {
    * Records the size and mtime of an upload before it starts, so that a retry can recognize the
    * object as Weir's own rather than as an external change.
    */
-  ufsAttempt: { op: unsigned<WritebackOpId>(), size: unsigned(), mtime: timestamp },
+  ufsAttempt: {
+    op: unsigned<WritebackOpId>(),
+    size: unsigned(),
+    mtime: timestamp,
+    version: appended(unsigned()),
+  },
   /**
    * Reports that a write-back operation conflicts with an external change. `affected` lists the
    * queued operations, up to id `scannedUpTo`, that use the conflicting path.

@@ -104,6 +104,11 @@ export const ufsAction = union({
     properties: appended(clientProperties),
   },
   /**
+   * Looks for the object of an upload whose result was lost, and changes nothing. Returns its
+   * fingerprint if it matches `wanted` and cannot be one of the `others`. `uid` owns the file.
+   */
+  findUpload: { path: name, uid: unsigned(), wanted: baseVersion, others: baseVersion },
+  /**
    * Deletes the old object that was kept during an overwrite in case the upload had to be retried.
    * Sent once the upload is committed.
    */

@@ -108,6 +108,8 @@ export class WritebackExecutor {
     switch (action.kind) {
       case "persist":
         return this.#persist(action);
+      case "findUpload":
+        return this.#findUpload(action);
       case "forgetReplaced":
         await ufs.forgetReplaced(action.path, action.fingerprint);
         return {};
@@ -169,6 +171,15 @@ export class WritebackExecutor {
     return (
       ((await this.#checks.isOurs(seen, base)) || (await isIdentical(seen))) && seen.fingerprint
     );
+  }
+
+  async #findUpload({ path, uid, wanted, others }: ActionOf<"findUpload">): Promise<Outcome> {
+    const checks = this.#checks;
+    const seen = await checks.look(path);
+    // A user can imitate the size and mtime of a private file, and must not get its content.
+    if (seen?.kind !== "file" || seen.uid !== uid) return {};
+    if (!(await checks.isOurs(seen, wanted)) || (await checks.isOurs(seen, others))) return {};
+    return { fingerprint: seen.fingerprint, stored: versionOf(seen) };
   }
 
   async #persist(action: ActionOf<"persist">): Promise<Outcome> {

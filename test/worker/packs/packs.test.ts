@@ -2,8 +2,10 @@ import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { open, readdir, rm, truncate } from "node:fs/promises";
 import { join } from "node:path";
+import { mock } from "node:test";
 import { LocalBlockFile } from "../../../src/client/short-circuit/local-block-file.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
+import { DiskCalls } from "../../../src/lib/os/disk-calls.ts";
 import { slotBytes } from "../../../src/worker/packs/pack.ts";
 import { secureDirtyData } from "../../../src/worker/shutdown.ts";
 import { restoreSaved } from "../../../src/worker/tiers/saved-memory.ts";
@@ -33,6 +35,28 @@ describe("packed block files", () => {
       await world.put(range(0, 500));
       assert.deepEqual({ opens, files: world.files().length }, { opens: 2, files: 1 });
     }));
+
+  for (const media of [["MEM", "SSD"], ["SSD"]] as const) {
+    it(`let concurrent uploads share their fsyncs, with the tiers ${media.join(", ")}`, () =>
+      World.with(media, async (world) => {
+        const inodes = range(0, 64);
+        for (const inode of inodes) {
+          const sink = await world.writers.open(blockFileOf(inode), { resumeAt: 0 });
+          await sink.append(contentOf(inode));
+          await sink.close({ keep: true });
+        }
+        const calls = mock.method(DiskCalls.prototype, "run");
+        const syncs = inodes.map((i) => world.writers.sync(blockFileOf(i), 1000, { toDisk: true }));
+        await Promise.all(syncs).finally(() => calls.mock.restore());
+        const { length } = calls.mock.calls.filter((call) => call.arguments[1]?.syncs === true);
+        // In files of their own they would need three each: data, sidecar and directory.
+        assert.ok(length >= 2 && length <= inodes.length / 2, `${length} fsyncs`);
+        await world.restart("machine", () =>
+          rm(join(world.root, "MEM"), { recursive: true, force: true }),
+        );
+        await assertHolds(world, inodes);
+      }));
+  }
 
   it("cannot be replaced with other content", () =>
     World.with(["MEM"], async (world) => {

@@ -99,13 +99,13 @@ export function releaseName(context: Context, link: Link): void {
  */
 export function ufsAttempt(
   context: Context,
-  { op: id, size, mtime }: CommandOf<"ufsAttempt">,
+  { op: id, size, mtime, version }: CommandOf<"ufsAttempt">,
 ): CommandResult {
   const op = writebackOpOf(context.state, id);
   if (op?.action.kind !== "persist") refuse("NotFound", `no upload ${id} is queued`);
   const link = targetNameOf(op);
   const base = baseOf(context.state, link);
-  const uploads = [...base.uploads, { size, mtime }];
+  const uploads = [...base.uploads, { size, mtime, op: id, version }];
   if (uploads.length > 2 * rememberedUploads) uploads.splice(rememberedUploads, 1);
   putBase(context, link, { ...base, uploads });
   return { ok: true };

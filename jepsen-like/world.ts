@@ -252,8 +252,6 @@ function settingsOf({ faults }: RunOptions, setup: Setup, { disks, bucket }: Sur
     worker: { shutdownTimeoutMs: 5000, ...setup.settings?.worker },
     client: {
       strictWriteReplicas: losesReplicas(faults),
-      // Short-circuit reads do not verify checksums.
-      shortCircuit: !faults.includes("damage-blocks"),
       ...setup.settings?.client,
     },
   };

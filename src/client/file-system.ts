@@ -167,9 +167,11 @@ export type XattrMode = "set" | "create" | "replace";
 /** Minimum file size for which direct access to a local worker's block file is worth setting up. */
 export const minLocalFileBytes = 256 * 1024;
 
-/** A file on this machine that contains exactly one version of a Weir file. */
+/** A file on this machine that was just verified to contain exactly one version of a Weir file. */
 export interface LocalFile {
   readonly version: number;
+  /** Distinguishes this copy from others of the same version. */
+  readonly replica: string;
   /** A read-only file descriptor, valid until `release`. Duplicates of it stay valid after that. */
   readonly descriptor: number;
   /** Allows the worker to evict the file. */

@@ -16,6 +16,7 @@ import type { BlockLoader } from "./ufs-load/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
 import { readReplicas } from "./read/layout-source.ts";
+import { crcsOf, serveChecksums } from "./short-circuit/checksums.ts";
 import type { BlockLeases } from "./short-circuit/leases.ts";
 import { serveLocations } from "./read/locations.ts";
 import { serveLocalWrites } from "./short-circuit/local-writes.ts";
@@ -69,6 +70,8 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
   // Allow no direct file access until the worker has registered. Before that, the tier directories
   // may still hold another cluster's data.
   const isKnown = () => options.worker() !== undefined;
+  const shared = (connection: number) => (isKnown() ? proved.get(connection) : undefined);
+  const { leaseMs } = leases;
 
   server.handle(workerApi.leaseBlockFile, async (request, { connection }) => {
     if (!isKnown()) return { address: undefined };
@@ -82,19 +85,14 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     // Give out no paths on a hung disk, because reading them would block the client's I/O threads
     // too.
     if (blockFile.directory.hangs) return { address: undefined };
-    if (blockFile.isUnverified) {
-      // This file may be corrupt, and a client that reads it directly does not verify checksums.
-      // Verify it in the background; until then the client must read through the worker.
-      void blockStore.checks.check(blockFile).catch(() => undefined);
-      return { address: undefined };
-    }
     const length = blockFile.soundLength;
     if (length === 0) return { address: undefined };
     blockStore.touch(blockFile);
     if (request.promote === true) blockStore.promoteSoon(blockFile);
     leases.take(connection.id, blockFile);
-    const { leaseMs } = leases;
-    return { address: { path: blockFile.path, offset: blockFile.offset, length, leaseMs } };
+    const { path, offset, blockSizeBytes } = blockFile;
+    const firstBlock = crcsOf(blockFile.blocks.get(0)!);
+    return { address: { path, offset, length, leaseMs, blockSizeBytes, firstBlock } };
   });
 
   server.handle(workerApi.leaseBlock, async (request, { connection }) => {
@@ -107,11 +105,11 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     await blockStore.lookUp(block.blockFile);
     // Ignore load errors. The client then reads through the worker, and gets the error that way.
     const others = from.length > 0 ? readReplicas(block, from, client) : undefined;
-    const length = await loader.lead(block, ufs, end, others).catch(() => undefined);
+    const loaded = await loader.lead(block, ufs, end, others).catch(() => undefined);
     const blockFile = blockStore.peek(block.blockFile);
-    if (length === undefined || blockFile === undefined) return none;
-    if (blockFile.isUnverified || blockFile.damaged.has(block.blockIndex)) return none;
-    const { path, directory } = blockFile;
+    if (loaded === undefined || blockFile === undefined) return none;
+    if (blockFile.damaged.has(block.blockIndex)) return none;
+    const { path, directory, blockSizeBytes } = blockFile;
     const file = await directory.call(() => stat(path)).catch(() => undefined);
     // The block file may have been moved or dropped during the stat.
     const isHere = !blockFile.dropped && blockFile.path === path && directories.has(directory);
@@ -119,17 +117,22 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     blockStore.touch(blockFile);
     if (promote === true) blockStore.promoteSoon(blockFile);
     leases.take(connection.id, blockFile);
-    const offset = blockFile.offset + block.blockIndex * blockStore.blockSizeBytes;
-    return { address: { path, offset, length, leaseMs: leases.leaseMs, fileId: file.ino } };
+    const offset = blockFile.offset + block.blockIndex * blockSizeBytes;
+    const { length } = loaded;
+    const firstBlock = crcsOf(loaded);
+    return {
+      address: { path, offset, length, leaseMs, blockSizeBytes, firstBlock, fileId: file.ino },
+    };
   });
 
-  serveLocations(server, blockStore, (id) => (isKnown() ? proved.get(id) : undefined));
+  serveLocations(server, blockStore, shared);
+  serveChecksums(server, blockStore, shared);
 
   serveLocalWrites(server, {
     writers: options.writers,
     leases,
     blockSizeBytes: blockStore.blockSizeBytes,
-    shared: (connection) => (isKnown() ? proved.get(connection) : undefined),
+    shared,
   });
 
   server.handle(workerApi.releaseBlockFiles, async ({ blockFiles }, { connection }) => {

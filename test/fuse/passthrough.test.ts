@@ -33,7 +33,7 @@ describe("FUSE passthrough", () => {
 
   const local = (version: number): LocalFile => {
     held++;
-    return { version, descriptor: 1, release: () => held-- };
+    return { version, replica: "a", descriptor: 1, release: () => held-- };
   };
   const read = (handle: number, { version = 1, isCached = false, node = first } = {}) =>
     passthrough.enter(handle, { node, version, isReader: true, isCached, local: local(version) });
@@ -61,6 +61,15 @@ describe("FUSE passthrough", () => {
       ...{ device: 3, logger: silentLogger, onNewNode: (each) => renewed.push(each) },
       ...{ clock, nameMs: 500 },
     });
+  });
+
+  it("does not share a backing file that the new reader could not verify", () => {
+    for (const [generation, other] of [undefined, { ...local(1), replica: "b" }].entries()) {
+      const node = { inode, generation };
+      assert.equal(typeof read(generation, { node }), "number");
+      const open = { node, version: 1, isReader: true, isCached: false, local: other };
+      assert.throws(() => passthrough.enter(9, open), { code: "Stale" });
+    }
   });
 
   it("uses one mode for all handles of a node until the last one closes", () => {

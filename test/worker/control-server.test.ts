@@ -153,21 +153,20 @@ describe("a worker's control server", () => {
     assert.ok(await lease(client, 1));
   });
 
-  it("leases no file that has not been verified since the last reboot", async () => {
+  it("shows checksums only to local clients, and checks their reports of corruption", async () => {
     await start(30_000);
     const client = connect();
+    const request = { blockFile: blockFileOf(1), blockIndex: 0, offset: 0 };
+    const crcs = async () =>
+      (await client.call(workerApi.blockChecksums, request, options)).block?.crcs;
+    assert.equal(await crcs(), undefined);
     await client.call(workerApi.proveLocal, { nonces: await readNonces(client) }, options);
     const blockFile = blockStore.peek(blockFileOf(1))!;
-    blockFile.isUnverified = true;
-    assert.equal(await lease(client, 1), undefined);
-    await until(() => !blockFile.isUnverified, "the copy to be compared with its sums");
-    assert.ok(await lease(client, 1));
-    // The running check has yet to record its result, and new callers share that result.
-    await blockStore.checks.check(blockFile);
-    blockFile.isUnverified = true;
+    await client.call(workerApi.verifyBlock, request, options);
+    assert.deepEqual(await crcs(), [...blockFile.blocks.get(0)!.crcs]);
     await flipByte(blockFile.path, 100);
-    assert.equal(await lease(client, 1), undefined);
-    await until(() => blockFile.dropped, "the damaged copy to go");
+    await client.call(workerApi.verifyBlock, request, options);
+    assert.equal(blockFile.dropped, true);
   });
 
   it("protects a leased block file from eviction until it is released", async () => {

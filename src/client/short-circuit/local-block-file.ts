@@ -1,6 +1,6 @@
 /**
  * Reads a co-located worker's block file directly (a short-circuit read), through a descriptor
- * opened while holding a lease on it.
+ * opened while holding a lease on it. Callers must verify the bytes; see verified-block-file.ts.
  */
 import { readSync } from "node:fs";
 import type { ReadableFile, TierFile } from "../../lib/os/guarded-file.ts";
@@ -40,10 +40,18 @@ export class LocalBlockFile {
     return this.#file.fd;
   }
 
-  /** Returns whether the underlying file consists of exactly these `length` bytes. */
-  async endsAt(length: number): Promise<boolean> {
-    if (this.#retired || this.#base !== 0) return false;
-    return (await this.#file.stat()).size === length;
+  /** Returns the `st_ino` of the underlying file, if it consists of exactly these `length` bytes. */
+  async idIfEndsAt(length: number): Promise<number | undefined> {
+    if (this.#retired || this.#base !== 0) return undefined;
+    const { size, ino } = await this.#file.stat();
+    return size === length ? ino : undefined;
+  }
+
+  /** Like `read`, but synchronous. Returns false unless the file is in a memory tier. */
+  readNow(target: Uint8Array, position: number): boolean {
+    const { length } = target;
+    if (this.#retired || !this.#inMemory || position + length > this.length) return false;
+    return readSync(this.#file.fd, target, 0, length, this.#base + position) === length;
   }
 
   /** Fills `target` from `position`. Returns false on a short read, disk error or timeout. */
@@ -51,11 +59,7 @@ export class LocalBlockFile {
     // Never read past `length`. Small block files can share one physical file, so the bytes that
     // follow may belong to another.
     if (this.#retired || position + target.length > this.length) return false;
-    if (this.#inMemory) {
-      return (
-        readSync(this.#file.fd, target, 0, target.length, this.#base + position) === target.length
-      );
-    }
+    if (this.#inMemory) return this.readNow(target, position);
     this.#reads++;
     try {
       const { bytesRead } = await this.#file.read(target, 0, target.length, this.#base + position);

@@ -9,6 +9,7 @@
  * 2. At most `openFiles` descriptors are open, not counting those that `hold` has handed to
  *    callers. None is closed during a read.
  * 3. Idle files are released within seconds, because a lease prevents eviction and demotion.
+ * 4. All reads are verified. A file that fails is closed and reported to its worker.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
@@ -22,6 +23,7 @@ import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { LocalFile } from "../file-system.ts";
 import { LocalBlockFile } from "./local-block-file.ts";
 import { openForReading } from "./shared-directory.ts";
+import { type ChecksumSource, VerifiedBlockFile } from "./verified-block-file.ts";
 import {
   callTimeoutMs,
   refusalMs,
@@ -59,9 +61,9 @@ interface Entry {
   readonly blockFile: BlockFileId;
   readonly shared: ColocatedWorker;
   /** Resolves with the open file, or with undefined if the data is not available locally. */
-  readonly opened: Promise<LocalBlockFile | undefined>;
+  readonly opened: Promise<VerifiedBlockFile | undefined>;
   /** The settled value of `opened`. */
-  local: LocalBlockFile | undefined;
+  local: VerifiedBlockFile | undefined;
   /** `opened` is still pending. */
   isOpening: boolean;
   isDropped: boolean;
@@ -76,6 +78,8 @@ interface Entry {
 
 /** The local file and range that a worker returns with a lease. */
 type Address = NonNullable<Infer<typeof workerApi.leaseBlockFile.response>["address"]>;
+
+type Checks = Pick<ChecksumSource, "fetch" | "onFailure">;
 
 export class LocalStorage {
   readonly sharing: ColocatedWorkers;
@@ -100,7 +104,7 @@ export class LocalStorage {
   }
 
   /** Returns the block file if it is already open. Synchronous, for the hot path. */
-  opened(blockFile: BlockFileId): LocalBlockFile | undefined {
+  opened(blockFile: BlockFileId): VerifiedBlockFile | undefined {
     return this.#use(blockFileName(blockFile))?.local;
   }
 
@@ -110,7 +114,7 @@ export class LocalStorage {
     locations: readonly WorkerId[],
     length: number,
     { promote }: { readonly promote?: boolean | undefined } = {},
-  ): Promise<LocalBlockFile | undefined> {
+  ): Promise<VerifiedBlockFile | undefined> {
     if (this.#closed) return undefined;
     const name = blockFileName(blockFile);
     const known = this.#use(name);
@@ -138,7 +142,7 @@ export class LocalStorage {
         return local !== undefined && local.length >= length ? local : undefined;
       }
       const { inode, writeId } = blockFile;
-      const opening = this.#open(name, blockFile, shared, () =>
+      const opening = this.#open(name, { blockFile, blockIndex: 0 }, shared, () =>
         this.#requestLease(shared, workerApi.leaseBlockFile, {
           blockFile: { inode, writeId },
           promote,
@@ -153,7 +157,7 @@ export class LocalStorage {
 
   /**
    * Opens a block file of exactly `length` bytes and keeps it leased until released. Returns
-   * undefined if there is none or it may still be written to.
+   * undefined if there is none, or if it does not pass `VerifiedBlockFile.verifyAll`.
    */
   async hold(
     blockFile: BlockFileId,
@@ -167,15 +171,22 @@ export class LocalStorage {
       hold.isOver = true;
       hold.entry?.holds.delete(hold);
     };
-    if (!(await local.endsAt(length).catch(() => false))) {
+    const ino = await local.file.idIfEndsAt(length).catch(() => undefined);
+    const isIntact = ino !== undefined && (await local.verifyAll().catch(() => false));
+    // The descriptor is closed if the lease was lost during the verification.
+    if (!isIntact || hold.entry?.local !== local) {
       release();
       return undefined;
     }
-    return { descriptor: local.descriptor, release };
+    return {
+      descriptor: local.file.descriptor,
+      replica: `${hold.entry.shared.id}/${ino}`,
+      release,
+    };
   }
 
   /** Returns the block if it is already open. It may be only partly loaded. */
-  openedBlock(block: BlockName): LocalBlockFile | undefined {
+  openedBlock(block: BlockName): VerifiedBlockFile | undefined {
     return this.#use(blockName(block))?.local;
   }
 
@@ -188,7 +199,7 @@ export class LocalStorage {
     block: UfsBlock,
     worker: WorkerId,
     end: number,
-  ): Promise<LocalBlockFile | undefined> {
+  ): Promise<VerifiedBlockFile | undefined> {
     const name = blockName(block);
     const { blockFile, blockIndex, blockLength, ufs, promote } = block;
     const { inode, writeId } = blockFile;
@@ -201,7 +212,7 @@ export class LocalStorage {
     while (!this.#closed) {
       const known = this.#use(name);
       const local = await (known?.opened ??
-        this.#open(name, blockFile, shared, () => leaseTo(end), end === 0 ? 0 : refusalMs));
+        this.#open(name, block, shared, () => leaseTo(end), end === 0 ? 0 : refusalMs));
       if (local !== undefined && local.length >= end) return local;
       if (known === undefined) {
         if (local === undefined) return undefined;
@@ -233,7 +244,7 @@ export class LocalStorage {
     this.sharing.close();
     const entries = [...this.#entries.values()];
     this.#entries.clear();
-    await Promise.all(entries.map(async (entry) => (await entry.opened)?.retire()));
+    await Promise.all(entries.map(async (entry) => (await entry.opened)?.file.retire()));
   }
 
   /**
@@ -241,17 +252,34 @@ export class LocalStorage {
    */
   async #open(
     name: string,
-    blockFile: BlockFileId,
+    first: BlockName,
     shared: ColocatedWorker,
     lease: () => Promise<Address | undefined>,
     refusedMs = refusalMs,
-  ): Promise<LocalBlockFile | undefined> {
+  ): Promise<VerifiedBlockFile | undefined> {
+    const { blockFile } = first;
+    const { connection } = shared;
+    const checks: Checks = {
+      fetch: async (index) => {
+        const request = { blockFile, blockIndex: first.blockIndex + index };
+        return (await this.#call(connection, workerApi.blockChecksums, request))?.block;
+      },
+      onFailure: async (index, offset) => {
+        if (entry.isDropped) return;
+        this.#drop(name, entry);
+        // Wait for the worker's verdict, so that the next lease is of an intact replica.
+        const request = { blockFile, blockIndex: first.blockIndex + index, offset };
+        await connection
+          .call(workerApi.verifyBlock, request, { deadlineMs: callTimeoutMs })
+          .catch(() => undefined);
+      },
+    };
     const entry: Entry = {
       blockFile,
       shared,
       opened: lease().then((address) => {
         if (address !== undefined) shared.leased.add(blockFileName(blockFile));
-        return this.#openAt(shared, address);
+        return this.#openAt(shared, address, checks);
       }),
       local: undefined,
       isOpening: true,
@@ -281,11 +309,11 @@ export class LocalStorage {
     const address = await lease();
     entry.growing = undefined;
     const { local } = entry;
-    if (address === undefined || local === undefined || address.fileId !== local.fileId) {
+    if (address === undefined || local === undefined || address.fileId !== local.file.fileId) {
       this.#drop(name, entry);
       return false;
     }
-    local.length = address.length;
+    local.extend(address);
     return true;
   }
 
@@ -295,10 +323,18 @@ export class LocalStorage {
     method: Method<Request, { readonly address: Address | undefined }>,
     request: Request,
   ): Promise<Address | undefined> {
+    return (await this.#call(connection, method, request))?.address;
+  }
+
+  async #call<Request, Response>(
+    connection: ColocatedWorker["connection"],
+    method: Method<Request, Response>,
+    request: Request,
+  ): Promise<Response | undefined> {
     try {
-      return (await connection.call(method, request, { deadlineMs: callTimeoutMs })).address;
+      return await connection.call(method, request, { deadlineMs: callTimeoutMs });
     } catch (error) {
-      this.#logger.debug({ request, error: String(error) }, "block lease request failed");
+      this.#logger.debug({ request, error: String(error) }, `${method.name} failed`);
       if (hasCode(error, "Unavailable", "DeadlineExceeded")) this.sharing.forget(connection);
       return undefined;
     }
@@ -307,11 +343,12 @@ export class LocalStorage {
   async #openAt(
     shared: ColocatedWorker,
     address: Address | undefined,
-  ): Promise<LocalBlockFile | undefined> {
+    checks: Checks,
+  ): Promise<VerifiedBlockFile | undefined> {
     if (address === undefined) return undefined;
-    const { path, offset, length, fileId } = address;
+    const { path, offset, length, fileId, blockSizeBytes } = address;
     const directory = shared.directoryOf(path);
-    if (directory === undefined) return undefined;
+    if (directory === undefined || blockSizeBytes === 0) return undefined;
     // A lease with a `fileId` covers one block, so its `length` is not the size of the file.
     const isSmall = fileId === undefined && length <= smallFileBytes;
     const file = await openForReading(directory, path, { isSmall }).catch(() => undefined);
@@ -324,14 +361,21 @@ export class LocalStorage {
     shared.leases++;
     this.sharing.renewAfter(shared, address.leaseMs / 3);
     const { inMemory } = directory;
-    return new LocalBlockFile(file, { base: offset, length, fileId, inMemory });
+    const unverified = new LocalBlockFile(file, { base: offset, length, fileId, inMemory });
+    const local = new VerifiedBlockFile(unverified, {
+      blockSizeBytes,
+      clock: this.#clock,
+      ...checks,
+    });
+    local.extend(address);
+    return local;
   }
 
   /**
    * Opens a block file that a reader still needs, wherever it is stored now, and takes a lease on
    * it.
    */
-  async #take(hold: Hold): Promise<LocalBlockFile | undefined> {
+  async #take(hold: Hold): Promise<VerifiedBlockFile | undefined> {
     const { blockFile, locations, length } = hold;
     const local = await this.open(blockFile, locations, length);
     const entry = this.#entries.get(blockFileName(blockFile));
@@ -405,7 +449,7 @@ export class LocalStorage {
     for (const hold of entry.holds) this.#takeAgain(hold);
     void entry.opened.then(async (local) => {
       if (local === undefined) return;
-      await local.retire();
+      await local.file.retire();
       entry.shared.leases--;
       await this.#release(entry);
     });

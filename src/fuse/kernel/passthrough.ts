@@ -9,6 +9,7 @@
  * Invariants
  * 1. All handles of a node use the same mode.
  * 2. A backing file has no writers and is held in place by a lease.
+ * 3. An open by name gets a backing file only if that very replica has just passed verification.
  */
 import { type LocalFile, minLocalFileBytes } from "../../client/file-system.ts";
 import type { Clock } from "../../lib/clock.ts";
@@ -38,7 +39,7 @@ interface Generation {
 interface Backing {
   readonly id: number;
   readonly node: Node;
-  readonly local: Pick<LocalFile, "version" | "release">;
+  readonly local: Pick<LocalFile, "version" | "replica" | "release">;
   readonly handles: Set<number>;
 }
 
@@ -88,7 +89,7 @@ export class Passthrough {
     handle: number,
     { id, node, version }: { id: number; node: Node; version: number },
   ): void {
-    const local = { version, release: () => undefined };
+    const local = { version, replica: "", release: () => undefined };
     const backing = this.#backings.get(keyOf(node)) ?? { id, node, local, handles: new Set() };
     this.#backings.set(keyOf(node), backing);
     this.#join(backing, handle);
@@ -142,7 +143,9 @@ export class Passthrough {
       return this.#join(existing, handle);
     }
     if (existing !== undefined) {
-      if (isReader && existing.local.version === version) return this.#join(existing, handle);
+      const isVerified = existing.local.replica === local?.replica;
+      if (isReader && isVerified && existing.local.version === version)
+        return this.#join(existing, handle);
       this.#nextGeneration(node);
       throw stale(node.inode);
     }

@@ -7,6 +7,7 @@ import {
   appended,
   boolean,
   bytes,
+  type Infer,
   list,
   name,
   optional,
@@ -20,6 +21,10 @@ import { blockFileId as blockFile } from "./ids.ts";
 import { processApi } from "./process-api.ts";
 import { blockToken } from "../../security/block-tokens.ts";
 
+/** The CRC-32 of each 64 KiB of a block's first `length` bytes. The last may cover less. */
+const blockCrcs = struct({ length: unsigned(), crcs: list(unsigned()) });
+export type BlockCrcs = Infer<typeof blockCrcs>;
+
 /** The location of data in a tier file, valid while the block lease lasts. */
 const localFile = struct({
   /** Absolute path of the file. The requested data starts at `offset`. */
@@ -28,6 +33,9 @@ const localFile = struct({
   /** Number of bytes available from the start of the requested data. */
   length: unsigned(),
   leaseMs: unsigned(),
+  blockSizeBytes: unsigned(),
+  /** The checksums of the block at `offset`. `blockChecksums` returns those of later blocks. */
+  firstBlock: blockCrcs,
   /** The file's `st_ino`, to detect that the path was reused before the client opened it. */
   fileId: appended(unsigned()),
 });
@@ -103,6 +111,21 @@ export const workerApi = {
       promote: appended(boolean),
     }),
     struct({ address: optional(localFile) }),
+  ),
+  /** Returns a block's checksums, unless it is missing or the client cannot access its directory. */
+  blockChecksums: method(
+    "blockChecksums",
+    struct({ blockFile, blockIndex: unsigned() }),
+    struct({ block: optional(blockCrcs) }),
+  ),
+  /**
+   * Reports a failed direct read at `offset` of a block. The worker verifies that part itself. If
+   * it is corrupt, a cached block is dropped and a dirty one is reported for repair.
+   */
+  verifyBlock: method(
+    "verifyBlock",
+    struct({ blockFile, blockIndex: unsigned(), offset: unsigned() }),
+    struct({}),
   ),
   /**
    * Returns where up to `maxLocatedFiles` small block files are, without leasing them. They can

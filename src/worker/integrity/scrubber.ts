@@ -1,6 +1,5 @@
 /**
  * Verifies all replicas in the background, to find corruption while an intact replica still exists.
- * Short-circuit reads skip checksums, so only this scrubber protects them from corrupt data.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -42,8 +41,7 @@ export async function scrub(options: ScrubberOptions, signal: AbortSignal): Prom
         logger.debug({ err, blockFile: blockFile.key }, "failed to scrub a replica");
       });
     };
-    // Check unverified replicas first, because short-circuit reads cannot use them until their
-    // checksums have been verified.
+    // Start with the replicas that were unsynced at a reboot: they are most at risk.
     const unsure = new WeakSet<BlockFile>();
     for await (const blockFile of blockStore.inTurns(signal)) {
       if (!blockFile.isUnverified) continue;

@@ -85,8 +85,6 @@ export class BlockFileMoves {
     try {
       damaged = await this.#copy(blockFile, target, { sync, salvage });
       await blockFile.sidecarWrites.catch(() => undefined);
-      // Record corrupt blocks before switching to the new file. Local clients read it without
-      // verifying checksums, so the corrupt blocks must be marked by then.
       this.#options.noteDamage(blockFile, damaged);
       if (blockFile.dropped) throw wasDropped(key);
     } catch (error) {

@@ -12,8 +12,8 @@ import { WeirError } from "../../lib/errors.ts";
 import { BlockChecksums, type BlockInfo } from "../../blocks/block-checksums.ts";
 import { writeAllFully } from "../../lib/os/file-io.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
+import { readBlockFile } from "../storage/block-reader.ts";
 
-const pieceBytes = 512 * 1024;
 /** Maximum size of a block that is buffered in memory for its readers. */
 export const smallBlockBytes = 128 * 1024;
 /** Buffered bytes at which the UFS read pauses for the disk (backpressure). */
@@ -23,8 +23,8 @@ export class Load {
   /** Resolves once the loader has decided whether to store the block in a tier. */
   readonly begun: Promise<void>;
   readonly ended: Promise<void>;
-  /** Bytes of the block that are in the file. */
-  written = 0;
+  /** The length and checksums of the part of the block that is in the file. */
+  stored: BlockInfo = { length: 0, crcs: new Uint32Array() };
   /** The error from writing the file, if any. */
   refusal: Error | undefined;
   markBegun: () => void = () => undefined;
@@ -39,6 +39,8 @@ export class Load {
   #unwritten: Uint8Array[] = [];
   /** The write that is in flight. */
   #writing: Promise<void> | undefined;
+  /** Covers the stored and the queued chunks. */
+  readonly #checksums = new BlockChecksums();
   readonly #waiting: (() => void)[] = [];
 
   constructor() {
@@ -48,6 +50,11 @@ export class Load {
     this.ended = new Promise((resolve) => {
       this.#markEnded = resolve;
     });
+  }
+
+  /** Bytes of the block that are in the file. */
+  get written(): number {
+    return this.stored.length;
   }
 
   /**
@@ -84,7 +91,7 @@ export class Load {
 
   /** Writes all chunks to the file, batching those that arrive during a write. */
   async fill(chunks: AsyncIterable<Uint8Array>): Promise<BlockInfo> {
-    const checksums = new BlockChecksums();
+    const checksums = this.#checksums;
     try {
       for await (const chunk of chunks) {
         checksums.add(chunk);
@@ -101,7 +108,7 @@ export class Load {
       await this.#writing;
     }
     if (this.refusal !== undefined) throw this.refusal;
-    return checksums.info();
+    return this.stored;
   }
 
   finish(failure: WeirError | undefined): void {
@@ -147,6 +154,7 @@ export class Load {
   /**
    * Yields a range of the block as it arrives. `demand` returns how many bytes the reader can
    * accept, which caps each chunk.
+   * @throws WeirError `Corrupt` if the file no longer has the bytes that were written to it
    */
   async *follow(
     range: { offset: number; length: number },
@@ -162,18 +170,14 @@ export class Load {
     }
     for (let at = range.offset; at < end; ) {
       signal.throwIfAborted();
-      const max = Math.min(pieceBytes, (await demand?.()) ?? pieceBytes);
       await this.reaches(at + 1, signal);
-      const available = Math.min(end, this.written);
-      const piece = Buffer.allocUnsafeSlow(Math.min(available - at, max));
-      const { bytesRead } = await this.#file!.read(piece, 0, piece.length, this.#position + at);
-      if (bytesRead === 0)
-        throw new WeirError(
-          "Internal",
-          "Cannot read a block that is being cached: its local file was truncated",
-        );
-      at += bytesRead;
-      yield piece.subarray(0, bytesRead);
+      const source = { file: this.#file!, inMemory: false };
+      const ready = { offset: at, length: Math.min(end, this.written) - at };
+      for await (const piece of readBlockFile(source, this.#position, this.stored, ready, demand)) {
+        signal.throwIfAborted();
+        at += piece.length;
+        yield piece;
+      }
     }
   }
 
@@ -184,8 +188,10 @@ export class Load {
     if (this.#gathered === undefined) await nextTurn();
     const chunks = this.#unwritten;
     this.#unwritten = [];
+    const stored = this.#checksums.info();
     try {
-      this.written += await writeAllFully(this.#file!, chunks, this.#position + this.written);
+      await writeAllFully(this.#file!, chunks, this.#position + this.written);
+      this.stored = stored;
       this.#wake();
     } catch (error) {
       this.refusal = error as Error;

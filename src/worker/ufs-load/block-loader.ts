@@ -8,6 +8,7 @@
  */
 import { once, setMaxListeners } from "node:events";
 import { timeoutSignal } from "../../lib/clock.ts";
+import type { BlockInfo } from "../../blocks/block-checksums.ts";
 import { type BlockRead, blockFileName, type Demand } from "../../blocks/types.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
@@ -106,7 +107,8 @@ export class BlockLoader {
     } catch (error) {
       signal.throwIfAborted();
       const hangs = this.#options.blockStore.peek(request.blockFile)?.directory.hangs === true;
-      if (load.refusal === undefined && !isDiskError(error) && !hangs) throw error;
+      const isDamaged = isDiskError(error) || hasCode(error, "Corrupt");
+      if (load.refusal === undefined && !isDamaged && !hangs) throw error;
     } finally {
       load.release();
     }
@@ -148,7 +150,7 @@ export class BlockLoader {
   /**
    * Starts caching a block for a client that reads the worker's files directly, and waits up to a
    * second for bytes [0, end). An `end` of 0 is a prefetch, which is skipped if the worker is busy.
-   * Returns the number of bytes available, or undefined if the block is not being cached.
+   * Returns the length and checksums of the available part, or undefined if nothing is being cached.
    *
    * @throws WeirError as `read`
    */
@@ -157,13 +159,12 @@ export class BlockLoader {
     source: Source,
     end: number,
     others?: Others,
-  ): Promise<number | undefined> {
+  ): Promise<BlockInfo | undefined> {
     const { blockFile, blockIndex } = block;
-    const lengthHere = () =>
-      this.#options.blockStore.peek(blockFile)?.blocks.get(blockIndex)?.length;
+    const blockHere = () => this.#options.blockStore.peek(blockFile)?.blocks.get(blockIndex);
     const attemptTimeout = timeoutSignal(leadMs);
     let load: Load | undefined;
-    if (lengthHere() === undefined) {
+    if (blockHere() === undefined) {
       if (end === 0 && this.#share >= aheadShare) return undefined;
       const beginning = this.#loadOf(block, source, others);
       const late = once(attemptTimeout, "abort").then(() => "late" as const);
@@ -177,10 +178,10 @@ export class BlockLoader {
       load = begun;
     }
     if (load === undefined) {
-      const length = lengthHere();
+      const here = blockHere();
       // Check that the stored block reaches `end`. A block that a client wrote to this worker may
       // be partial, and its remainder is never loaded from the UFS.
-      return length !== undefined && length >= end ? length : undefined;
+      return here !== undefined && here.length >= end ? here : undefined;
     }
     try {
       await load.reaches(end, attemptTimeout);
@@ -189,7 +190,7 @@ export class BlockLoader {
     } finally {
       load.release();
     }
-    return load.written;
+    return load.stored;
   }
 
   async close(): Promise<void> {

@@ -12,6 +12,8 @@ import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
 import { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
+import { crcsOf } from "../../../src/worker/short-circuit/checksums.ts";
+import { blockOf } from "../../../src/worker/storage/data-files.ts";
 import { eventually } from "../../support/eventually.ts";
 import { StuckDisk } from "../../support/stuck-disk.ts";
 
@@ -28,7 +30,13 @@ describe("a short-circuit read", () => {
   let nonce: string;
   let length: number;
   let offset: number;
+  let content: string;
   const calls: string[] = [];
+  const address = () => {
+    const firstBlock = crcsOf(blockOf(Buffer.from(content.slice(offset, offset + length))));
+    const path = join(directory, "7.9");
+    return { path, offset, length, leaseMs: 30_000, blockSizeBytes: 2 ** 20, firstBlock };
+  };
 
   beforeEach(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-tier-"));
@@ -37,7 +45,8 @@ describe("a short-circuit read", () => {
     offset = 2;
     calls.length = 0;
     await writeFile(join(directory, "nonce"), nonce);
-    await writeFile(join(directory, "7.9"), "--0123456789abc");
+    content = "--0123456789abc";
+    await writeFile(join(directory, "7.9"), content);
     server = await RpcServer.listen({ host: "127.0.0.1", port: 0, logger: silentLogger });
     server.handle(workerApi.tiers, async () => ({ directories: [directory] }));
     server.handle(workerApi.proveLocal, async ({ nonces }) => ({
@@ -45,13 +54,13 @@ describe("a short-circuit read", () => {
     }));
     server.handle(workerApi.leaseBlockFile, async () => {
       calls.push("lease");
-      return { address: { path: join(directory, "7.9"), offset, length, leaseMs: 30_000 } };
+      return { address: address() };
     });
     server.handle(workerApi.leaseBlock, async ({ end }) => {
       calls.push(`lease up to ${String(end)}`);
       const path = join(directory, "7.9");
       const { ino: fileId } = await stat(path);
-      return { address: { path, offset: 2, length, leaseMs: 30_000, fileId } };
+      return { address: { ...address(), fileId } };
     });
     server.handle(workerApi.renewLeases, async () => ({ leaseMs: 30_000 }));
     server.handle(workerApi.releaseBlockFiles, async () => {
@@ -186,8 +195,8 @@ describe("a short-circuit read", () => {
   it("releases an incomplete replica and tries the next co-located worker", async () => {
     const lengths = [3, 10];
     server.handle(workerApi.leaseBlockFile, async () => {
-      const address = { path: join(directory, "7.9"), offset, leaseMs: 30_000 };
-      return { address: { ...address, length: lengths.shift()! } };
+      length = lengths.shift()!;
+      return { address: address() };
     });
     const next = 2 as WorkerId;
     // Workers are told apart by their addresses.
@@ -231,7 +240,8 @@ describe("a short-circuit read", () => {
       length = 3;
       assert.equal(await textTo(3), "012");
       await rename(join(directory, "7.9"), join(directory, "before"));
-      await writeFile(join(directory, "7.9"), "--ABCDEFGHIJKLM");
+      content = "--ABCDEFGHIJKLM";
+      await writeFile(join(directory, "7.9"), content);
       length = 13;
       assert.equal(await textTo(5), undefined);
       assert.equal(await textTo(5), "ABCDE");

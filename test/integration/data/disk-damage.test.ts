@@ -41,8 +41,6 @@ describe("corruption on a worker's disk", function () {
       workers: 2,
       overrides: {
         worker: { heartbeatMs: 200, blockSizeBytes: MiB },
-        // Short-circuit reads do not verify checksums.
-        client: { shortCircuit: false },
       },
       startTimeoutMs: 60_000,
     });

@@ -296,7 +296,7 @@ export class MemoryFileSystem implements FileSystem {
         const path = join(this.localDirectory, `${String(inode)}.${String(version)}`);
         writeFileSync(path, Buffer.concat([Buffer.from("L"), node.bytes.subarray(1)]));
         const descriptor = openSync(path, "r");
-        return { version, descriptor, release: () => closeSync(descriptor) };
+        return { version, replica: path, descriptor, release: () => closeSync(descriptor) };
       },
       readInPlace: () => false,
       prepareRead: async () => {

@@ -81,7 +81,7 @@ describe("packed block files", () => {
         local.show(1, 1000, () => true),
         false,
       );
-      assert.equal(await local.endsAt(1000), false);
+      assert.equal(await local.idIfEndsAt(1000), undefined);
       await local.read(bytes, 0);
       assert.deepEqual(bytes, contentOf(1));
       await local.retire();

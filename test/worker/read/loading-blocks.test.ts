@@ -20,7 +20,7 @@ import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import { serveControl } from "../../../src/worker/control-server.ts";
 import { BlockLeases } from "../../../src/worker/short-circuit/leases.ts";
 import { layoutInStore, readerOf, writeId } from "../../client/reader-of.ts";
-import { blockFileOf, openStore, temporaryDirectory, twoTiers, until } from "../tools.ts";
+import { blockFileOf, flipByte, openStore, temporaryDirectory, twoTiers, until } from "../tools.ts";
 
 const KiB = 1024;
 const MiB = KiB * KiB;
@@ -216,6 +216,20 @@ describe("an uncached file read through a co-located worker", () => {
     tide = Infinity;
     await late;
     assert.equal(streamed, 0);
+  });
+
+  it("is verified while it is still loading, both directly and in a stream", async () => {
+    await start([64 * MiB, MiB]);
+    tide = 2 * MiB;
+    const block = await blockOf(1);
+    const loading = await local.openBlock(block, worker, MiB);
+    await flipByte(blockStore.peek(block.blockFile)!.path, 100 * KiB);
+    const request = { ...block, offset: 0, length: MiB, cache: true };
+    const pieces: Uint8Array[] = [];
+    for await (const piece of loader.read(request, block.ufs, new AbortController().signal))
+      pieces.push(piece);
+    assert.ok(Buffer.concat(pieces).equals(bytes.subarray(0, MiB)));
+    assert.equal(await loading!.read(Buffer.alloc(KiB), 100 * KiB), false);
   });
 
   it("loads more blocks concurrently as a sequential read gets longer", async () => {

@@ -58,7 +58,7 @@ export class InodeClient implements FileSystem {
     this.#shared = shared;
     this.workers = shared.workers;
     this.layouts = shared.layouts.through(options.masters);
-    const metadata = new InodeMetadata(options, shared.files);
+    const metadata = new InodeMetadata(options, shared);
     const commands = new InodeCommands(options, metadata, shared.files);
     this.#metadata = metadata;
     this.#commands = commands;
@@ -280,7 +280,9 @@ export class InodeClient implements FileSystem {
 
   wasRead(status: FileStatus): void {
     const { atime } = this.#options.config.client;
-    if (atime === "relatime") this.#shared.atimes.read(status);
+    if (atime !== "relatime") return;
+    // A handle's status dates from its open, so prefer the cached one.
+    this.#shared.atimes.read(this.#metadata.cachedStatus(status.inode) ?? status);
   }
 
   keepUnchanged(status: FileStatus, wantedMs: number): number {
@@ -318,7 +320,7 @@ export class InodeClient implements FileSystem {
     return untilPersisted(inode, { clock, version, attemptTimeoutMs, progress });
   }
 
-  /** Returns `status` adjusted for this client's uncommitted writes. */
+  /** Returns `status` adjusted for this client's uncommitted writes and access times. */
   overlaid(status: FileStatus): FileStatus {
     return this.#metadata.overlaid(status);
   }

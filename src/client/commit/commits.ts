@@ -222,6 +222,7 @@ export class Commits {
       writeType: file.writeType ?? this.#options.config.client.writeType,
       byDefault: file.writeType === undefined,
       staysOpen: false,
+      seenAt: file.seenAt,
     };
   }
 

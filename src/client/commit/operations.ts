@@ -30,6 +30,8 @@ export interface NewFile extends NewEntry {
   readonly changes: readonly NewFileChange[];
   /** The timestamps to store, which applications may already have read or set before the commit. */
   readonly times: Pick<FileStatus, "atime" | "mtime" | "ctime">;
+  /** The creation time, if it was reported to applications as the time of the directory. */
+  readonly seenAt?: Timestamp | undefined;
 }
 
 export interface NewNode extends NewEntry {

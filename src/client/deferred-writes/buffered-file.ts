@@ -11,6 +11,7 @@ import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
+import { timeOfChange } from "../../rpc/inode-rules/change-times.ts";
 import { timestampAt } from "../../rpc/inode-rules/relatime.ts";
 import { maxXattrNameBytes, namespaceOf } from "../../rpc/inode-rules/xattr.ts";
 import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
@@ -148,6 +149,7 @@ export class BufferedFile {
       data: this.data,
       changes: this.#changes,
       times: { atime, mtime, ctime },
+      seenAt: effects.statuses[0]!.ctime,
     };
     if (as === "finished" && size > 0) this.#show({ ...this.status, version: version + 1 });
     const commitOpen = async () => {
@@ -183,6 +185,6 @@ export class BufferedFile {
   }
 
   #now() {
-    return timestampAt(this.#host.clock.wallMs());
+    return timeOfChange(timestampAt(this.#host.clock.wallMs()), this.status);
   }
 }

@@ -7,8 +7,9 @@ import { lru } from "../../lib/collections/lru.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { timeOfChange } from "../../rpc/inode-rules/change-times.ts";
 import { timestampAt } from "../../rpc/inode-rules/relatime.ts";
-import type { Timestamp } from "../../rpc/protocol/namespace.ts";
+import type { FileStatus, Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { BufferedFile } from "./buffered-file.ts";
 import { CountedMap, type Effects, Overlay } from "./overlay.ts";
 import { CommitQueue } from "./queue.ts";
@@ -84,8 +85,9 @@ export class PendingChanges {
     );
   }
 
-  now(): Timestamp {
-    return timestampAt(this.clock.wallMs());
+  /** Returns the timestamp for a change to these inodes. */
+  now(...changed: FileStatus[]): Timestamp {
+    return timeOfChange(timestampAt(this.clock.wallMs()), ...changed);
   }
 
   /** Returns whether a change of this inode may be deferred now. */

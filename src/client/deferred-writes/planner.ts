@@ -98,7 +98,7 @@ export class Planner {
     const parent = this.#directory(place.parent);
     if (parent === undefined || !this.#mayName(place)) return undefined;
     if (this.child(place) !== "absent" || !mayCreate(this.#caller, attributes)) return undefined;
-    const now = this.#pending.now();
+    const now = this.#pending.now(parent);
     const status = statusOfNew(parent, inode, attributes, now);
     return {
       statuses: [status, withEntries(parent, 1, status.kind, now)],
@@ -115,12 +115,12 @@ export class Planner {
     if (kind === "rmdir" && (!isEmpty || this.#terms(child.inode) === undefined)) return undefined;
     const parent = this.#status(place.parent);
     if (parent === undefined) return undefined;
-    const now = this.#pending.now();
+    const now = this.#pending.now(parent, child);
     return {
       operation:
         kind === "rmdir"
-          ? { kind, ...place }
-          : { kind, ...place, held: false, expected: versionOf(child) },
+          ? { kind, ...place, seenAt: now }
+          : { kind, ...place, held: false, expected: versionOf(child), seenAt: now },
       statuses: [{ ...child, nlink: 0, ctime: now }, withEntries(parent, -1, child.kind, now)],
       names: [{ child: "absent", ...place }],
     };
@@ -140,7 +140,7 @@ export class Planner {
           replaced.inode !== moved.inode &&
           isUnpersistedFile(replaced);
     if (!isAllowed) return undefined;
-    const now = this.#pending.now();
+    const now = this.#pending.now(from, to, moved);
     const left = withEntries(from, -1, "file", now);
     const entered = withEntries(to.inode === from.inode ? left : to, replaced ? 0 : 1, "file", now);
     const removed = replaced === undefined ? [] : [{ ...replaced, nlink: 0, ctime: now }];
@@ -154,6 +154,7 @@ export class Planner {
         noReplace: replaced === undefined,
         expectedSource: versionOf(moved),
         expectedTarget: replaced && versionOf(replaced),
+        seenAt: now,
       },
       statuses: [{ ...moved, ctime: now }, left, entered, ...removed],
       names: [
@@ -169,16 +170,29 @@ export class Planner {
     if (before === undefined || before.nlink === 0 || this.#isInUse(inode)) return undefined;
     const directory = before.kind === "directory" ? inode : overlay.originOf(inode)?.parent;
     if (directory === undefined || this.#terms(directory) === undefined) return undefined;
-    const status = withAttributes(this.#caller, before, changes, this.#pending.now());
+    const seenAt = this.#pending.now(before);
+    const status = withAttributes(this.#caller, before, changes, seenAt);
     if (status === undefined) return undefined;
     const { mode, uid, gid } = changes;
     const { atime, mtime } = changes.touch === true ? status : changes;
-    const operation = { kind: "setAttributes", inode, mode, uid, gid, atime, mtime } as const;
+    const operation = {
+      kind: "setAttributes",
+      inode,
+      mode,
+      uid,
+      gid,
+      atime,
+      mtime,
+      seenAt,
+    } as const;
     return { operation, statuses: [status], names: [] };
   }
 
   #status(inode: InodeId): FileStatus | undefined {
-    return this.#pending.overlay.status(inode) ?? this.#leases.status(inode);
+    const predicted = this.#pending.overlay.status(inode);
+    if (predicted !== undefined) return predicted;
+    const leased = this.#leases.status(inode);
+    return leased && this.#client.overlaid(leased);
   }
 
   /**

@@ -6,10 +6,10 @@
  * 1. A directory's listing is cached only while its lease has been held without interruption.
  * 2. Nothing is cached while a command with an unknown outcome can still take effect.
  */
+import { setsAtime } from "../../rpc/inode-rules/change-times.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { type InodeId, indexOfPosition, type Position } from "../../lib/ids.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
-import { timestampAt } from "../../rpc/inode-rules/relatime.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
 import { type LeaseRelease, maxLeasesPerSession } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -154,8 +154,8 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
       const result = results[place]!;
       this.ownChanges.onResult(command, result, position + place);
       if (!result.ok) continue;
-      if (command.kind === "touchAtimes" && result.id === command.reads.length) {
-        this.#touch(command, position + place);
+      if (command.kind === "touchAtimes") {
+        this.#touch(command, position + place, result.id === command.reads.length);
       }
       if (command.kind !== "create" || !command.exclusive || this.#inDoubt !== undefined) continue;
       const grant = granted.find(({ directory }) => directory === result.status?.inode);
@@ -178,16 +178,16 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
   }
 
   /** Copies committed atime updates into the cache, so that later reads do not send them again. */
-  #touch({ reads }: CommandOf<"touchAtimes">, position: number): void {
-    const wallMs = this.#options.clock.wallMs();
-    for (const { inode, agoMs } of reads) {
+  #touch({ reads }: CommandOf<"touchAtimes">, position: number, isExact: boolean): void {
+    for (const { inode, at: atime, previous } of reads) {
       const entry = this.listings.covered(inode);
       if (entry === undefined || entry.state === "unknown" || entry.position > position) continue;
-      const atime = timestampAt(wallMs - agoMs);
+      if (!setsAtime({ at: atime, previous }, entry.status)) continue;
       // Do not advance the entry's log position. The result of an earlier command may still arrive,
       // and would then be ignored as outdated.
       entry.update(fileStatus.with(entry.status, { atime }), entry.position);
-      entry.touchedIndex = indexOfPosition(position as Position);
+      // If the masters skipped some reads, let the change feed mark the entry for a refresh.
+      if (isExact) entry.touchedIndex = indexOfPosition(position as Position);
     }
   }
 

@@ -1,21 +1,28 @@
 /**
- * Batches access time updates under the relatime rule. Unsent updates are lost on exit.
+ * Batches access time updates under the relatime rule. This client shows a new atime at once, and
+ * the masters later store that same time. Unsent updates are lost on exit.
  *
  * Invariant: at most `maxAtimes` inodes are buffered; a full batch is sent immediately.
  */
 import type { Clock } from "../../lib/clock.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { type ClientCommand, maxAtimes } from "../../rpc/protocol/client-commands.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import { type Access, setsAtime } from "../../rpc/inode-rules/change-times.ts";
 import { needsAtimeUpdate, timestampAt } from "../../rpc/inode-rules/relatime.ts";
 
 const flushIntervalMs = 5000;
+/** How long a committed update is still overlaid, because caches may not have it yet. */
+const lingerMs = 5000;
+const maxSent = 100 * maxAtimes;
 
 export class Atimes {
   readonly #clock: Clock;
   readonly #send: (command: ClientCommand) => Promise<unknown>;
-  /** Monotonic time of each inode's last read. */
-  #reads = new Map<InodeId, number>();
+  #reads = new Map<InodeId, Access>();
+  /** `untilMs` is monotonic, and infinite while the batch is in flight. */
+  readonly #sent = lru<InodeId, { read: Access; batch: { untilMs: number } }>(maxSent);
   #cancelTimer: (() => void) | undefined;
 
   constructor(clock: Clock, send: (command: ClientCommand) => Promise<unknown>) {
@@ -25,10 +32,26 @@ export class Atimes {
 
   /** Records a read if relatime requires an update. */
   read(status: FileStatus): void {
-    if (!needsAtimeUpdate(status, timestampAt(this.#clock.wallMs()))) return;
-    this.#reads.set(status.inode, this.#clock.monotonicMs());
+    const shown = this.overlay(status);
+    const at = timestampAt(this.#clock.wallMs());
+    if (!needsAtimeUpdate(shown, at)) return;
+    const previous = this.#reads.get(status.inode)?.previous ?? shown.atime;
+    this.#reads.set(status.inode, { at, previous });
     if (this.#reads.size >= maxAtimes) void this.flush();
     this.#cancelTimer ??= this.#clock.after(flushIntervalMs, () => void this.flush());
+  }
+
+  /** Returns `status` with the atime that it will have once this client's reads are committed. */
+  overlay(status: FileStatus): FileStatus {
+    const sent = this.#sent.peek(status.inode);
+    const isRecent = sent !== undefined && this.#clock.monotonicMs() < sent.batch.untilMs;
+    return after(this.#reads.get(status.inode), isRecent ? after(sent.read, status) : status);
+  }
+
+  /** Discards an inode's update, because its atime was set explicitly. */
+  forget(inode: InodeId): void {
+    this.#reads.delete(inode);
+    this.#sent.delete(inode);
   }
 
   /** Sends the buffered updates, ignoring failures. */
@@ -36,12 +59,12 @@ export class Atimes {
     this.#cancelTimer?.();
     this.#cancelTimer = undefined;
     if (this.#reads.size === 0) return;
-    const nowMs = this.#clock.monotonicMs();
-    const reads = [...this.#reads].map(([inode, atMs]) => {
-      return { inode, agoMs: Math.max(0, Math.floor(nowMs - atMs)) };
-    });
+    const batch = { untilMs: Number.POSITIVE_INFINITY };
+    const reads = [...this.#reads].map(([inode, read]) => ({ inode, ...read }));
+    for (const read of reads) this.#sent.set(read.inode, { read, batch });
     this.#reads = new Map();
     await this.#send({ kind: "touchAtimes", reads }).catch(() => undefined);
+    batch.untilMs = this.#clock.monotonicMs() + lingerMs;
   }
 
   /** Discards unsent updates. */
@@ -49,4 +72,8 @@ export class Atimes {
     this.#cancelTimer?.();
     this.#reads.clear();
   }
+}
+
+function after(read: Access | undefined, status: FileStatus): FileStatus {
+  return read !== undefined && setsAtime(read, status) ? { ...status, atime: read.at } : status;
 }

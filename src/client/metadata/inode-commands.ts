@@ -304,14 +304,15 @@ export class InodeCommands {
   async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
     const { mode, uid, gid, atime, mtime, touch } = changes;
     const writer = this.#files.get(inode)?.writer;
-    await writer?.committingAhead;
-    const isBehindWrites = writer?.dirty === true;
-    const { status, ...at } = await this.#session.execute(
-      { kind: "setAttributes", inode, mode, uid, gid, atime, mtime, touch },
-      `Cannot change the attributes of inode ${inode}`,
-    );
-    const modified = touch === true ? status?.mtime : mtime;
-    if (modified !== undefined && isBehindWrites) writer.setModified(modified);
+    const send = () =>
+      this.#session.execute(
+        { kind: "setAttributes", inode, mode, uid, gid, atime, mtime, touch },
+        `Cannot change the attributes of inode ${inode}`,
+      );
+    const setsMtime = touch === true || mtime !== undefined;
+    if (!setsMtime) await writer?.committingAhead;
+    const { status, ...at } = await (setsMtime && writer ? writer.setModified(send) : send());
+    if (atime !== undefined) this.#metadata.atimes.forget(inode);
     return this.#refreshed(inode, status, at);
   }
 
@@ -349,6 +350,9 @@ export class InodeCommands {
    * rather than by this one.
    */
   cacheResult(command: ClientCommand, status: FileStatus | undefined, at: ResponseFreshness): void {
+    if (command.kind === "setAttributes" && command.atime !== undefined) {
+      this.#metadata.atimes.forget(command.inode);
+    }
     if (command.kind === "create" || command.kind === "createFile") {
       this.#cacheNewName(command.parent, command.name, status, at);
     } else if (command.kind === "unlink" || command.kind === "rmdir") {

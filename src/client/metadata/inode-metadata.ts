@@ -18,7 +18,7 @@ import { DirectoryLeases } from "../directory-leases/directory-leases.ts";
 import type { MetadataCache } from "./cache.ts";
 import { noSuchName } from "./no-such-name.ts";
 import type { SharedFile } from "../files/open-file.ts";
-import type { InodeClientOptions } from "../shared-parts.ts";
+import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
 import type { PersistProgress } from "../write/until-persisted.ts";
 
 const listPageSize = 500;
@@ -30,13 +30,17 @@ export class InodeMetadata {
    */
   readonly caller: Caller | undefined | "unknown";
   readonly leases: DirectoryLeases | undefined;
+  readonly atimes: SharedParts["atimes"];
   readonly #masters: MasterConnection;
   readonly #cache: MetadataCache;
   readonly #config: Config;
   readonly #files: ReadonlyMap<InodeId, SharedFile>;
 
   /** `files` are the files open in this client. */
-  constructor(options: InodeClientOptions, files: ReadonlyMap<InodeId, SharedFile>) {
+  constructor(
+    options: InodeClientOptions,
+    { files, atimes }: Pick<SharedParts, "files" | "atimes">,
+  ) {
     const { masters, cache, config, caller, leaseHolder } = options;
     this.caller = callerToMasters(caller, config.security, masters.credentials?.user);
     this.leases = leaseHolder && new DirectoryLeases(options, leaseHolder, this.caller);
@@ -44,6 +48,7 @@ export class InodeMetadata {
     this.#cache = cache;
     this.#config = config;
     this.#files = files;
+    this.atimes = atimes;
   }
 
   /** @throws WeirError `NotFound`, `NotDirectory` */
@@ -212,9 +217,9 @@ export class InodeMetadata {
     return (await this.read(masterApi.listXattrs, request)).names;
   }
 
-  /** Returns `status` adjusted for this client's uncommitted writes. */
+  /** Returns `status` adjusted for this client's uncommitted writes and access times. */
   overlaid(status: FileStatus): FileStatus {
-    return this.#files.get(status.inode)?.overlay(status) ?? status;
+    return this.atimes.overlay(this.#files.get(status.inode)?.overlay(status) ?? status);
   }
 
   /**

@@ -15,6 +15,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
 import type { FileStatus, Timestamp } from "../../rpc/protocol/namespace.ts";
+import { timeOfChange } from "../../rpc/inode-rules/change-times.ts";
 import { laterOf, timestampAt } from "../../rpc/inode-rules/relatime.ts";
 import { BlockFileUpload } from "./block-file-upload.ts";
 import { Draft, type DraftOutcome } from "./draft.ts";
@@ -94,9 +95,8 @@ export class InodeWriter {
   /** A write was split over several commits, so a failure may leave a part of it applied. */
   #hasSplitWrite = false;
   #abortingDraft: Promise<void> | undefined;
-  /** Wall time of the last write. Once `stat` has reported it, the commit preserves it. */
+  /** Wall time of the last write. The commit preserves it, since `stat` may have reported it. */
   #writtenAt: Timestamp = { sec: 0, nsec: 0 };
-  #isSeen = false;
   #syncsEveryCommit = false;
   /**
    * Set if the content that the file had before this writer started may not be on disk yet. An
@@ -152,7 +152,6 @@ export class InodeWriter {
    */
   show(): FileStatus {
     if (!this.dirty) return this.#status;
-    this.#isSeen = true;
     const mtime = this.#mtime ?? this.#writtenAt;
     const ctime = laterOf(this.#status.ctime, this.#writtenAt);
     // Uncommitted writes may have filled holes, or created some past the old end of the file.
@@ -266,9 +265,7 @@ export class InodeWriter {
     this.#mtime = undefined;
     this.#lease.used();
     const now = timestampAt(this.#targets.clock.wallMs());
-    // Keep the time from moving backwards if the masters' clock is ahead of ours.
-    this.#writtenAt = laterOf(this.#status.ctime, now);
-    this.#isSeen = false;
+    this.#writtenAt = timeOfChange(now, this.#status, { ctime: this.#writtenAt });
     if (this.#upload.unsentBytes >= chunkBytes) this.#pump();
     this.#targets.budget.hold(this);
     const filled = this.#upload.unpublishedBytes / this.#targets.budget.shareBytes;
@@ -285,14 +282,21 @@ export class InodeWriter {
     return overlaid(target, offset, { layers: [this.#pending, this.#committing], log: this.#log });
   }
 
-  /** The running background commit. Await it before setting timestamps. Never rejects. */
+  /** The running background commit. Await it before changing attributes. Never rejects. */
   get committingAhead(): Promise<void> | undefined {
     return this.#committingAhead;
   }
 
-  /** The next commit sets this modification time, unless there is a later write. */
-  setModified(mtime: Timestamp): void {
-    this.#mtime = mtime;
+  /**
+   * Runs `send`, which sets the mtime, while no commit is in flight. The commit of earlier writes
+   * then keeps that mtime, unless there is a later write.
+   */
+  setModified<T extends Pick<Changed, "status">>(send: () => Promise<T>): Promise<T> {
+    return this.#enqueue(async () => {
+      const changed = await send();
+      if (this.dirty) this.#mtime = changed.status?.mtime;
+      return changed;
+    });
   }
 
   /**
@@ -302,7 +306,6 @@ export class InodeWriter {
   keepTimes({ mtime, ctime }: Pick<FileStatus, "mtime" | "ctime">): void {
     this.#mtime = mtime;
     this.#writtenAt = ctime;
-    this.#isSeen = true;
   }
 
   /**
@@ -472,7 +475,7 @@ export class InodeWriter {
   }
 
   /** Runs `task` after all tasks before it. */
-  #enqueue(task: () => Promise<void>): Promise<void> {
+  #enqueue<T>(task: () => Promise<T>): Promise<T> {
     const run = this.#queue.then(task);
     this.#queue = run.catch(() => undefined);
     return run;
@@ -570,6 +573,7 @@ export class InodeWriter {
     const batch = this.#pending;
     const size = this.#size;
     const mtime = this.#mtime;
+    const seenAt = this.#writtenAt;
     this.#pending = new PendingExtents();
     this.#committing = batch;
     this.#ending = options.release;
@@ -585,6 +589,7 @@ export class InodeWriter {
               this.#sendCommit({
                 size,
                 mtime,
+                seenAt,
                 release,
                 extents,
                 holders,
@@ -631,10 +636,6 @@ export class InodeWriter {
       ...{ kind: "commit", inode: this.#inode, writeId },
       baseVersion: this.#status.version,
       ...changes,
-      // Send the local write time if `stat` has reported it, or may do so during a background
-      // commit. The masters then store that time, so programs do not see the mtime change without a
-      // write.
-      seenAt: this.#isSeen || this.#committingAhead !== undefined ? this.#writtenAt : undefined,
     };
     const operation = `Cannot commit inode ${this.#inode}`;
     let mayBePartial = false;

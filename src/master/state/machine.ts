@@ -13,6 +13,7 @@
 import { maxCommandsPerEntry, type Position, positionOf } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command, EntryPayload, CommandOf, Request } from "../../rpc/protocol/commands.ts";
+import { plausibleTime } from "./namespace/times.ts";
 import { isLater } from "../../rpc/inode-rules/relatime.ts";
 import { ufsAttempt } from "./writeback/base-versions.ts";
 import { dismissConflicts, ufsConflict } from "./writeback/conflicts.ts";
@@ -347,6 +348,7 @@ function executeAtomic(scope: RequestScope, request: Request): CommandResult[] {
 }
 
 function contextOf(scope: RequestScope, request: Request, i: number): Context {
+  const command = request.commands[i];
   return {
     state: scope.state,
     index: scope.index,
@@ -357,6 +359,7 @@ function contextOf(scope: RequestScope, request: Request, i: number): Context {
     absent: request.absent,
     clusterTimeMs: scope.clock.clusterTimeMs,
     wallTime: scope.clock.wallTime,
+    seenAt: command && "seenAt" in command ? plausibleTime(scope.clock, command.seenAt) : undefined,
     blockSizeBytes: clusterOf(scope.state)?.blockSizeBytes ?? 0,
     notes: scope.notes,
     usage: scope.usage,

@@ -1,4 +1,4 @@
-/** The relatime rule of mount(8), shared by clients and masters. Pure. */
+/** Timestamp arithmetic and the relatime rule of mount(8). Pure. */
 import type { Timestamp } from "../protocol/namespace.ts";
 
 const daySeconds = 86_400;

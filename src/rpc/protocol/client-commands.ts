@@ -49,6 +49,12 @@ const expectedFile = appended(struct({ inode, version: unsigned() }));
 /** Also removes ancestor directories that become empty, if they are implicit (see `publish`). */
 const prune = appended(boolean);
 
+/**
+ * The time of a deferred change, which the client may already have shown to a program. The affected
+ * inodes get this timestamp, unless it is `maxTimeGapMs` or more from the log entry's time.
+ */
+const seenAt = appended(timestamp);
+
 /** Maximum number of reads in one `touchAtimes`. */
 export const maxAtimes = 500;
 
@@ -91,8 +97,7 @@ export const clientCommands = {
      * name exists in the UFS; the client is responsible for that check.
      */
     reserved: appended(reservedId),
-    /** The time of creation, if the client has already reported it to a program. */
-    seenAt: appended(timestamp),
+    seenAt,
     /** Also asks for an exclusive lease on a new directory; see `acquireDirectories`. */
     leaseDirectory: appended(boolean),
   },
@@ -142,12 +147,12 @@ export const clientCommands = {
    * Removes a directory entry. The client sets `held` if it still has the file open; the data is
    * then kept until the client sends `release`.
    */
-  unlink: { parent: inode, name, held: boolean, expected: expectedFile, prune },
+  unlink: { parent: inode, name, held: boolean, expected: expectedFile, prune, seenAt },
   /**
    * With `whenEmpty`, the command also succeeds for a directory that has entries. The directory
    * then loses its marker and becomes implicit, so that it can be pruned with its last entry.
    */
-  rmdir: { parent: inode, name, prune, whenEmpty: appended(boolean) },
+  rmdir: { parent: inode, name, prune, whenEmpty: appended(boolean), seenAt },
   /**
    * Moves a subtree to the trash, where it is deleted in the background. If the caller's
    * permissions must first be checked inside the subtree, the command fails with `NotEmpty` or,
@@ -165,6 +170,7 @@ export const clientCommands = {
     exchange: appended(boolean),
     expectedSource: expectedFile,
     expectedTarget: expectedFile,
+    seenAt,
   },
   ...reservedInodeCommands,
 
@@ -191,12 +197,13 @@ export const clientCommands = {
     mtime: optional(timestamp),
     /** Sets atime and mtime to the log entry's time instead. Needs only write permission. */
     touch: appended(boolean),
+    seenAt,
   },
   /**
-   * Updates the access times of up to `maxAtimes` files that were read `agoMs` ago, by the relatime
-   * rule of mount(8). Skips inodes that are missing, inaccessible or on a read-only mount.
+   * Updates the access times of up to `maxAtimes` files that were read; see `setsAtime`. The client
+   * applies the relatime rule. Skips inodes that are missing or inaccessible.
    */
-  touchAtimes: { reads: list(struct({ inode, agoMs: unsigned() })) },
+  touchAtimes: { reads: list(struct({ inode, at: timestamp, previous: timestamp })) },
   /**
    * Starts a recursive chmod or chown: changes the inode now and its descendants in the background,
    * checking permissions on each. Result: the inode's status; `id` identifies the operation.
@@ -267,11 +274,8 @@ export const clientCommands = {
      * leader creates more replicas.
      */
     wanted: appended(unsigned()),
-    /**
-     * The time of the last write, if the client has already reported it to a program. The commit
-     * keeps this timestamp, so that the file does not appear to change again.
-     */
-    seenAt: appended(timestamp),
+    /** The time of the last write in `extents`. */
+    seenAt,
   },
   releaseLease: {
     inode,

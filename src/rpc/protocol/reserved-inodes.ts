@@ -3,6 +3,7 @@
  * number and send the data to workers first, and create the file on the masters with one command.
  */
 import {
+  appended,
   boolean,
   bytes,
   type Infer,
@@ -79,5 +80,7 @@ export const reservedInodeCommands = {
     times: struct({ atime: timestamp, mtime: timestamp, ctime: timestamp }),
     /** Set if the client is still writing the file. It gets a write lease, and write-back waits. */
     staysOpen: boolean,
+    /** The time of creation, which the client has shown as the directory's mtime and ctime. */
+    seenAt: appended(timestamp),
   },
 } as const;

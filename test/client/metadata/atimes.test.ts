@@ -4,6 +4,7 @@ import { Atimes } from "../../../src/client/metadata/atimes.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { type ClientCommand, maxAtimes } from "../../../src/rpc/protocol/client-commands.ts";
 import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
+import { timestampAt } from "../../../src/rpc/inode-rules/relatime.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 
 function setUp() {
@@ -21,7 +22,7 @@ function setUp() {
 }
 
 describe("access time updates", () => {
-  it("cover only outdated times, and are sent with their age in a delayed batch", () => {
+  it("cover only outdated times, and are sent with their time in a delayed batch", () => {
     const { clock, told, atimes, status } = setUp();
     atimes.read(status(1, { modified: 50, read: 100 }));
     atimes.read(status(2, { modified: 100, read: 50 }));
@@ -31,11 +32,11 @@ describe("access time updates", () => {
     atimes.read(status(4, { modified: 50, read: 50 }));
     deepEqual(told, []);
     clock.advance(4000);
-    const reads = [
-      { inode: 1, agoMs: 4000 },
-      { inode: 3, agoMs: 5000 },
-      { inode: 4, agoMs: 4000 },
-    ];
+    const read = (inode: number, agoMs: number, ageSeconds: number) => {
+      const previous = status(inode, { modified: 0, read: ageSeconds }).atime;
+      return { inode, at: timestampAt(clock.wallMs() - agoMs), previous };
+    };
+    const reads = [read(1, 5000, 100), read(3, 5000, 90_000), read(4, 4000, 50)];
     deepEqual(told, [{ kind: "touchAtimes", reads }]);
     clock.advance(60_000);
     equal(told.length, 1, "there is nothing more to tell");

@@ -328,7 +328,9 @@ describe("the writer of a file", () => {
 
   it("keeps an explicitly set mtime until the next write", async () => {
     await writer.write(0, Buffer.from("x"));
-    writer.setModified({ sec: 42, nsec: 0 });
+    await writer.setModified(async () => ({
+      status: { ...file.status, mtime: { sec: 42, nsec: 0 } },
+    }));
     await writer.flush({ release: true, sync: false });
     assert.equal(file.status.mtime.sec, 42);
     await writer.write(0, Buffer.from("y"));
@@ -336,7 +338,7 @@ describe("the writer of a file", () => {
     assert.equal(file.status.mtime.sec, 99);
   });
 
-  it("commits the time of a write only if that time was observed", async () => {
+  it("commits the time of a write even if it is first observed during the commit", async () => {
     await writer.write(0, Buffer.from("x"));
     const { mtime, ctime } = writer.show();
     assert.deepEqual(mtime, ctime);
@@ -345,7 +347,7 @@ describe("the writer of a file", () => {
     writer.show();
     await writer.write(0, Buffer.from("y"));
     await writer.flush({ release: true, sync: false });
-    assert.equal(file.seenAt, undefined);
+    assert.notEqual(file.seenAt, undefined);
   });
 
   it("uses the holder count from the lease response", async () => {

@@ -95,7 +95,11 @@ const cases: Readonly<Record<string, (tree: Tree) => readonly Command[]>> = {
       ...{ targetParent: rootInodeId, targetName: name, noReplace: false },
     })),
   "files were read": ({ files }) => {
-    const reads = files.map(({ inode }) => ({ inode, agoMs: 0 }));
+    const reads = files.map(({ inode }) => ({
+      inode,
+      at: { sec: 2 ** 40, nsec: 0 },
+      previous: { sec: 0, nsec: 0 },
+    }));
     return [{ kind: "touchAtimes", reads }];
   },
   "a worker has lost its copies": ({ files, worker }) => {

@@ -5,7 +5,6 @@
 import type { SessionId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { laterOf } from "../../../rpc/inode-rules/relatime.ts";
 import {
   holdInode,
@@ -43,7 +42,7 @@ import {
 } from "../access/permissions.ts";
 import { inodeOf, isUncomputed, readingsOf, workerOf } from "../core/queries.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
-import { plausibleTime, requireTime } from "../namespace/times.ts";
+import { requireTime } from "../namespace/times.ts";
 import {
   persistByWriteType,
   persistFile,
@@ -106,8 +105,8 @@ export function commit(context: Context, command: CommandOf<"commit">): CommandR
   if (extents.length > 0 || size !== inode.size) {
     const { isWhole } = changeContent(context, inode, { added: extents, size, unreferencedBytes });
     dropSetId(context, inode);
+    preserveReportedTime(context, inode);
     if (!isWhole) return recordPartialCommit(context, inode.id, command.baseVersion);
-    preserveReportedTime(context, inode, command.seenAt);
   }
   if (command.mtime !== undefined) patchInode(context, inode.id, { mtime: command.mtime });
   noteCommit(context, inode.id, command.release);
@@ -138,14 +137,10 @@ function requirePossibleLength(
 
 /**
  * Sets the file's mtime to the one that the client has already shown to applications, so that the
- * commit does not change it. Ignores a time that is in the future or too old.
+ * commit does not change it.
  */
-function preserveReportedTime(
-  context: Context,
-  { id, ctime }: Inode,
-  time: Timestamp | undefined,
-): void {
-  const seenAt = plausibleTime(context, time);
+function preserveReportedTime(context: Context, { id, ctime }: Inode): void {
+  const { seenAt } = context;
   if (seenAt === undefined) return;
   patchInode(context, id, { mtime: seenAt, ctime: laterOf(ctime, seenAt) });
 }

@@ -270,7 +270,7 @@ export function setContent(
     compaction: withoutRunning(inode.compaction),
     persistence: isSame || inode.persistOp !== undefined ? inode.persistence : "none",
     mtime: isSame ? inode.mtime : context.wallTime,
-    ctime: context.wallTime,
+    ctime: isSame ? inode.ctime : context.wallTime,
   });
 }
 

@@ -39,7 +39,7 @@ export function createFile(context: Context, command: CreateFile): CommandResult
   patchInode(context, inode, {
     atime: requireTime(times.atime)!,
     mtime: requireTime(times.mtime)!,
-    ctime: plausibleTime(context, times.ctime) ?? context.wallTime,
+    ctime: plausibleTime(context, requireTime(times.ctime)) ?? context.wallTime,
   });
   if (!staysOpen) persistByWriteType(context, inode);
   return statusResult(context, inode, file.lease?.writeId);

@@ -240,6 +240,8 @@ export interface Context {
   readonly absent: Request["absent"];
   readonly clusterTimeMs: number;
   readonly wallTime: Timestamp;
+  /** For a deferred change, the plausible time that its client has shown. Inodes get this time. */
+  readonly seenAt?: Timestamp | undefined;
   readonly blockSizeBytes: number;
   readonly notes: ChangeNotes;
   readonly usage: UsageLedger;

@@ -75,7 +75,7 @@ import {
   queueHardLink,
 } from "../writeback/queue.ts";
 import { countHardLink, failedLinkWrite } from "../writeback/hard-links.ts";
-import { timesOf, plausibleTime } from "./times.ts";
+import { timesOf } from "./times.ts";
 import { updateAclForMode, putNewRights, rightsOfNew } from "../access/xattrs.ts";
 import { useReservedId } from "../sessions/reservations.ts";
 import { passOnProperties } from "../writeback/properties.ts";
@@ -189,7 +189,7 @@ export function addInode(
     inherits,
   );
   const createdAtMs = kind === "directory" ? context.clusterTimeMs : undefined;
-  const seenAt = plausibleTime(context, command.seenAt);
+  const { seenAt } = context;
   let created = createInode(
     context,
     {
@@ -481,7 +481,7 @@ export function setAttributes(
     atime: atime ?? inode.atime,
     mtime: mtime ?? inode.mtime,
     ...(inode.kind === "directory" && (mode ?? uid ?? gid) !== undefined && { isImplicit: false }),
-    ctime: context.wallTime,
+    ctime: context.seenAt ?? context.wallTime,
   });
   const mustResend = mayDifferInUfs(context, inode, { mode, uid, gid });
   const updates = {

@@ -8,6 +8,7 @@
  * 2. A single link is stored in the inode, several in `parent/<inode>`, never both.
  * 3. A directory's `childCount` counts its edges; its `nlink` is 2 plus its subdirectories.
  */
+import { directoryTimes } from "./times.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import { temporaryPrefix } from "../../../lib/reserved-names.ts";
 import { maxNameBytes } from "../../../rpc/protocol/namespace.ts";
@@ -123,7 +124,7 @@ function setLinks(context: Context, id: InodeId, all: Links, nlink?: number): vo
   if (second !== undefined) context.state.write(links, parentKey(id), all);
   else if (now.link === undefined) context.state.delete(parentKey(id));
   if (nlink !== undefined) {
-    const ctime = context.wallTime;
+    const ctime = context.seenAt ?? context.wallTime;
     const isMoved = from !== undefined && first !== undefined && from !== first.parent;
     const movesAll = now.kind === "directory" && isMoved;
     patchKnown(context, now, { nlink, ctime, link, movedAt: movesAll ? ctime : now.movedAt });
@@ -145,8 +146,7 @@ function countChild(context: Context, parent: InodeId, child: Inode, delta: 1 | 
     childCount: directory.childCount + delta,
     nlink,
     height: nlink > 2 ? directory.height : undefined,
-    mtime: context.wallTime,
-    ctime: context.wallTime,
+    ...directoryTimes(context, directory),
   });
 }
 
@@ -204,7 +204,7 @@ export function moveLink(
   putEdge(context, child, to);
   setLinks(context, child.id, moved, isShown ? child.nlink : undefined);
   if (from.parent === to.parent) {
-    const times = { mtime: context.wallTime, ctime: context.wallTime };
+    const times = directoryTimes(context, inodeOf(context.state, to.parent)!);
     trackChange(context, patchInode(context, to.parent, times));
   } else {
     countChild(context, from.parent, child, -1);

@@ -5,34 +5,48 @@
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { maxAtimes } from "../../../rpc/protocol/client-commands.ts";
-import { isLater, needsAtimeUpdate, minus } from "../../../rpc/inode-rules/relatime.ts";
+import { isJustAfter, maxTimeGapMs, setsAtime } from "../../../rpc/inode-rules/change-times.ts";
+import { isLater, minus } from "../../../rpc/inode-rules/relatime.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { type Context, patchInode, refuse, requireAtMost } from "../core/context.ts";
-import { inodeOf, mountOf } from "../core/queries.ts";
+import type { Inode } from "../core/model.ts";
+import { leaseOf } from "../directory-leases/table.ts";
+import { inodeOf } from "../core/queries.ts";
 import { mayHaveOpened } from "../access/permissions.ts";
-
-/** Upper bound on the delay between a write and its commit. */
-const maxCommitDelayMs = 60_000;
 
 /**
  * Returns the earliest mtime that a write committed at `wallTime` can have. A write keeps the time
  * at which it was made, which precedes its commit.
  */
 export function earliestSeen(wallTime: Timestamp): Timestamp {
-  return minus(wallTime, maxCommitDelayMs);
+  return minus(wallTime, maxTimeGapMs);
 }
 
 /**
  * Validates a timestamp that a client chose for a change before committing it. Returns undefined if
- * it is in the future or more than `maxCommitDelayMs` old.
+ * it is malformed, or `maxTimeGapMs` or more from the present.
  */
 export function plausibleTime(
-  { wallTime }: Context,
+  { wallTime }: Pick<Context, "wallTime">,
   time: Timestamp | undefined,
 ): Timestamp | undefined {
-  const seenAt = requireTime(time);
-  if (seenAt === undefined || isLater(seenAt, wallTime)) return undefined;
-  return isLater(seenAt, earliestSeen(wallTime)) ? seenAt : undefined;
+  if (time === undefined || time.nsec >= 1_000_000_000) return undefined;
+  return isLater(time, earliestSeen(wallTime)) && isLater(wallTime, earliestSeen(time))
+    ? time
+    : undefined;
+}
+
+/** Returns a directory's timestamps after the command has added, removed or renamed an entry. */
+export function directoryTimes(
+  { state, session, seenAt, wallTime }: Context,
+  { id, mtime, ctime }: Inode,
+): Pick<Inode, "mtime" | "ctime"> {
+  if (seenAt === undefined) return { mtime: wallTime, ctime: wallTime };
+  // A new file is committed at close, so the lease holder's later changes can arrive before it.
+  // Without the lease, other clients have seen the directory and must notice this change.
+  const isOvertaken =
+    isJustAfter(ctime, seenAt) && leaseOf(state, { directory: id, session })?.isExclusive === true;
+  return isOvertaken ? { mtime, ctime } : { mtime: seenAt, ctime: seenAt };
 }
 
 /** Returns the timestamps that `setAttributes` requests. Undefined means unchanged. */
@@ -59,12 +73,12 @@ export function requireTime(time: Timestamp | undefined): Timestamp | undefined 
 export function touchAtimes(context: Context, { reads }: CommandOf<"touchAtimes">): CommandResult {
   requireAtMost(reads.length, maxAtimes, "reads");
   let moved = 0;
-  for (const { inode, agoMs } of reads) {
+  for (const { inode, at, previous } of reads) {
     const node = inodeOf(context.state, inode);
-    if (node === undefined || mountOf(context.state, node.mountId)?.readOnly !== false) continue;
-    if (!mayHaveOpened(context, node)) continue;
-    const atime = minus(context.wallTime, agoMs);
-    if (!isLater(atime, node.atime) || !needsAtimeUpdate(node, atime)) continue;
+    if (node === undefined || !mayHaveOpened(context, node)) continue;
+    const isPast = isLater(context.wallTime, requireTime(at)!);
+    const atime = isPast ? at : (plausibleTime(context, at) ?? context.wallTime);
+    if (!setsAtime({ at: atime, previous }, node)) continue;
     patchInode(context, inode, { atime });
     moved++;
   }

@@ -351,7 +351,7 @@ describe("commit", () => {
     ]);
   });
 
-  it("uses the client's write time unless too old or in the future", () => {
+  it("uses the client's write time unless too old or far in the future", () => {
     const { machine, session, worker, inode, writeId } = opened();
     const made = machine.inode(inode).ctime;
     machine.wallSeconds += 50;
@@ -366,6 +366,8 @@ describe("commit", () => {
     assert.deepEqual(timesAfter(seen), [seen, seen]);
     const early = { sec: made.sec + 20, nsec: 0 };
     assert.deepEqual(timesAfter(early), [early, seen]);
+    const ahead = { sec: machine.wallSeconds + 10, nsec: 3 };
+    assert.deepEqual(timesAfter(ahead), [ahead, ahead]);
     machine.wallSeconds += 60;
     for (const sec of [made.sec + 45, made.sec + 1e6]) {
       const [mtime, ctime] = timesAfter({ sec, nsec: 0 });

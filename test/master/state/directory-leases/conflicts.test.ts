@@ -94,7 +94,15 @@ describe("directory leases in the state machine", () => {
     ["a move of an ancestor", moveAncestor, "downgrade"],
     ["a create in a subdirectory", () => createCommand(id("/a/d/sub"), "g")],
     ["a chmod of an ancestor", () => chmod("/a")],
-    ["an access time", () => ({ kind: "touchAtimes", reads: [{ inode: id("/a/d/f"), agoMs: 0 }] })],
+    [
+      "an access time",
+      () => ({
+        kind: "touchAtimes",
+        reads: [
+          { inode: id("/a/d/f"), at: { sec: 2 ** 40, nsec: 0 }, previous: { sec: 0, nsec: 0 } },
+        ],
+      }),
+    ],
   ];
   for (const [name, command, recall] of cases) {
     it(`asks for ${recall ?? "nothing"} before ${name}`, () => {

@@ -205,7 +205,11 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     kind: "touchAtimes",
     reads: present
       .some(present.inodes(), 5)
-      .map((inode) => ({ inode, agoMs: present.below(3000) })),
+      .map((inode) => ({
+        inode,
+        at: { sec: present.machine.wallSeconds + 1 - present.below(3), nsec: 0 },
+        previous: { sec: 0, nsec: 0 },
+      })),
   }),
   startTreeOp: (present) => ({
     kind: "startTreeOp",

@@ -1,17 +1,21 @@
 /**
- * Checks access times against a model of `-o relatime`, with late and batched reports and deleted
- * files.
+ * Checks access times against a model, with late and batched reports and deleted files.
  */
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
+import { timestampAt } from "../../../../src/rpc/inode-rules/relatime.ts";
 import type { Timestamp } from "../../../../src/rpc/protocol/namespace.ts";
 import { followsModel } from "../../../support/follows-model.ts";
 import { Driver } from "../history/driver.ts";
 
 const day = 86_400;
 const file = fc.nat(2);
-const read = fc.record({ file, agoMs: fc.constantFrom(0, 1, 999, 1500, 60_000, day * 1000) });
+const read = fc.record({
+  file,
+  isStale: fc.boolean(),
+  agoMs: fc.constantFrom(0, 1, 999, 1500, 60_000, day * 1000),
+});
 const step = fc.oneof(
   fc.record({ kind: fc.constant("read" as const), reads: fc.array(read, { maxLength: 4 }) }),
   fc.record({ kind: fc.constant("read" as const), reads: fc.tuple(read) }),
@@ -52,10 +56,13 @@ class Model {
     switch (step.kind) {
       case "read": {
         const reads = step.reads.map((each) => ({
-          ...{ inode: files[each.file]?.inode ?? (999 as InodeId), agoMs: each.agoMs },
+          file: each.file,
+          inode: files[each.file]?.inode ?? (999 as InodeId),
+          at: timestampAt(this.#now + 1000 - each.agoMs),
+          previous: timestampAt(each.isStale ? 0 : (files[each.file]?.atime ?? 0)),
         }));
         const result = driver.run({ kind: "touchAtimes", reads });
-        const moved = step.reads.filter((each) => this.#isMoved(each));
+        const moved = reads.filter((each) => this.#isMoved(each));
         assert.equal(result.ok && result.id, moved.length);
         return;
       }
@@ -99,13 +106,16 @@ class Model {
     return this.driver.machine.wallSeconds * 1000;
   }
 
-  /** A read advances atime if atime is not after the last change or is a day old. */
-  #isMoved(options: { readonly file: number; readonly agoMs: number }): boolean {
+  /** A read advances atime unless it may have been set explicitly since the read. */
+  #isMoved(options: {
+    readonly file: number;
+    readonly at: Timestamp;
+    readonly previous: Timestamp;
+  }): boolean {
     const known = this.files[options.file];
     if (known === undefined) return false;
-    const at = this.#now - options.agoMs;
-    const isDue =
-      known.atime <= Math.max(known.mtime, known.ctime) || at - known.atime >= day * 1000;
+    const at = msOf(options.at);
+    const isDue = known.atime === msOf(options.previous) || known.ctime < at;
     if (at <= known.atime || !isDue) return false;
     known.atime = at;
     return true;

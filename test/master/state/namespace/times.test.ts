@@ -146,7 +146,12 @@ const table: [string, (at: (path: string) => Inode, machine: Machine) => Command
   ],
   [
     "touchAtimes",
-    (at) => ({ kind: "touchAtimes", reads: [{ inode: at("/d/file").id, agoMs: 0 }] }),
+    (at) => ({
+      kind: "touchAtimes",
+      reads: [
+        { inode: at("/d/file").id, at: { sec: 2 ** 40, nsec: 0 }, previous: at("/d/file").atime },
+      ],
+    }),
     { "/d/file": "a" },
   ],
   ["persist", (at) => ({ kind: "persist", inode: at("/d/file").id }), {}],
@@ -271,45 +276,38 @@ describe("access times", () => {
     reads,
   });
 
-  it("advance to the read time if behind other times or a day old", () => {
+  const readOf = (machine: Machine, inode: InodeId, agoSeconds = 0) => {
+    const at = { sec: machine.wallSeconds - agoSeconds, nsec: 5 };
+    return { inode, at, previous: machine.inode(inode).atime };
+  };
+
+  it("advance to the read time, unless they were set since the read", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f");
-    const atime = () => machine.inode(inode).atime;
     machine.wallSeconds += 100;
-    assert.equal(machine.done(touch({ inode, agoMs: 2500 })).id, 1);
-    assert.deepEqual(atime(), { sec: machine.wallSeconds - 3, nsec: 500_000_000 });
-    assert.equal(machine.done(touch({ inode, agoMs: 0 })).id, 0, "it is later than both");
+    const first = readOf(machine, inode, 3);
     machine.done(attributes(inode, { mode: 0o600 }));
-    assert.equal(machine.done(touch({ inode, agoMs: 0 })).id, 1);
-    machine.wallSeconds += 86_000;
-    assert.equal(machine.done(touch({ inode, agoMs: 0 })).id, 0);
-    machine.wallSeconds += 400;
-    assert.equal(machine.done(touch({ inode, agoMs: 0 })).id, 1);
+    assert.equal(machine.done(touch(first)).id, 1);
+    assert.deepEqual(machine.inode(inode).atime, first.at);
+    const second = readOf(machine, inode);
+    machine.done(attributes(inode, { atime: { sec: 1, nsec: 0 } }));
+    assert.equal(machine.done(touch(second)).id, 0);
   });
 
   it("never go back, and change nothing else", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f");
     const before = machine.inode(inode);
-    assert.equal(machine.done(touch({ inode, agoMs: 10_000 })).id, 0);
-    machine.done(touch({ inode, agoMs: 0 }));
+    assert.equal(machine.done(touch(readOf(machine, inode, 10))).id, 0);
+    machine.done(touch(readOf(machine, inode)));
     assert.deepEqual({ ...machine.inode(inode), atime: before.atime }, before);
   });
 
-  it("skip deleted or read-only inodes, in bounded batches", () => {
+  it("skip deleted inodes, in bounded batches", () => {
     const machine = Machine.make();
-    machine.done({
-      kind: "mount",
-      parent: rootInodeId,
-      name: "m",
-      uri: "file:///m",
-      readOnly: true,
-      options: {},
-    });
-    const ours = machine.create("/f").inode;
-    const reads = [999 as InodeId, machine.at("/m").id, ours].map((inode) => ({ inode, agoMs: 0 }));
-    assert.equal(machine.done(touch(...reads)).id, 1);
-    const many = Array.from({ length: maxAtimes + 1 }, () => ({ inode: ours, agoMs: 0 }));
+    const read = readOf(machine, machine.create("/f").inode);
+    assert.equal(machine.done(touch({ ...read, inode: 999 as InodeId }, read)).id, 1);
+    const many = Array.from({ length: maxAtimes + 1 }, () => read);
     machine.refused("InvalidArgument", touch(...many));
   });
 

@@ -48,6 +48,7 @@ import { removeTree } from "./metadata/removal.ts";
 import type { SessionTicket } from "./session/session.ts";
 import { TreeOps } from "./admin/tree-ops.ts";
 import { TreeSync, type TreeSyncOptions, type TreeSyncProgress } from "./admin/tree-sync.ts";
+import { KeyRemovals } from "./files/key-removals.ts";
 
 export interface WriteFileOptions {
   /**
@@ -84,6 +85,7 @@ export class WeirClient {
   readonly jobs: Jobs;
   readonly users: Users;
   readonly multipart: MultipartUploads;
+  readonly removals: KeyRemovals;
   readonly #connection: Connection;
   readonly #paths: Paths;
 
@@ -102,6 +104,7 @@ export class WeirClient {
     this.dataPolicies = new DataPolicies(paths, this.treeOps);
     this.lineages = new Lineages(paths);
     this.jobs = new Jobs(paths, this.lineages);
+    this.removals = new KeyRemovals(paths);
     this.users = new Users(paths);
     this.multipart = new MultipartUploads(paths);
   }
@@ -358,7 +361,8 @@ export class WeirClient {
    * The new content is as durable as after fsync before it replaces the old.
    * The new file keeps the old one's owner, mode and ACL, but not its hard links, other extended
    * attributes or own policy. Requires write permission on both the file and its directory.
-   * @throws WeirError `VersionConflict` if the precondition fails; errors of `writeFile`
+   * @throws WeirError `VersionConflict` if the precondition fails; `Conflict` if it holds, but the
+   *   file is being written or was changed in the UFS meanwhile; errors of `writeFile`
    */
   replaceFile(
     path: string,

@@ -65,7 +65,7 @@ export class InodeClient implements FileSystem {
     this.#locks = new FileLocks(options, shared, metadata);
     this.#files = new OpenFiles(options, {
       ...{ shared, metadata, commands, layouts: this.layouts },
-      waitPersisted: (inode, version) => this.waitPersisted(inode, version),
+      waitPersisted: (...args) => this.waitPersisted(...args),
       free: async (inode) => {
         await this.freeIfPersisted(inode);
       },
@@ -212,6 +212,10 @@ export class InodeClient implements FileSystem {
     return this.#commands.putMarker(place, options);
   }
 
+  unlinkConditionally(place: PathPlace, found: FileStatus, receipt: InodeId): Promise<void> {
+    return this.#commands.unlinkConditionally(place, found, receipt);
+  }
+
   /** Removes a tree. @throws WeirError `NotEmpty` if the caller must remove it entry by entry */
   deleteTree(parent: InodeId, name: string): Promise<void> {
     return this.#commands.deleteTree(parent, name);
@@ -313,11 +317,11 @@ export class InodeClient implements FileSystem {
   }
 
   /** Waits until the UFS has at least `version` (default: current). See `untilPersisted`. */
-  waitPersisted(inode: InodeId, version?: number): Promise<void> {
+  waitPersisted(inode: InodeId, version?: number, conflictCount?: number): Promise<void> {
     const { clock, config } = this.#options;
     const { operationTimeoutMs: attemptTimeoutMs } = config.client;
     const progress = (inode: InodeId) => this.#metadata.persistProgress(inode);
-    return untilPersisted(inode, { clock, version, attemptTimeoutMs, progress });
+    return untilPersisted(inode, { clock, version, conflictCount, attemptTimeoutMs, progress });
   }
 
   /** Returns `status` adjusted for this client's uncommitted writes and access times. */

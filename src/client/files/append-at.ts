@@ -63,7 +63,8 @@ export async function appendAt(
     await inodes.unlock(inode, range).catch(() => undefined);
     await handle.close().catch(() => undefined);
   }
-  return durability === "flush" ? status : writeThrough({ inodes }, status);
+  // Earlier requests belong to the same stream, so their conflicts count too.
+  return durability === "flush" ? status : writeThrough({ inodes }, status, 0);
 }
 
 /**

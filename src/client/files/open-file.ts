@@ -40,8 +40,8 @@ export interface FileHost {
    */
   currentStatus(inode: InodeId): Promise<FileStatus>;
   truncate(inode: InodeId, size: number, holder: object): Promise<FileStatus>;
-  /** Waits until the UFS has this version or a later one. */
-  waitPersisted(inode: InodeId, version: number): Promise<void>;
+  /** Waits until the UFS has this version or a later one. See `untilPersisted`. */
+  waitPersisted(inode: InodeId, version: number, conflictCount?: number): Promise<void>;
   /** Syncs the file's committed dirty data to disk and returns the synced version. */
   syncDirtyData(inode: InodeId, options: { readonly isUnnamed: boolean }): Promise<number>;
   /** Evicts the cached replicas of a persisted file. */
@@ -109,7 +109,9 @@ export class SharedFile {
   }
 
   committed(status: FileStatus): void {
-    this.unpersistedVersion = status.persistence === "persisted" ? 0 : status.version;
+    // A file that was persisted as a conflict copy still has a failure to report.
+    const isDone = status.persistence === "persisted" && status.conflictCount === undefined;
+    this.unpersistedVersion = isDone ? 0 : status.version;
     this.follow(status);
   }
 
@@ -141,6 +143,8 @@ export class OpenFile implements FileHandle {
   readonly #reader: FileReader;
   /** With the option `snapshot`, the only version that this handle may read. */
   readonly #snapshot: FileStatus | undefined;
+  /** Conflicts from before the open do not concern this handle, which may edit a conflict copy. */
+  readonly #conflictCount: number;
   #failure: WeirError | undefined;
   #closed = false;
   #wrote = false;
@@ -158,6 +162,7 @@ export class OpenFile implements FileHandle {
     this.#host = host;
     this.#file = file;
     this.#options = options;
+    this.#conflictCount = status.conflictCount ?? 0;
     this.#reader = new FileReader(host.reads, status, options.cachesEagerly);
     this.#snapshot = options.snapshot === true ? status : undefined;
     file.handles.add(this);
@@ -353,7 +358,9 @@ export class OpenFile implements FileHandle {
   }
 
   async sync(): Promise<void> {
-    await this.#publish({ release: false, sync: true, endDraft: "complete" });
+    // Ending the lease queues the upload that write-through waits for.
+    const release = this.#isWriteThrough && this.#options.skipsWriteThrough !== true;
+    await this.#publish({ release, sync: true, endDraft: "complete" });
     const { writer, inode } = this.#file;
     const { synced } = this.#host.writes;
     // Our status is current only while we hold the write lease. Otherwise ask the masters.
@@ -506,7 +513,7 @@ export class OpenFile implements FileHandle {
     // Report a write-back failure only once.
     this.#awaitedVersion = unpersistedVersion;
     try {
-      await this.#host.waitPersisted(this.#file.inode, unpersistedVersion);
+      await this.#host.waitPersisted(this.#file.inode, unpersistedVersion, this.#conflictCount);
       if (this.#file.unpersistedVersion === unpersistedVersion) this.#file.unpersistedVersion = 0;
       if (this.#writeType === "THROUGH") await this.#host.free(this.#file.inode);
     } catch (error) {

@@ -27,6 +27,7 @@ export interface ReplaceOptions {
   /**
    * Receives the existing file, or undefined if there is none, and returns whether to replace it.
    * If the file changes before it is replaced, this is called again, as in a compare-and-swap.
+   * Except with `MUST_CACHE`, the UFS performs the swap, before the new file becomes visible.
    */
   readonly precondition?:
     | ((current: FileStatus | undefined) => boolean | Promise<boolean>)
@@ -62,9 +63,13 @@ export async function replaceFile(
     if (await precondition(current)) return { inode: current?.inode, version: current?.version };
     throw new WeirError("VersionConflict", `Cannot write "${path}": the precondition failed`);
   };
-  let expected = await check();
   const handle = await target.at((place) => createUnnamed(paths, place, options));
+  const isConditional = precondition !== undefined && handle.status.writeType !== "MUST_CACHE";
+  const observe = () =>
+    target.at((place) => observeName(paths, place, isConditional ? "settled" : "lenient"));
   try {
+    // Fail before the upload if possible, but not because of outdated metadata.
+    await check().catch(() => observe().then(check));
     // The data goes to an unnamed temporary file, which counts against no quota. Check the quota
     // here, or an endless upload could fill the cluster.
     let allowedBytes = uncheckedBytes;
@@ -81,19 +86,26 @@ export async function replaceFile(
     await flushDurably(handle);
     const file = handle.status;
     for (let attempt = 1; ; attempt++) {
+      const observed = await observe();
+      const expected = await check();
       try {
         const published = await target.at((place) =>
           paths.inodes.publish(file.inode, place, {
             expected,
-            xattrs: xattrs?.(file),
             properties,
+            observed,
+            isConditional,
+            xattrs: xattrs?.(file),
             completes,
           }),
         );
         return { ...published, status: await writeThrough(paths, published.status) };
       } catch (error) {
-        if (!hasCode(error, "VersionConflict") || attempt === maxAttempts) throw error;
-        expected = await check();
+        // Prefer the precondition's own error, if the winner's version fails it.
+        if (isConditional && hasCode(error, "Conflict")) await observe().then(check);
+        if (!hasCode(error, "VersionConflict")) throw error;
+        if (attempt === maxAttempts)
+          throw new WeirError("Busy", `Cannot write "${path}": it keeps changing`);
       }
     }
   } finally {
@@ -118,6 +130,17 @@ export function createUnnamed(
     ...options,
     durable: true,
   });
+}
+
+/** See `masterApi.observeNames`. */
+async function observeName(
+  paths: Paths,
+  { parent, name, below = [] }: DeepPlace,
+  mode: "lenient" | "settled",
+) {
+  const names = [name, ...below];
+  const request = { parent, below: names.slice(0, -1), names: names.slice(-1), mode };
+  return (await paths.read(masterApi.observeNames, request)).observed[0]?.object;
 }
 
 /** The path at which a file is being created or replaced. */
@@ -157,11 +180,12 @@ async function maxSizeAt(paths: Paths, target: Target): Promise<number> {
 export async function writeThrough(
   { inodes }: Pick<Paths, "inodes">,
   status: FileStatus,
+  conflictCount = status.conflictCount ?? 0,
 ): Promise<FileStatus> {
   const { inode, version, writeType } = status;
   if (writeType !== "CACHE_THROUGH" && writeType !== "THROUGH") return status;
   try {
-    await inodes.waitPersisted(inode, version);
+    await inodes.waitPersisted(inode, version, conflictCount);
     if (writeType === "THROUGH") await inodes.freeIfPersisted(inode);
     return { ...status, persistence: "persisted" };
   } catch (error) {

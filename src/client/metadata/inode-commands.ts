@@ -18,6 +18,11 @@ import { untilRemoved } from "./until-removed.ts";
 import { maxLoweredDirectories, type ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
+import type { ObjectVersion } from "../../rpc/protocol/conflicts.ts";
+import type { Clock } from "../../lib/clock.ts";
+import { retryWhileBusy } from "../retry-while-busy.ts";
+import { untilApplied } from "../write/until-persisted.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
 
 /** Maximum attempts of a rename that the masters reject for exceeding the directory depth limit. */
 const maxRenames = 8;
@@ -42,7 +47,7 @@ export interface ExpectedFile {
 
 export type PublishOptions = Pick<
   CommandOf<"publish">,
-  "expected" | "xattrs" | "properties" | "completes"
+  "expected" | "xattrs" | "properties" | "observed" | "isConditional" | "completes"
 >;
 
 export interface Published {
@@ -54,12 +59,8 @@ export interface Published {
 export type MarkerOptions = Pick<CommandOf<"putMarker">, "uid" | "exclusive" | "properties">;
 
 export interface PruneOptions {
-  /**
-   * For a file: fail with `VersionConflict` if it has been changed or replaced. Always on if this
-   * client has the file open. The removal then asks the masters to retain the inode, which must not
-   * apply to a different file.
-   */
-  readonly ifUnchanged?: boolean | undefined;
+  /** For a file: a further UFS object to delete, as returned by `masterApi.observeNames`. */
+  readonly observed?: ObjectVersion | undefined;
   /**
    * For a non-empty directory: instead of failing with `NotEmpty`, mark it as implicit, so that it
    * is pruned with its last entry.
@@ -69,6 +70,7 @@ export interface PruneOptions {
 
 export class InodeCommands {
   readonly #session: Session;
+  readonly #limits: { readonly clock: Clock; readonly operationTimeoutMs: number };
   readonly #cache: MetadataCache;
   readonly #metadata: InodeMetadata;
   readonly #files: ReadonlyMap<InodeId, SharedFile>;
@@ -77,11 +79,12 @@ export class InodeCommands {
 
   /** `files` are the files open in this client. */
   constructor(
-    { session, cache, config }: InodeClientOptions,
+    { session, cache, config, clock }: InodeClientOptions,
     metadata: InodeMetadata,
     files: ReadonlyMap<InodeId, SharedFile>,
   ) {
-    const { writeType } = config.client;
+    const { writeType, operationTimeoutMs } = config.client;
+    this.#limits = { clock, operationTimeoutMs };
     this.#session = session;
     this.#cache = cache;
     this.#metadata = metadata;
@@ -124,10 +127,14 @@ export class InodeCommands {
 
   async publish(inode: InodeId, place: DeepPlace, options: PublishOptions): Promise<Published> {
     const { parent, name, below } = place;
-    const { status, id, ...at } = await this.#session.execute(
+    const operation = `Cannot write "${below?.at(-1) ?? name}"`;
+    const { status, id, ...at } = await this.#execute(
       { kind: "publish", inode, parent, name, below, ...options },
-      `Cannot write "${below?.at(-1) ?? name}"`,
+      operation,
     );
+    if (status?.nlink === 0) {
+      return { status: await this.#untilApplied(inode, place, operation), isNew: id === undefined };
+    }
     if (id !== undefined) this.#cache.invalidateStatus(id as InodeId, at.index);
     if (below?.[0] !== undefined) {
       this.#invalidateName(parent, name, at.index);
@@ -146,6 +153,35 @@ export class InodeCommands {
     this.#invalidateName(parent, name, at.index);
     this.#cache.putResult(status!, at);
     return status!;
+  }
+
+  /** See the command `unlinkConditionally`. `receipt` is its unnamed file. */
+  async unlinkConditionally(
+    place: PathPlace,
+    { inode, version }: FileStatus,
+    receipt: InodeId,
+  ): Promise<void> {
+    const { parent, name } = place;
+    const operation = `Cannot remove "${name}"`;
+    const expected = { inode, version };
+    await this.#execute(
+      { kind: "unlinkConditionally", inode: receipt, parent, name, expected },
+      operation,
+    );
+    await this.#untilApplied(receipt, place, operation);
+  }
+
+  /** Executes a command that may have to wait for another client's write lease. */
+  #execute(command: ClientCommand, operation: string): ReturnType<Session["execute"]> {
+    return retryWhileBusy(this.#limits, () => this.#session.execute(command, operation));
+  }
+
+  async #untilApplied(inode: InodeId, place: PathPlace, operation: string): Promise<FileStatus> {
+    const poll = () => this.#metadata.read(masterApi.awaitConditional, { inode });
+    const { status, appliedIndex } = await untilApplied(poll, this.#limits, operation);
+    this.#cache.invalidateStatus(inode, appliedIndex);
+    this.#invalidateName(place.parent, place.name, appliedIndex);
+    return status;
   }
 
   async link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {
@@ -185,12 +221,20 @@ export class InodeCommands {
     const { parent, name } = place;
     const { inode, version, kind } = found;
     const file = this.#files.get(inode);
-    const expected =
-      options.ifUnchanged === true || file !== undefined ? { inode, version } : undefined;
+    // The masters retain an open file, which must not apply to a file that has replaced it.
+    const expected = file !== undefined ? { inode, version } : undefined;
     const { index } = await this.#session.execute(
       kind === "directory"
         ? { kind: "rmdir", parent, name, prune: true, whenEmpty: options.whenEmpty }
-        : { kind: "unlink", parent, name, prune: true, held: file !== undefined, expected },
+        : {
+            kind: "unlink",
+            parent,
+            name,
+            prune: true,
+            held: file !== undefined,
+            expected,
+            observed: options.observed,
+          },
       `Cannot remove "${name}"`,
     );
     if (file !== undefined) file.unlinked = true;

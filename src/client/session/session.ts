@@ -32,6 +32,8 @@ const maxOutstanding = 2048;
 const sequencesPerProcess = 2 ** 38;
 
 const patientTimeoutMs = 24 * 3600_000;
+/** Pause before repeating a request that has to wait for a conditional write. */
+const reservedPauseMs = 50;
 const patientRetryMs = 200;
 
 /** The information that another process needs to take over a session. */
@@ -189,7 +191,10 @@ export class Session {
       const sequence = open.nextSequence++;
       open.outstanding.add(sequence);
       try {
-        return await this.#send(open, sequence, commands, options.atomic ?? false, endMs);
+        const sent = await this.#send(open, sequence, commands, options.atomic ?? false, endMs);
+        const isLate = this.#clock.monotonicMs() + 2 * reservedPauseMs >= endMs;
+        if (isLate || !meetsReservation(commands, sent.results)) return sent;
+        await sleep(reservedPauseMs);
       } catch (error) {
         if (!hasCode(error, "SessionExpired")) throw error;
         this.#expire(open);
@@ -411,5 +416,16 @@ function expired(session: SessionId): WeirError {
   return new WeirError(
     "SessionExpired",
     `Cannot continue: session ${session}, under which the file was opened, has expired`,
+  );
+}
+
+/** Returns whether a request had no effect, because a conditional write has reserved its file. */
+function meetsReservation(
+  commands: readonly ClientCommand[],
+  results: readonly CommandResult[],
+): boolean {
+  return (
+    results.every(({ ok }) => !ok) &&
+    results.some((each, i) => !each.ok && each.code === "Locked" && commands[i]!.kind !== "lock")
   );
 }

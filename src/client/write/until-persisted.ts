@@ -22,13 +22,15 @@ export type PersistProgress = Omit<
  * while write-back makes progress.
  * @throws WeirError `Unavailable` if the UFS rejected the file; `DeadlineExceeded` if write-back
  *   fails for `attemptTimeoutMs`, or stalls for that plus an allowance for the file's size; `Busy`
- *   during an overwrite
+ *   during an overwrite; `Conflict` if the file has become a conflict copy
  */
 export async function untilPersisted(
   inode: InodeId,
   options: {
     readonly clock: Clock;
     readonly version?: number | undefined;
+    /** The file's `conflictCount` before it was written. Without it, conflicts are ignored. */
+    readonly conflictCount?: number | undefined;
     readonly attemptTimeoutMs: number;
     progress(inode: InodeId): Promise<PersistProgress>;
   },
@@ -43,9 +45,13 @@ export async function untilPersisted(
     if (now === undefined || now.status.nlink === 0) return;
     const { status, storedVersion, error, quietMs } = now;
     target ??= status.version;
+    const operation = `Cannot persist inode ${inode}`;
+    if ((status.conflictCount ?? 0) > (options.conflictCount ?? Infinity)) {
+      const reason = "it was also changed in the UFS, so this version is kept as a conflict copy";
+      throw new WeirError("Conflict", `${operation}: ${reason}. Hint: weir fs conflicts`);
+    }
     if (status.persistence === "persisted") return;
     if (status.kind === "file" && storedVersion >= target) return;
-    const operation = `Cannot persist inode ${inode}`;
     const detail = error === undefined ? "" : `: ${error}`;
     if (status.draft === "new" && status.size === 0) return;
     if (status.draft === "overwrite") {
@@ -74,5 +80,38 @@ export async function untilPersisted(
       throw new WeirError("DeadlineExceeded", `${operation}: ${reason}`, { outcome: "unknown" });
     }
     await sleepOn(clock, pauseMs, never);
+  }
+}
+
+type ConditionalProgress = Infer<typeof masterApi.awaitConditional.response>;
+
+/**
+ * Waits until the UFS has performed a conditional write.
+ * @throws WeirError `Conflict` if the UFS held another version; `Unavailable` or `DeadlineExceeded`
+ *   if the outcome is unknown
+ */
+export async function untilApplied(
+  poll: () => Promise<ConditionalProgress>,
+  { clock, operationTimeoutMs }: { readonly clock: Clock; readonly operationTimeoutMs: number },
+  operation: string,
+): Promise<ConditionalProgress> {
+  const beganMs = clock.monotonicMs();
+  const unknown = { outcome: "unknown" } as const;
+  for (;;) {
+    const progress = await poll().catch((cause: unknown) => {
+      throw new WeirError("Unavailable", `${operation}: its outcome is unknown`, {
+        ...unknown,
+        cause,
+      });
+    });
+    const { state, error = "" } = progress.outcome;
+    if (state === "applied") return progress;
+    if (state === "rejected")
+      throw new WeirError("Conflict", `${operation}: it was changed in the UFS`);
+    if (state === "failed") throw new WeirError("Unavailable", `${operation}: ${error}`, unknown);
+    const limitMs = operationTimeoutMs + progress.status.size / slowestBytesPerMs;
+    if (clock.monotonicMs() - beganMs >= limitMs) {
+      throw new WeirError("DeadlineExceeded", `${operation}: the UFS has not responded`, unknown);
+    }
   }
 }

@@ -10,9 +10,10 @@ import { modifiedAt } from "./listing/parameters.ts";
 import { findsMarker } from "./markers.ts";
 import { asMatched, preconditionFailed, validatorsOf } from "./objects/conditions.ts";
 import { digestXattr, etagOf } from "./objects/record.ts";
-import { objectPath, requireBucket } from "./paths.ts";
+import { objectPath, requireBucket, bucketPath } from "./paths.ts";
 import type { S3Operation, S3Reply, S3Request } from "./request.ts";
 import { readXml, type XmlDocument } from "./xml.ts";
+import type { ObjectVersion } from "../../rpc/protocol/conflicts.ts";
 
 const maxAttempts = 20;
 /** How many keys of a batch are deleted concurrently, which lets them share a Raft log entry. */
@@ -67,8 +68,9 @@ async function deleteObjects(request: S3Request): Promise<S3Reply> {
   await requireBucket(request);
   const { Object: objects, Quiet } = (await readXml(request, batch, ["Object"])).Delete;
   const errors = new Map<Deletion, XmlDocument>();
+  const observe = batchObserver(request, objects);
   const tryDelete = (object: Deletion) =>
-    deleteKey(request, object).catch((thrown: unknown) => {
+    deleteKey(request, object, observe).catch((thrown: unknown) => {
       const { code, message } = toS3Error(thrown);
       // Fail the whole request on a transient error. Clients retry a failed request, but not the
       // keys that a successful response lists as failed.
@@ -87,6 +89,38 @@ async function deleteObjects(request: S3Request): Promise<S3Reply> {
   return { xml: { DeleteResult: { Deleted: deleted.map(identifierOf), Error: failed } } };
 }
 
+function isConditional({ ETag, LastModifiedTime, Size }: Deletion): boolean {
+  return (ETag ?? LastModifiedTime ?? Size) !== undefined;
+}
+
+/** Compares a key with the UFS; see `KeyRemovals.observe`. */
+type Observer = (object: Deletion) => Promise<ObjectVersion | undefined>;
+
+/** Returns an observer that asks once for all of the `objects` in a directory. */
+function batchObserver({ client, bucket }: S3Request, objects: readonly Deletion[]): Observer {
+  const mode = objects.some(isConditional) ? "settled" : "strict";
+  const paths = objects.flatMap(({ Key: key }) => {
+    try {
+      return [objectPath({ bucket, key })];
+    } catch {
+      // The observer throws the same error for this key alone.
+      return [];
+    }
+  });
+  const answers = new Map<string, Promise<ReadonlyMap<string, ObjectVersion>>>();
+  const parents = paths.map((path) => posix.dirname(path));
+  const pathsIn = (directory: string) => paths.filter((_, index) => parents[index] === directory);
+  return async ({ Key: key }) => {
+    const path = objectPath({ bucket, key });
+    const directory = posix.dirname(path);
+    const answer =
+      answers.get(directory) ??
+      client.removals.observe(pathsIn(directory), { beneath: bucketPath(bucket), mode });
+    answers.set(directory, answer);
+    return (await answer).get(posix.basename(path));
+  };
+}
+
 function identifierOf({ Key, VersionId }: Deletion): XmlDocument {
   return { Key, VersionId };
 }
@@ -95,14 +129,25 @@ function identifierOf({ Key, VersionId }: Deletion): XmlDocument {
  * Deletes an object and returns whether it existed. Any preconditions in `object` are checked
  * atomically with the deletion.
  */
-async function deleteKey(request: S3Request, object: Deletion): Promise<boolean> {
+async function deleteKey(
+  request: S3Request,
+  object: Deletion,
+  shared?: Observer,
+): Promise<boolean> {
   if ((object.VersionId || "null") !== "null") {
     throw new S3Error("NotImplemented", "Cannot delete a version: buckets are not versioned");
   }
   for (let attempt = 1; attempt <= maxAttempts; attempt++) {
+    let observed: ObjectVersion | undefined;
     try {
-      return await deleteCurrent(request, object);
+      const observe = (attempt === 1 ? shared : undefined) ?? batchObserver(request, [object]);
+      observed = await observe(object);
+      return await deleteCurrent(request, object, observed);
     } catch (error) {
+      // Check the preconditions against the version that the UFS turned out to hold.
+      if (attempt === 1 && hasCode(error, "Conflict")) continue;
+      // Write-back has moved Weir's file aside, and the observed object is not loaded yet.
+      if (observed !== undefined && hasCode(error, "NotFound")) continue;
       // The key is gone, or something that is not an object is in its place.
       if (hasCode(error, "NotFound", "NotDirectory", "IsDirectory", "NotEmpty")) return false;
       // `PermissionDenied` can also mean that the parent directory has just been removed. Retry
@@ -114,8 +159,12 @@ async function deleteKey(request: S3Request, object: Deletion): Promise<boolean>
   throw new S3Error("SlowDown", `Cannot delete "${object.Key}": it keeps changing`);
 }
 
-async function deleteCurrent({ client, bucket }: S3Request, object: Deletion): Promise<boolean> {
-  const { Key: key, ETag, LastModifiedTime, Size } = object;
+async function deleteCurrent(
+  { client, bucket }: S3Request,
+  object: Deletion,
+  observed: ObjectVersion | undefined,
+): Promise<boolean> {
+  const { Key: key } = object;
   const path = objectPath({ bucket, key });
   const isDirectory = key.endsWith("/");
   const found = await client.resolve(path, { noSymlinks: true, xattrs: [digestXattr] });
@@ -129,8 +178,13 @@ async function deleteCurrent({ client, bucket }: S3Request, object: Deletion): P
   if (status.mountPoint) {
     throw new S3Error("InvalidRequest", `Cannot delete "${key}": it is a mount point`);
   }
-  await client.inodes.prune({ parent: found.parent!, name: posix.basename(path) }, status, {
-    ifUnchanged: (ETag ?? LastModifiedTime ?? Size) !== undefined,
+  const place = { parent: found.parent!, name: posix.basename(path) };
+  if (isConditional(object) && !isDirectory) {
+    await client.removals.removeIfUnchanged(place, status);
+    return true;
+  }
+  await client.inodes.prune(place, status, {
+    observed,
     whenEmpty: isMarker,
   });
   return true;

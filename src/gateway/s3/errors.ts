@@ -88,7 +88,7 @@ const s3CodeOf: Readonly<Record<ErrorCode, S3ErrorCode>> = {
   FileTooLarge: "EntityTooLarge",
   QuotaExceeded: "QuotaExceeded",
   LeaseConflict: "OperationAborted",
-  Conflict: "OperationAborted",
+  Conflict: "ConditionalRequestConflict",
   LeaseLost: "SlowDown",
   Locked: "OperationAborted",
   Deadlock: "OperationAborted",

@@ -68,6 +68,8 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
 
   free: writers,
   checkName: writers,
+  observeNames: writers,
+  awaitConditional: writers,
   reservationToken: writers,
   spaceOutlook: writers,
   stageUnnamed: writers,
@@ -168,6 +170,7 @@ const commandRoles: Record<ClientCommand["kind"], Roles> = {
   abortUpload: writers,
   link: writers,
   unlink: writers,
+  unlinkConditionally: writers,
   rmdir: writers,
   deleteTree: writers,
   rename: writers,

@@ -29,6 +29,7 @@ import {
   workerUuidKey,
   contentionKey,
   leaseSummaryKey,
+  conditionalWritesKey,
 } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import { baseVersion } from "../../rpc/protocol/conflicts.ts";
@@ -37,6 +38,7 @@ import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 import { isMove } from "../state/core/queries.ts";
 import { contention } from "../state/directory-leases/claims.ts";
 import { leaseSummary } from "../state/directory-leases/table.ts";
+import { conditionalWrites, type ConditionalWrite } from "../state/writeback/reserved-entries.ts";
 
 const counterNames: readonly CounterName[] = [
   "Inode",
@@ -58,6 +60,7 @@ const metaSchemas: ReadonlyMap<string, Schema<unknown>> = new Map<string, Schema
   [treeKey, model.tree],
   [leaseSummaryKey, leaseSummary],
   [contentionKey, contention],
+  [conditionalWritesKey, conditionalWrites],
   [syncIntervalsKey, model.count],
   [ttlClockKey, model.stateClock],
   [treeOpIdsKey, model.treeOpIds],
@@ -214,6 +217,10 @@ export class TableRows {
     if (action.kind === "migrate") {
       const { filesInTransit } = this.#context.tables;
       filesInTransit.set(action.treeOp, (filesInTransit.get(action.treeOp) ?? 0) + 1);
+    }
+    const reserved = this.#meta.get(conditionalWritesKey) as ConditionalWrite[] | undefined;
+    if (op.isConditional === true && reserved?.some((each) => each.op === op.id) !== true) {
+      this.#report("writeback", `operation ${op.id}`, "is conditional", "a reserved name");
     }
     if (action.inode !== undefined) known.add(facts.op(op.id, action.inode));
     if (action.kind === "rename" && action.replaces !== undefined) {

@@ -15,9 +15,12 @@ import { directoriesBelow } from "../reads/listings.ts";
 import { type MasterParts, readBarrier, existingInode, confirmedLeader } from "./context.ts";
 import { requireAccess } from "../auth/read-permissions.ts";
 import { edgeOf } from "../state/core/queries.ts";
+import { isValidName } from "../state/namespace/links.ts";
+import { temporaryPrefix } from "../../lib/reserved-names.ts";
 
 /** Maximum entries scanned for one page of subdirectories. */
 const maxScanned = 10_000;
+const maxObserved = 1000;
 const maxWaitMs = 10_000;
 
 export function serveSync(server: RpcServer, parts: MasterParts): void {
@@ -50,6 +53,29 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
     requireAccess(metastore, caller, directory, needed, `Cannot create in directory ${parent}`);
     await revalidation.checkNew({ parent, name }, signal);
     return { isFree: directory.loaded && edgeOf(metastore, parent, name) === undefined };
+  });
+
+  server.handle(masterApi.observeNames, async (request, { signal }) => {
+    const { parent, below, names, caller } = request;
+    const operation = `Cannot look up names in directory ${parent}`;
+    if (Math.max(below.length, names.length) > maxObserved) {
+      throw new WeirError("InvalidArgument", `${operation}: expected at most ${maxObserved}`);
+    }
+    const leader = await confirmedLeader(parts, signal);
+    await leader.attributes.load([parent], signal);
+    requireAccess(
+      metastore,
+      caller,
+      existingInode(metastore, parent),
+      permission.execute,
+      operation,
+    );
+    // Invalid names must not reach the UFS. The command that follows reports them.
+    const isUsable = (name: string) => isValidName(name) && !name.startsWith(temporaryPrefix);
+    if (!below.every(isUsable)) return { observed: [] };
+    return {
+      observed: await leader.names.observe({ ...request, names: names.filter(isUsable) }, signal),
+    };
   });
 
   server.handle(masterApi.subdirectories, async (request, { signal }) => {

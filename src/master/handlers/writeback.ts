@@ -11,6 +11,7 @@ import { pendingWritebackOpsPage } from "../reads/listings.ts";
 import type { WritebackProgress } from "../writeback/queue.ts";
 import { type MasterParts, noInode, confirmedLeader } from "./context.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
+import { sleep } from "../../lib/clock.ts";
 
 /**
  * A response lists at most `maxPageSize` operations. To fill it, the handler reads `pageLength`
@@ -19,6 +20,8 @@ import { requireSuperuser } from "../auth/read-permissions.ts";
 const maxPageSize = 1000;
 const pageLength = 500;
 const maxScanned = 20_000;
+const conditionalPollMs = 5;
+const conditionalPolls = 200;
 
 export function serveWriteback(server: RpcServer, parts: MasterParts): void {
   const { metastore, leadership } = parts;
@@ -55,6 +58,19 @@ export function serveWriteback(server: RpcServer, parts: MasterParts): void {
       }
     }
     return { writeback, next: undefined };
+  });
+
+  server.handle(masterApi.awaitConditional, async ({ inode }, { signal }) => {
+    await confirmedLeader(parts, signal);
+    for (let polls = 0; ; polls++) {
+      const file = inodeOf(metastore, inode);
+      if (file?.conditional === undefined) throw noInode(inode);
+      const outcome = file.conditional;
+      if (outcome.state !== "pending" || polls === conditionalPolls) {
+        return { appliedIndex: metastore.appliedIndex, status: statusOf(file), outcome };
+      }
+      await sleep(conditionalPollMs, signal);
+    }
   });
 
   server.handle(masterApi.persistProgress, async ({ inode }, { signal }) => {

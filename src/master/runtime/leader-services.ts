@@ -50,6 +50,7 @@ import { UfsFreeSpace } from "../workers/ufs-free-space.ts";
 import type { RecallTimers } from "../directory-leases/recall-timers.ts";
 import { LeaseRecalls } from "../directory-leases/recalls.ts";
 import { PropertyLoader } from "../ufs-sync/property-loader.ts";
+import { NameObserver } from "../ufs-sync/name-observer.ts";
 
 /** Polling interval while waiting for a worker's first heartbeat. */
 const heartbeatPollMs = 200;
@@ -100,6 +101,7 @@ export class LeaderServices {
   readonly replicas: Replicator;
   readonly staging: StagingObjects;
   readonly spiller: Spiller;
+  readonly names: NameObserver;
   readonly ufsChecks: UfsChecks;
   readonly ufsFreeSpace: UfsFreeSpace;
   readonly releases = new Releases();
@@ -159,6 +161,14 @@ export class LeaderServices {
       syncWaitMs: config.master.syncWaitMs,
     });
     this.revalidation = new Revalidation({ ...shared, loader: this.loader, config: config.master });
+    this.names = new NameObserver({
+      ...shared,
+      loader: this.loader,
+      revalidation: this.revalidation,
+      renamesOf: (mount) => moves.renamesOf(mount),
+      latestOpAt: (mount, path) => this.writeback.latestAt(mount, path),
+      hurry: (inode) => void this.hurryWriteback(inode),
+    });
     this.inputs = new InputExpander({
       ...shared,
       ...{ loader: this.loader, attributes: this.attributes, leases: this.leases },

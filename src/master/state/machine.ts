@@ -125,6 +125,8 @@ import {
 import { ClaimTracker } from "./directory-leases/conflicts.ts";
 import { hasOtherHolders } from "./directory-leases/table.ts";
 import { setProperties } from "./writeback/properties.ts";
+import { requireNoReservation } from "./writeback/reserved-entries.ts";
+import { unlinkConditionally } from "./writeback/conditional-writes.ts";
 
 /** The outcome of a log entry. The lists follow the order of its requests. */
 export interface AppliedEntry {
@@ -382,6 +384,7 @@ function execute(
       throw new Refusal("NotPermitted", `only the leader proposes ${command.kind}`);
     }
     if (context.isUntrusted === true) requireVisible(context, command);
+    requireNoReservation(context, command);
     const isLimited = context.usage.hasQuotas && limitedCommands.has(command.kind);
     const before = isLimited ? context.usage.mark() : undefined;
     const result = dispatch(context, command.kind, command);
@@ -487,6 +490,7 @@ const handlers: Handlers = {
   releaseInodes,
   link,
   unlink: unlinkAndPrune,
+  unlinkConditionally,
   rmdir: rmdirAndPrune,
   deleteTree,
   lowerHeight,

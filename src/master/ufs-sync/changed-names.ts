@@ -8,6 +8,7 @@ import type { StateEvent } from "../state/core/context.ts";
 import { arrivalKey, tombstoneKey } from "../state/core/keys.ts";
 import { edgeOf, inodeOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
+import { isReserved } from "../state/writeback/reserved-entries.ts";
 
 const namesPerGeneration = 20_000;
 
@@ -71,6 +72,7 @@ export class ChangedNames {
 function hasQueuedChange(reader: PointReader, directory: InodeId, name: string): boolean {
   if (reader.get(tombstoneKey(directory, name)) !== undefined) return true;
   if (reader.get(arrivalKey(directory, name)) !== undefined) return true;
+  if (isReserved(reader, { parent: directory, name })) return true;
   const edge = edgeOf(reader, directory, name);
   const child = edge && inodeOf(reader, edge.child);
   return child?.persistOp !== undefined || child?.attributesOp !== undefined;

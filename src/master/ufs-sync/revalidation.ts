@@ -74,12 +74,13 @@ export class Revalidation {
   namesFor(commands: readonly Command[]): NameToCheck[] {
     const names: NameToCheck[] = [];
     for (const command of commands) {
-      if (command.kind === "create" && command.reserved === undefined) {
+      // The name that an unnamed file will get is checked by `NameObserver`.
+      if (command.kind === "create" && (command.reserved ?? command.unnamed) === undefined) {
         this.#add(names, command, { opensExisting: !command.exclusive });
       } else if (
         command.kind === "link" ||
         command.kind === "putMarker" ||
-        command.kind === "publish"
+        (command.kind === "publish" && command.below?.[0] !== undefined)
       ) {
         this.#add(names, command);
       } else if (command.kind === "rename") {
@@ -132,18 +133,29 @@ export class Revalidation {
    * Refreshes one name from the UFS, waiting at most `syncWaitMs`. Rejects only if `signal` aborts.
    */
   async check(name: NameToCheck, signal: AbortSignal): Promise<void> {
-    const { reader, loader, config, clock, logger } = this.#options;
+    const { reader, loader } = this.#options;
     const mountId = inodeOf(reader, name.parent)?.mountId;
     if (mountId === undefined || mountOf(reader, mountId)?.readOnly !== false) return;
+    await this.ifReachable(mountId, (limited) => loader.revalidate(name, limited), signal);
+  }
+
+  /** Returns the result of a UFS query, or undefined if it fails or takes over `syncWaitMs`. */
+  async ifReachable<T>(
+    mountId: MountId,
+    query: (signal: AbortSignal) => Promise<T>,
+    signal: AbortSignal,
+  ): Promise<T | undefined> {
+    const { config, clock, logger } = this.#options;
     const startMs = clock.monotonicMs();
-    if (startMs < (this.#backoffUntilMs.get(mountId) ?? 0)) return;
+    if (startMs < (this.#backoffUntilMs.get(mountId) ?? 0)) return undefined;
     try {
-      await loader.revalidate(name, AbortSignal.any([signal, timeoutSignal(config.syncWaitMs)]));
+      return await query(AbortSignal.any([signal, timeoutSignal(config.syncWaitMs)]));
     } catch (error) {
       if (signal.aborted) throw error;
       const nowMs = clock.monotonicMs();
       this.#backoffUntilMs.set(mountId, nowMs + backoffFactor * (nowMs - startMs));
       logger.debug({ mountId, error: String(error) }, "cannot revalidate a name against the UFS");
+      return undefined;
     }
   }
 

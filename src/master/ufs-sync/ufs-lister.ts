@@ -169,7 +169,7 @@ function notMoved({ mount, path }: UfsLocation, { id, failed }: WritebackOp): We
   );
 }
 
-function isMissing(result: TaskResult): boolean {
+export function isMissing(result: TaskResult): boolean {
   return result.kind === "failed" && ["NotFound", "NotDirectory"].includes(result.code);
 }
 

@@ -53,6 +53,8 @@ const recomputeDelayMs = 5000;
  * policy runs again.
  */
 const migrationAttempts = 3;
+/** A conditional write is given up early, because its client waits and its name is reserved. */
+const conditionalAttempts = 3;
 /** Interval for rechecking a delayed operation. */
 const awaitedPauseMs = 500;
 
@@ -184,6 +186,11 @@ export class WritebackAttempts {
         throw failureOf(result, `Cannot ${verbs[op.action.kind]} "${pathsOf(op)[0] ?? ""}"`);
       }
       this.#setReachable(op, true);
+      if (result.obstacle !== undefined && op.isConditional === true) {
+        await this.#propose([pending], [done(op, { skipped: true })]);
+        this.#resync(op);
+        return;
+      }
       if (result.obstacle !== undefined) {
         await this.#resolve(pending, result.obstacle);
         return;
@@ -309,6 +316,13 @@ export class WritebackAttempts {
     const growth = error.code === "Cancelled" ? 1 : 2;
     pending.pauseMs = Math.max(initialBackoffMs, Math.min(growth * pending.pauseMs, maxBackoffMs));
     pending.notBeforeMs = clock.monotonicMs() + pending.pauseMs;
+    if (op.isConditional === true && attempts >= conditionalAttempts) {
+      this.#propose([pending], [done(op, { error: error.message })]).then(
+        () => this.#resync(op),
+        () => this.#pause(pending),
+      );
+      return;
+    }
     if (op.action.kind === "migrate" && attempts >= migrationAttempts) {
       const { message } = error;
       this.#propose([pending], [done(op, { error: message })]).catch(() => this.#pause(pending));

@@ -126,6 +126,12 @@ export class MountQueue {
     return this.#pending.get(id);
   }
 
+  /** Returns the newest loaded operation on exactly this path. */
+  latestAt(path: string): WritebackOp | undefined {
+    const id = this.#order.latestAt(path);
+    return id && this.#pending.get(id)?.op;
+  }
+
   /** Returns the loaded operations in id order. */
   all(): Iterable<PendingWriteback> {
     return this.#pending.values();
@@ -182,7 +188,7 @@ export class MountQueue {
       notBeforeMs,
       beganMs: 0,
       pauseMs: 0,
-      isBatchable: isSmall || isFileDelete(op),
+      isBatchable: isSmall || (isFileDelete(op) && op.isConditional !== true),
       cancel: undefined,
     };
     this.#pending.set(op.id, pending);

@@ -78,6 +78,11 @@ export class PathOrder<Id extends number> {
     return false;
   }
 
+  /** Returns the newest operation on exactly this path. */
+  latestAt(path: string): Id | undefined {
+    return this.#nodes.get(path)?.here?.before(Infinity);
+  }
+
   /** Whether operations still await a recheck, so that `takeFree` should be called again. */
   get hasUnchecked(): boolean {
     return this.#unchecked.length > 0;

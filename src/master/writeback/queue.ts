@@ -172,6 +172,11 @@ export class WritebackQueue {
     return { isInFlight: phase === "inFlight", attempts, error };
   }
 
+  /** Returns the newest loaded operation on exactly this path. */
+  latestAt(mount: MountId, path: string): WritebackOp | undefined {
+    return this.#queues.get(mount)?.writeback.latestAt(path);
+  }
+
   /** Counts a mount's operations that failed permanently or keep failing. */
   stuck(mount: MountId): StuckOps {
     return this.#queues.get(mount)?.writeback.stuck() ?? { count: 0, examples: [] };
@@ -288,12 +293,12 @@ export class WritebackQueue {
     writeback.put(op, this.#notBeforeMs(op), isBusy && isSmall(reader, op));
   }
 
-  #notBeforeMs({ action, queuedMs, mountId }: WritebackOp): number {
+  #notBeforeMs({ action, queuedMs, mountId, isConditional }: WritebackOp): number {
     const { reader, clock, clusterTimeMs } = this.#options;
     const takesObject =
       (action.kind === "delete" && action.inode !== undefined) ||
       (action.kind === "rename" && action.replaces !== undefined);
-    if (!takesObject || queuedMs === undefined) return 0;
+    if (!takesObject || queuedMs === undefined || isConditional === true) return 0;
     // A local UFS needs no delay. It always moves a deleted file to a hidden path, where clients
     // that have it open can still read it.
     if (mountOf(reader, mountId)?.uri.startsWith("file:") === true) return 0;

@@ -54,7 +54,11 @@ interface Prepared {
 }
 
 /** Returns whether a write-back operation is small and simple enough to run in a batch. */
-export function isSmall(reader: PointReader, { action, failed }: WritebackOp): boolean {
+export function isSmall(
+  reader: PointReader,
+  { action, failed, isConditional }: WritebackOp,
+): boolean {
+  if (isConditional === true) return false;
   if (action.kind === "rename" || action.kind === "migrate" || failed !== undefined) return false;
   if (action.path.length > maxPathBytes) return false;
   if (action.kind === "delete") return action.of === "emptyDirectory";

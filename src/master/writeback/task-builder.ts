@@ -65,6 +65,7 @@ export async function workOf(
           base,
           salvage: action.salvage,
           properties: unwrittenProperties(file),
+          isConditional: op.isConditional,
           ...(action.primary && replicasOf(reader, file)),
         },
         prefer: holdersOf(layout),
@@ -206,7 +207,7 @@ export function laterVersion(
  * conflict.
  */
 export function attemptOf({ id: op }: WritebackOp, { action }: WritebackWork): Command[] {
-  if (action.kind !== "persist") return [];
+  if (action.kind !== "persist" || action.isConditional === true) return [];
   const { size, version } = action.layout.status;
   const upload = { size, mtime: action.mtime, op, version };
   if (isDeepStrictEqual(action.base?.uploads.at(-1), upload)) return [];

@@ -38,6 +38,7 @@ import { pathPolicy, policyKey } from "./path-policy.ts";
 import { user } from "./users.ts";
 import { reservedId, reservedInodeCommands } from "./reserved-inodes.ts";
 import { clientProperties } from "../../lib/object-properties.ts";
+import { objectVersion } from "./conflicts.ts";
 
 /**
  * The inode and version that a name must still refer to, or the command fails with
@@ -54,6 +55,9 @@ const prune = appended(boolean);
  * inodes get this timestamp, unless it is `maxTimeGapMs` or more from the log entry's time.
  */
 const seenAt = appended(timestamp);
+
+/** A further UFS object that write-back may replace or delete, as returned by `observeNames`. */
+const observed = appended(objectVersion);
 
 /** Maximum number of reads in one `touchAtimes`. */
 export const maxAtimes = 500;
@@ -127,6 +131,12 @@ export const clientCommands = {
     below: appended(list(name)),
     /** The multipart upload that the file completes. Fails with `Conflict` unless it is open. */
     completes: appended(uploadCompletion),
+    observed,
+    /**
+     * Links the file only after the UFS has accepted it in place of the current file. The result's
+     * `nlink` is then 0, and `awaitConditional` reports the outcome. Ignored for `MUST_CACHE`.
+     */
+    isConditional: appended(boolean),
   },
   /**
    * Gives a directory an S3 directory marker. The directory and its parents are created as for
@@ -147,7 +157,12 @@ export const clientCommands = {
    * Removes a directory entry. The client sets `held` if it still has the file open; the data is
    * then kept until the client sends `release`.
    */
-  unlink: { parent: inode, name, held: boolean, expected: expectedFile, prune, seenAt },
+  unlink: { parent: inode, name, held: boolean, expected: expectedFile, prune, seenAt, observed },
+  /**
+   * Like `unlink` with `prune`, but removes the name only after the UFS has deleted the expected
+   * version. `inode` is an unnamed file, for which `awaitConditional` reports the outcome.
+   */
+  unlinkConditionally: { inode, parent: inode, name, expected: expectedFile },
   /**
    * With `whenEmpty`, the command also succeeds for a directory that has entries. The directory
    * then loses its marker and becomes implicit, so that it can be pruned with its last entry.

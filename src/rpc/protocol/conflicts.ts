@@ -10,7 +10,7 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
-import { timestamp } from "./namespace.ts";
+import { timestamp, type Timestamp } from "./namespace.ts";
 
 /** One version of an object in a UFS. `size` is in bytes. */
 export const objectVersion = struct({
@@ -48,6 +48,11 @@ export const baseVersion = struct({
    * object, this is the version of the file that it contains.
    */
   copyOf: appended(unsigned()),
+  /**
+   * Fingerprints of objects that Weir never loaded, because the name had unpersisted changes, but
+   * that a client has since replaced or deleted (see `observeNames`).
+   */
+  observed: appended(list(text)),
 });
 export type BaseVersion = Infer<typeof baseVersion>;
 
@@ -92,3 +97,19 @@ export const conflictInfo = struct({
   at: timestamp,
 });
 export type ConflictInfo = Infer<typeof conflictInfo>;
+
+/** Compares two mtimes, allowing for rounding to microseconds (local) or milliseconds (HDFS). */
+export function isStoredAs(given: Timestamp, stored: Timestamp): boolean {
+  const lostNs = (given.sec - stored.sec) * 1e9 + given.nsec - stored.nsec;
+  return Math.abs(lostNs) <= 2000 || lostNs === given.nsec % 1e6;
+}
+
+/**
+ * The progress of a conditional write. `rejected` means that the UFS held another version. After
+ * `failed`, the UFS may or may not have performed the write, and `error` says why.
+ */
+export const conditionalOutcome = struct({
+  state: word("pending", "applied", "rejected", "failed"),
+  error: optional(text),
+});
+export type ConditionalOutcome = Infer<typeof conditionalOutcome>;

@@ -102,6 +102,8 @@ export const ufsAction = union({
      */
     replicas: appended(list(struct({ path: name, fingerprint: text }))),
     properties: appended(clientProperties),
+    /** The path must hold exactly `base.object`. A missing or an identical object is an obstacle. */
+    isConditional: appended(boolean),
   },
   /**
    * Looks for the object of an upload whose result was lost, and changes nothing. Returns its

@@ -1,10 +1,15 @@
 /** Distinguishes Weir's own objects in a UFS from those written by other programs. */
 import { buffer } from "node:stream/consumers";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
-import { type BaseVersion, substitutePrefix } from "../../rpc/protocol/conflicts.ts";
+import {
+  type BaseVersion,
+  substitutePrefix,
+  isStoredAs,
+  type ObjectVersion,
+} from "../../rpc/protocol/conflicts.ts";
 import type { UfsObject } from "../../rpc/protocol/namespace.ts";
 import { areSameBytes } from "../../ufs/conditions.ts";
-import type { OperationControl, UfsStat, UfsTimestamp, UnderFileSystem } from "../../ufs/types.ts";
+import type { OperationControl, UfsStat, UnderFileSystem, Expected } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { prefixesOf } from "../../ufs/union/layers.ts";
 import { isSameUfsVersion } from "../../ufs/union/whiteouts.ts";
@@ -47,13 +52,24 @@ export class BaseChecks {
    * Returns whether a UFS object is the version that Weir last saw, a copy that Weir made of that
    * version, or the result of one of Weir's uploads.
    */
-  async isOurs(seen: Seen, { object, target, uploads }: BaseVersion): Promise<boolean> {
+  async isOurs(seen: Seen, { object, target, uploads, observed }: BaseVersion): Promise<boolean> {
     if (seen.kind === "directory") return false;
     if (seen.kind === "symlink" && seen.target === target) return true;
+    if (observed?.includes(seen.fingerprint) === true) return true;
     if (uploads.some(({ size, mtime }) => size === seen.size && isStoredAs(mtime, seen.mtime))) {
       return true;
     }
     return object !== undefined && (await this.#isVersion(seen, object.fingerprint));
+  }
+
+  /** Returns the precondition for replacing `seen`, or false unless it is the version `wanted`. */
+  async exactly(
+    seen: Seen | undefined,
+    wanted: ObjectVersion | undefined,
+  ): Promise<Expected | false> {
+    if (seen === undefined) return wanted === undefined && null;
+    const isWanted = wanted !== undefined && (await this.#isVersion(seen, wanted.fingerprint));
+    return isWanted && seen.fingerprint;
   }
 
   async #isVersion({ path, fingerprint: now }: Seen, known: string): Promise<boolean> {
@@ -158,10 +174,4 @@ export class BaseChecks {
     }
     return undefined;
   }
-}
-
-/** Compares two mtimes, allowing for rounding to microseconds (local) or milliseconds (HDFS). */
-function isStoredAs(given: UfsTimestamp, stored: UfsTimestamp): boolean {
-  const lostNs = (given.sec - stored.sec) * 1e9 + given.nsec - stored.nsec;
-  return Math.abs(lostNs) <= 2000 || lostNs === given.nsec % 1e6;
 }

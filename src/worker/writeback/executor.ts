@@ -11,6 +11,7 @@ import {
   type BaseVersion,
   type ObjectVersion,
   refusedNameCodes,
+  isStoredAs,
 } from "../../rpc/protocol/conflicts.ts";
 import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult, UfsAction } from "../../rpc/protocol/tasks.ts";
@@ -207,7 +208,7 @@ export class WritebackExecutor {
 
   /** Uploads a file. Read errors are returned as `readError`; UFS write errors are thrown. */
   async #upload(
-    { path, base, mode, uid, gid, mtime, acls, properties }: ActionOf<"persist">,
+    { path, base, mode, uid, gid, mtime, acls, properties, isConditional }: ActionOf<"persist">,
     layout: FileLayout,
     lost?: WriteId,
   ): Promise<Outcome | { readonly readError: unknown }> {
@@ -224,9 +225,22 @@ export class WritebackExecutor {
       }
     }
     try {
-      const expected = await this.#replaceable(path, base, (seen) =>
-        this.#checks.hasBytes(seen, size, bytes),
-      );
+      const isIdentical = (seen: Seen) => this.#checks.hasBytes(seen, size, bytes);
+      let expected: Expected | false;
+      if (isConditional === true) {
+        const seen = await this.#checks.lookAtTarget(path);
+        expected = await this.#checks.exactly(seen, base?.object);
+        // An earlier attempt may have succeeded. Equal bytes alone could be a competitor's.
+        if (
+          expected === false &&
+          seen &&
+          isStoredAs(mtime, seen.mtime) &&
+          (await isIdentical(seen))
+        ) {
+          const { fingerprint } = seen;
+          return { fingerprint, stored: { fingerprint, size, mtime, mode } };
+        }
+      } else expected = await this.#replaceable(path, base, isIdentical);
       if (expected === false) return occupied(path);
       const revoked = await this.#revokedBits(path, base, expected);
       const fingerprint = await this.#ufs.write(path, bytes(), {
@@ -268,7 +282,8 @@ export class WritebackExecutor {
   ): Promise<string | undefined | FileDeleteResult> {
     if (base === undefined) return undefined;
     const known = base.object?.fingerprint;
-    if (base.target === undefined && base.uploads.length === 0) return known ?? { aside: false };
+    if ((base.target ?? base.observed) === undefined && base.uploads.length === 0)
+      return known ?? { aside: false };
     const seen = await this.#checks.look(path);
     if (seen === undefined) return known ?? { aside: false };
     if (await this.#checks.isOurs(seen, base)) return seen.fingerprint;

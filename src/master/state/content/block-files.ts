@@ -170,6 +170,7 @@ export function isInodeUnused(inode: Inode | undefined): boolean {
   return (
     inode?.nlink === 0 &&
     inode.holds === 0 &&
+    inode.conditional?.state !== "pending" &&
     inode.lease === undefined &&
     inode.draft === undefined
   );

@@ -12,11 +12,18 @@ import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { retireBlockFile, retireInode } from "./block-files.ts";
-import { type Context, requireWritable, patchInternal, refuse } from "../core/context.ts";
+import {
+  type Context,
+  requireWritable,
+  patchInternal,
+  refuse,
+  patchInode,
+} from "../core/context.ts";
 import { leaseKey, recallKey } from "../core/keys.ts";
 import { type Inode, presence } from "../core/model.ts";
 import { inodeOf, isOpen } from "../core/queries.ts";
 import { isEntryFull, persistByWriteType } from "../writeback/queue.ts";
+import { nearestValue } from "../policies/path-policies.ts";
 
 /** Rejects the command unless the inode is a regular file. */
 export function requireFile(inode: Inode): void {
@@ -37,6 +44,12 @@ export function grantLease(context: Context, id: InodeId): WriteId {
   const writeId = context.position as number as WriteId;
   patchInternal(context, id, { lease: { session, writeId } });
   context.state.put(leaseKey(session, id), presence);
+  if (inode.writeType === undefined && context.usage.tree.defaults > 0) {
+    // A file from the UFS has no write type yet. It must keep being written back.
+    const writeType = nearestValue(context.state, id, "writeType");
+    if (writeType === "CACHE_THROUGH" || writeType === "THROUGH")
+      patchInode(context, id, { writeType });
+  }
   return writeId;
 }
 

@@ -432,6 +432,8 @@ export const leaseSummaryKey = "meta/directoryLeases";
 /** Key of the list of directories whose leases recently blocked an operation. */
 export const contentionKey = "meta/contention";
 
+export const conditionalWritesKey = "meta/conditionalWrites";
+
 /** Locks on a file. */
 export function lockKey(inode: InodeId): string {
   return `lock/${id(inode)}`;

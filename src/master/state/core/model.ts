@@ -57,7 +57,7 @@ import {
   writeType,
 } from "../../../rpc/protocol/namespace.ts";
 import { commandResult } from "../../../rpc/protocol/command-result.ts";
-import { conflictKind } from "../../../rpc/protocol/conflicts.ts";
+import { conflictKind, conditionalOutcome } from "../../../rpc/protocol/conflicts.ts";
 import { inodeId, mountId, sessionId, workerId, writeId } from "../../../rpc/protocol/ids.ts";
 import { fileLock } from "../../../rpc/inode-rules/locks.ts";
 import { mountTarget } from "../../../rpc/protocol/tasks.ts";
@@ -137,7 +137,7 @@ export const inode = struct({
   removedIndex: unsigned(),
   target: optional(name),
   lineageId: optional(unsigned<LineageId>()),
-  /** Absent for files loaded from the UFS, which are written as ASYNC_THROUGH. */
+  /** Absent for files loaded from the UFS: ASYNC_THROUGH, unless a policy asks for write-through. */
   writeType: optional(writeType),
   persistence,
   /** The version stored in the UFS, or 0 for none. */
@@ -388,6 +388,10 @@ export const inode = struct({
    * namespace, and the directory that it is meant for.
    */
   unpublished: appended(struct({ session: sessionId, parent: unsigned<InodeId>() })),
+  /** Set if the file was submitted with a conditional write (writeback/conditional-writes.ts). */
+  conditional: appended(conditionalOutcome),
+  /** Grows whenever write-back turns the file into a conflict copy. Absent means 0. */
+  conflictCount: appended(unsigned()),
   /**
    * Set if the inode belongs to a directory that a job produced. `root` is that directory. `index`
    * is the inode's position in the directory's manifest, and is absent for the root itself.
@@ -725,6 +729,16 @@ export const writebackOp = struct({
    * deletes the source, so that outdated data does not replace the target.
    */
   isOutdated: appended(boolean),
+  /**
+   * The namespace changes only if this operation succeeds (writeback/conditional-writes.ts). With
+   * `isOutdated`, a conflict has moved its directory, and the operation is dropped.
+   */
+  isConditional: appended(boolean),
+  /**
+   * Set on a delete whose client had just compared the name with the UFS. Another object there was
+   * written after the request, which is no conflict.
+   */
+  isObserved: appended(boolean),
 });
 export type WritebackOp = Infer<typeof writebackOp>;
 

@@ -17,6 +17,7 @@ import type { Inode } from "../core/model.ts";
 import { edgeOf, inodeOf, mountOf } from "../core/queries.ts";
 import { type Claim, coveringDirectory, readClaims } from "./claims.ts";
 import type { LeaseClass } from "./table.ts";
+import { conditionalWritesOf } from "../writeback/reserved-entries.ts";
 
 /**
  * A client with an exclusive directory lease may have changes that it has not committed yet. The
@@ -135,6 +136,10 @@ export class ClaimTracker implements TransactionalState {
     } else if (command.kind === "updateMount") {
       const mount = mountOf(state, command.mount);
       this.#claimTree(mount && inodeOf(state, mount.root), "all");
+    } else if (command.kind === "publish" && command.isConditional === true) {
+      // The holder of an exclusive lease could take the reserved name without asking.
+      const write = conditionalWritesOf(state).find(({ file }) => file === command.inode);
+      if (write !== undefined) this.#claims.push(...readClaims(state, [write.parent]));
     } else if (command.kind === "expireUfsMetadata") {
       this.#claimTree(inodeOf(state, rootInodeId), "all");
     }

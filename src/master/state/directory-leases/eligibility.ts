@@ -15,6 +15,7 @@ import { tightestQuotas } from "../quotas/quotas.ts";
 import { keyBytesOf } from "../writeback/ufs-limits.ts";
 import { contendedClasses } from "./claims.ts";
 import { holdingsOf, isInClass, leasesOn, leaseSummaryOf } from "./table.ts";
+import { hasReservedEntries } from "../writeback/reserved-entries.ts";
 
 /**
  * Cluster-wide limits on directory leases and on the sessions that hold them. They bound the cost
@@ -79,6 +80,7 @@ export function allowsLocalCreates(reader: PointReader, id: InodeId): boolean {
   // Never lease the root exclusively. Every client reads it to check that its change feed is up to
   // date, and that read must not wait for a lease recall.
   if (directory === undefined || id === rootInodeId) return false;
+  if (hasReservedEntries(reader, id)) return false;
   const mount = mountOf(reader, directory.mountId);
   if (mount?.readOnly !== false || mount.layers !== undefined) return false;
   if (((directory.acl ?? 0) & defaultAclBit) !== 0 || isMarkedImmutable(reader, directory))

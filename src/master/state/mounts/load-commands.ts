@@ -48,6 +48,7 @@ import { withoutLineage } from "../content/content.ts";
 import { withoutHeaders } from "../writeback/properties.ts";
 import { noteMarker } from "../writeback/markers.ts";
 import { isObjectStore } from "./object-stores.ts";
+import { hasReservedEntries, isReserved } from "../writeback/reserved-entries.ts";
 
 /** Applies one page of a listing. `Stale` means that the directory must be listed again. */
 export function loadPage(context: Context, command: CommandOf<"loadPage">): CommandResult {
@@ -96,13 +97,15 @@ interface ListedDirectory {
   readonly mount: Mount;
 }
 
-/** Returns whether a queued operation will remove the name from the UFS. */
-function hasTombstone(
+/** Returns whether a queued operation will remove the name from the UFS, or has reserved it. */
+function isOffLimits(
   { state }: Context,
   { directory, mount }: ListedDirectory,
   name: string,
 ): boolean {
-  return mount.pendingOps > 0 && state.get(tombstoneKey(directory.id, name)) !== undefined;
+  if (mount.pendingOps === 0) return false;
+  const parent = directory.id;
+  return state.get(tombstoneKey(parent, name)) !== undefined || isReserved(state, { parent, name });
 }
 
 /** Returns whether a queued operation will add the name to the UFS. */
@@ -116,7 +119,7 @@ function hasArrival(
 
 function mergeEntry(context: Context, at: ListedDirectory, entry: UfsEntry): void {
   const { directory } = at;
-  if (hasTombstone(context, at, entry.name)) return;
+  if (isOffLimits(context, at, entry.name)) return;
   const existing = edgeOf(context.state, directory.id, entry.name);
   if (existing === undefined) {
     addEntry(context, directory, entry);
@@ -268,8 +271,9 @@ function removeIfClean(
 ): boolean {
   const { directory, mount } = at;
   if (edgeOf(context.state, directory.id, name)?.child !== inode) return false;
-  if (hasTombstone(context, at, name) || hasArrival(context, at, name)) return false;
+  if (isOffLimits(context, at, name) || hasArrival(context, at, name)) return false;
   const node = inodeOf(context.state, inode)!;
+  if (hasReservedEntries(context.state, inode)) return false;
   if (node.childCount > 0 || survivesUfsRemoval(node, mount, { isReplaced })) return false;
   const link: Link = { parent: directory.id, name };
   const needsSuccessor =
@@ -286,7 +290,7 @@ function removeIfClean(
  * disappeared, switches to another link's object. Returns false if the switch must wait for queued
  * write-back.
  */
-function promoteHardLink(context: Context, file: Inode): boolean {
+export function promoteHardLink(context: Context, file: Inode): boolean {
   const { state } = context;
   const others = linksOf(state, file.id).slice(1);
   const isArriving = (link: Link) =>

@@ -93,7 +93,7 @@ export function putPart(context: Context, command: CommandOf<"putPart">): Comman
   const { number, inode, attributes } = command;
   const record = requireOpen(context, command.upload);
   const file = requireInode(context, inode);
-  if (file.unpublished?.session !== context.session) {
+  if (file.unpublished?.session !== context.session || file.conditional !== undefined) {
     refuse("LeaseLost", "it is not an unnamed temporary file that this session created");
   }
   if (file.lease !== undefined || file.draft !== undefined) {
@@ -137,8 +137,13 @@ export function abortUpload(context: Context, command: CommandOf<"abortUpload">)
  * `Conflict` if the upload has already ended.
  */
 export function completeUpload(context: Context, completion: UploadCompletion): void {
+  end(context, requireCompletable(context, completion), completion.result);
+}
+
+/** Returns the upload that `completeUpload` would end, or fails as it would. */
+export function requireCompletable(context: Context, completion: UploadCompletion): Upload {
   requireAtMost(completion.result.length, maxShortLength, "characters of result");
-  end(context, requireOpen(context, completion.upload), completion.result);
+  return requireOpen(context, completion.upload);
 }
 
 /** Takes the next step in removing an expired or ended upload. */

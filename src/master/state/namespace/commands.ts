@@ -81,6 +81,8 @@ import { useReservedId } from "../sessions/reservations.ts";
 import { passOnProperties } from "../writeback/properties.ts";
 import { ownerOfPrefix, rightsOfPrefix } from "../access/prefix-rights.ts";
 import { preserveRights } from "../writeback/markers.ts";
+import { hasReservedEntries } from "../writeback/reserved-entries.ts";
+import { acceptObserved, markObserved } from "../writeback/observed-objects.ts";
 
 /** Returns a successful result with the inode's current status. */
 export function statusResult(context: Context, id: InodeId, writeId?: WriteId): CommandResult {
@@ -309,12 +311,14 @@ export function unlink(context: Context, command: CommandOf<"unlink">): CommandR
   requireRemovable(context, parent, inodeOf(context.state, id)!);
   if (kind === "directory") refuse("IsDirectory", `"${command.name}" is a directory`);
   requireExpected(inodeOf(context.state, id), command.expected);
+  acceptObserved(context, command, command.observed);
   if (command.held && context.session !== 0) holdInode(context, id);
   dropFileLink(context, inodeOf(context.state, id)!, { parent: parent.id, name: command.name });
+  if (command.prune === true) markObserved(context, command);
   return statusResult(context, id);
 }
 
-function requireExpected(
+export function requireExpected(
   found: Inode | undefined,
   expected: CommandOf<"unlink">["expected"],
 ): void {
@@ -324,9 +328,10 @@ function requireExpected(
 }
 
 /** Refuses to remove a directory that is a mount point or not known to be empty. */
-function requireEmpty(directory: Inode, name: string): void {
+function requireEmpty({ state }: Context, directory: Inode, name: string): void {
   if (directory.mountPoint) refuse("Busy", `"${name}" is a mount point`);
-  if (directory.childCount > 0) refuse("NotEmpty", `"${name}" is not empty`);
+  if (directory.childCount > 0 || hasReservedEntries(state, directory.id))
+    refuse("NotEmpty", `"${name}" is not empty`);
   requireLoaded(directory);
 }
 
@@ -336,7 +341,7 @@ export function rmdir(context: Context, command: CommandOf<"rmdir">): CommandRes
   const child = inodeOf(context.state, id)!;
   requireRemovable(context, parent, child);
   if (kind !== "directory") refuse("NotDirectory", `"${command.name}" is a ${kind}`);
-  requireEmpty(child, command.name);
+  requireEmpty(context, child, command.name);
   dropDirectory(context, child, { parent: parent.id, name: command.name });
   return { ok: true };
 }
@@ -389,7 +394,7 @@ export function rename(context: Context, command: CommandOf<"rename">): CommandR
     return statusResult(context, source.id);
   }
   requireMovable(context, { sourceParent, source, targetParent, target });
-  if (target !== undefined) requireReplaceable(source, target, to.name);
+  if (target !== undefined) requireReplaceable(context, source, target, to.name);
   const replacedProperties = passOnProperties(context, source, target);
   source = inodeOf(context.state, source.id)!;
   if (target !== undefined && prepareReplacement(context, source, target)) {
@@ -426,14 +431,14 @@ export function rename(context: Context, command: CommandOf<"rename">): CommandR
   return statusResult(context, source.id);
 }
 
-function requireReplaceable(source: Inode, target: Inode, name: string): void {
+function requireReplaceable(context: Context, source: Inode, target: Inode, name: string): void {
   if (target.kind !== "directory") {
     if (source.kind === "directory") refuse("NotDirectory", `"${name}" is a ${target.kind}`);
     return;
   }
   if (target.mountPoint) refuse("Busy", `"${name}" is a mount point`);
   if (source.kind !== "directory") refuse("IsDirectory", `"${name}" is a directory`);
-  requireEmpty(target, name);
+  requireEmpty(context, target, name);
 }
 
 /** Maximum uid or gid. chown(2) treats 2^32 - 1 as "unchanged". */

@@ -167,7 +167,7 @@ function removeKey(context: Context, parent: InodeId, remove: () => CommandResul
  * Removes the directory `from` and then its ancestors, as long as each is implicit and empty.
  * That needs no permission: in a sticky bucket, another user may have created the prefix.
  */
-function prune(context: Context, from: InodeId): void {
+export function prune(context: Context, from: InodeId): void {
   const unchecked = { ...context, caller: undefined };
   for (let id = from, level = 0; ; level++) {
     const { isImplicit, childCount, policies, lineageId, link } = inodeOf(context.state, id)!;
@@ -188,7 +188,9 @@ function prune(context: Context, from: InodeId): void {
   }
 }
 
-function requireBudget({ notes }: Context, level: number): void {
+function requireBudget({ notes, session }: Context, level: number): void {
+  // The leader's commands record what a UFS has already done, so they cannot be refused.
+  if (session === 0) return;
   if (level !== cheapLevels || notes.changes.size <= maxEntryChanges) return;
   refuse("Busy", "too many deep paths were changed at once; try again");
 }

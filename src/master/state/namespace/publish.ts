@@ -13,7 +13,7 @@ import { setInitialXattrs } from "../access/xattr-commands.ts";
 import { putXattr } from "../access/xattrs.ts";
 import { type Context, patchInode, refuse, requireInode, requireInTree } from "../core/context.ts";
 import type { Inode, Link } from "../core/model.ts";
-import { completeUpload } from "../multipart/commands.ts";
+import { completeUpload, requireCompletable } from "../multipart/commands.ts";
 import { aclOf, inodeOf, statusOf } from "../core/queries.ts";
 import { oldObjectOf } from "../writeback/old-objects.ts";
 import { persistByWriteType, ufsMayHold } from "../writeback/queue.ts";
@@ -22,6 +22,8 @@ import { fileToReplace, requireWritableDirectory } from "./commands.ts";
 import { makeParents } from "./implicit-directories.ts";
 import { addLink, dropFileLink, forgetFileLink, requireFree } from "./links.ts";
 import { passOnProperties, putProperties } from "../writeback/properties.ts";
+import { queueConditionalUpload } from "../writeback/conditional-writes.ts";
+import { acceptObserved } from "../writeback/observed-objects.ts";
 
 /**
  * Links an unnamed temporary file into its directory, replacing any file of that name. Returns the
@@ -31,7 +33,11 @@ export function publish(context: Context, command: CommandOf<"publish">): Comman
   requireWritableDirectory(context, command.parent);
   const file = requireInode(context, command.inode);
   const isMisplaced = command.below === undefined && file.unpublished?.parent !== command.parent;
-  if (file.unpublished?.session !== context.session || isMisplaced) {
+  if (
+    file.unpublished?.session !== context.session ||
+    isMisplaced ||
+    file.conditional !== undefined
+  ) {
     refuse(
       "LeaseLost",
       "it is not an unnamed temporary file that this session created in this directory",
@@ -40,12 +46,15 @@ export function publish(context: Context, command: CommandOf<"publish">): Comman
   if (file.lease !== undefined || file.draft !== undefined) {
     refuse("InvalidArgument", "it is being written; flush it first");
   }
-  if (command.completes !== undefined) completeUpload(context, command.completes);
+  const { completes } = command;
+  if (completes !== undefined) requireCompletable(context, completes);
   const link = makeParents(context, command, file);
   const parent = requireInode(context, link.parent);
   if (parent.mountId !== file.mountId) refuse("CrossMount", "the directory is on another mount");
   requireInTree(context, parent.id);
   requireWriteIn(context, parent);
+  const isConditional = command.isConditional === true && file.writeType !== "MUST_CACHE";
+  if (!isConditional) acceptObserved(context, link, command.observed);
   const old = fileToReplace(context, parent, link.name);
   if (old === undefined) requireFree(context, parent, link.name);
   requireStorableName(context.state, file, link);
@@ -53,10 +62,16 @@ export function publish(context: Context, command: CommandOf<"publish">): Comman
   if (expected && (expected.inode !== old?.id || expected.version !== old?.version)) {
     refuse("VersionConflict", `"${link.name}" has changed`);
   }
-  if (old !== undefined) takeOver(context, { file, old }, link);
+  if (old !== undefined) inheritRights(context, { file, old });
   if (command.properties === undefined) passOnProperties(context, file, old);
   else putProperties(context, file, command.properties);
   setInitialXattrs(context, requireInode(context, file.id), command.xattrs ?? []);
+  if (isConditional) {
+    queueConditionalUpload(context, { link, file, old, completes });
+    return { ok: true, status: statusOf(inodeOf(context.state, file.id)!), id: old?.id };
+  }
+  if (completes !== undefined) completeUpload(context, completes);
+  if (old !== undefined) takeOver(context, { file, old }, link);
   const now = context.wallTime;
   const named = { nlink: 1, unpublished: undefined, mtime: now, ctime: now };
   addLink(context, patchInode(context, file.id, named), link);
@@ -64,19 +79,25 @@ export function publish(context: Context, command: CommandOf<"publish">): Comman
   return { ok: true, status: statusOf(inodeOf(context.state, file.id)!), id: old?.id };
 }
 
-/** Unlinks `old`. Its replacement, `file`, inherits its owner, mode, ACL and UFS path. */
-function takeOver(context: Context, { file, old }: { file: Inode; old: Inode }, link: Link): void {
+/** Gives `file` the owner, mode and ACL of the file that it replaces. */
+function inheritRights(context: Context, { file, old }: { file: Inode; old: Inode }): void {
   const acl = aclOf(context.state, old);
+  patchInode(context, file.id, {
+    ...putXattr(context, file, accessAclName, acl && encodeAcl(acl)),
+    mode: old.mode & 0o777,
+    uid: old.uid,
+    gid: old.gid,
+  });
+}
+
+/** Unlinks `old`. Its replacement, `file`, inherits its UFS path. */
+function takeOver(context: Context, { file, old }: { file: Inode; old: Inode }, link: Link): void {
   // Normally the old UFS object is left for the new file's upload to overwrite, so the path never
   // goes missing. If another hard link or a recorded job still needs the old content, unlink the
   // old file in the ordinary way, which preserves that content.
   const isOverwritten = old.nlink === 1 && old.readers === undefined;
   const mustPersist = file.writeType === "MUST_CACHE" && ufsMayHold(old);
   patchInode(context, file.id, {
-    ...putXattr(context, file, accessAclName, acl && encodeAcl(acl)),
-    mode: old.mode & 0o777,
-    uid: old.uid,
-    gid: old.gid,
     writeType: mustPersist ? "ASYNC_THROUGH" : file.writeType,
     oldObject: isOverwritten ? oldObjectOf(old) : undefined,
   });

@@ -48,6 +48,26 @@ export function requireWithinQuota(path: string, quota: Quota, usage: Usage): vo
   if (violation !== undefined) refuse("QuotaExceeded", `the quota of "${path}" is ${violation}`);
 }
 
+/** Fails with `QuotaExceeded` if the directory has a quota that leaves no room for `growth`. */
+export function requireRoom(
+  context: Context,
+  directory: InodeId,
+  growth: () => Pick<Usage, "bytes" | "files">,
+): void {
+  const inode = inodeOf(context.state, directory)!;
+  const quota = ownPolicy(context.state, inode)?.quota;
+  if (quota === undefined) return;
+  const change = { ...noUsage, ...growth() };
+  const used = wholeUsage(context.usage.totalOf(inode));
+  const total = { ...used, bytes: used.bytes + change.bytes, files: used.files + change.files };
+  const violation = excess(quota, total, change);
+  if (violation === undefined) return;
+  refuse(
+    "QuotaExceeded",
+    `the quota of "${pathOf(context.state, directory) ?? ""}" is ${violation}`,
+  );
+}
+
 function excess(limit: Quota, usage: Usage, delta: Usage): string | undefined {
   const [total, change] = [wholeUsage(usage), wholeUsage(delta)];
   if (limit.bytes !== undefined && change.bytes > 0 && total.bytes > limit.bytes) {

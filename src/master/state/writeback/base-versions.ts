@@ -20,7 +20,7 @@ import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../core/context.ts";
 import { baseKey, conflictKey, tombstoneKey } from "../core/keys.ts";
 import { conflict, type Link, type WritebackOp } from "../core/model.ts";
-import { edgeOf, writebackOpOf } from "../core/queries.ts";
+import { edgeOf, writebackOpOf, inodeOf } from "../core/queries.ts";
 
 const absent: BaseVersion = { object: undefined, target: undefined, uploads: [] };
 /** Placeholder parent id for the unique temporary names that RENAME_EXCHANGE uses in the UFS. */
@@ -55,7 +55,11 @@ function linkAt(directory: InodeId | undefined, path: string): Link {
   return { parent: isExchangePath(name) ? noDirectory : (directory ?? noDirectory), name };
 }
 
-function putBase({ state }: Context, { parent, name }: Link, base: Partial<BaseVersion>): void {
+export function putBase(
+  { state }: Context,
+  { parent, name }: Link,
+  base: Partial<BaseVersion>,
+): void {
   state.write(baseVersion, baseKey(parent, name), { ...absent, ...base });
 }
 
@@ -126,7 +130,11 @@ export function advanceBase(
   const base = baseOf(context.state, link);
   if (action.kind === "delete" || action.kind === "rename") dropBase(context, link);
   if (skipped || action.kind === "delete" || op.isOutdated === true) return;
-  const put = (now: Partial<BaseVersion>) => putBase(context, targetNameOf(op), now);
+  // An object that was observed when this file was replaced may be newer than this operation.
+  const isReplaced = action.kind !== "rename" && !inodeOf(context.state, action.inode)?.nlink;
+  const observed = isReplaced ? base.observed : undefined;
+  const put = (now: Partial<BaseVersion>) =>
+    putBase(context, targetNameOf(op), { ...now, observed });
   let { copyOf } = base;
   if (action.kind === "persist") copyOf = action.primary ? undefined : action.version;
   if (stored !== undefined)

@@ -35,6 +35,7 @@ import {
 } from "./queue.ts";
 import { isHardLinkWrite, requireDiscardable } from "./hard-links.ts";
 import { queueProperties, settleProperties } from "./properties.ts";
+import { endConditional } from "./conditional-writes.ts";
 
 function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"] }): WritebackOp {
   return writebackOpOf(context.state, id) ?? refuse("NotFound", `no operation ${id} is queued`);
@@ -47,7 +48,8 @@ function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"
  */
 export function ufsDone(context: Context, done: CommandOf<"ufsDone">): CommandResult {
   const op = requireOp(context, done);
-  finish(context, op, done);
+  if (op.isConditional === true) endConditional(context, op, done, () => finish(context, op, done));
+  else finish(context, op, done);
   ufsChanged(context, [op]);
   return { ok: true };
 }
@@ -77,7 +79,7 @@ export function filesRemoved(
   const ended: WritebackOp[] = [];
   for (const { op: id, aside, skipped } of files) {
     const op = writebackOpOf(context.state, id);
-    if (op?.action.kind !== "delete" || op.action.of !== "file") continue;
+    if (op?.action.kind !== "delete" || op.action.of !== "file" || op.isConditional) continue;
     ended.push(op);
     finish(context, op, { fingerprint: undefined, error: undefined, aside, skipped });
   }
@@ -99,6 +101,8 @@ function ufsChanged(context: Context, ended: readonly WritebackOp[]): void {
 /** Marks an operation as permanently failed. It stays queued until it is retried or discarded. */
 export function ufsFailed(context: Context, failed: CommandOf<"ufsFailed">): CommandResult {
   const op = requireOp(context, failed);
+  if (op.isConditional === true)
+    refuse("InvalidArgument", "a conditional write cannot stay queued");
   const { error, attempts, code } = failed;
   putOp(context, { ...op, failed: { error, attempts, sinceMs: context.clusterTimeMs, code } });
   attributesEnded(context, op);
@@ -221,6 +225,10 @@ export function discardWriteback(
 
 /** Removes an operation without executing it. */
 export function forgetOp(context: Context, op: WritebackOp): void {
+  if (op.isConditional === true) {
+    endConditional(context, op, { error: "it was discarded" });
+    return;
+  }
   dequeueOp(context, op);
   settle(context, op, { fingerprint: undefined, error: op.failed?.error ?? "it was discarded" });
 }

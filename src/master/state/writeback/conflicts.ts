@@ -5,7 +5,7 @@
  * in the namespace and in all queued operations, and the operation is retried. The inode does not
  * change, so open descriptors and other hard links still refer to Weir's version.
  */
-import type { WritebackOpId } from "../../../lib/ids.ts";
+import type { WritebackOpId, InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type ConflictKind, substitutePrefix } from "../../../rpc/protocol/conflicts.ts";
@@ -33,6 +33,7 @@ import {
   writebackOpOf,
 } from "../core/queries.ts";
 import { queueCreate, queuePersist, dequeueOp, queueHardLink } from "./queue.ts";
+import { isSuperseded } from "./superseded.ts";
 
 /**
  * A path longer than this may be near the UFS's length limit, so its conflict suffix replaces the
@@ -121,6 +122,12 @@ export function ufsConflict(context: Context, command: CommandOf<"ufsConflict">)
       `the conflict is outdated: write-back operation ${command.op} no longer writes "${path}"`,
     );
   }
+  // The name now belongs to a later change, which may be entitled to replace the obstacle.
+  const isUnlinked =
+    op.action.kind === "persist" && !inodeOf(context.state, op.action.inode)?.nlink;
+  if (isUnlinked && isSuperseded(context.state, op)) {
+    refuse("Stale", `the conflict is outdated: the file of operation ${op.id} was removed`);
+  }
   if (reason !== "baseLost") divertName(context, op, { ...command, path });
   else salvage(context, op, command);
   return { ok: true };
@@ -192,7 +199,11 @@ function divertName(
 
   if (scan.path === targetPathOf(op)) dropBase(context, targetNameOf(op));
   for (const { id, path } of uses) {
-    substitute(context, state.read(writebackOp, writebackOpKey(mountId, id))!, { path, name });
+    const each = state.read(writebackOp, writebackOpKey(mountId, id))!;
+    substitute(context, each.isConditional ? { ...each, isOutdated: true } : each, { path, name });
+    const { action } = each;
+    if (action.kind === "persist" && isWithin(action.path, path))
+      countConflict(context, action.inode);
   }
   const edge = from && edgeOf(state, from.parent, from.name);
   const ours = edge && inodeOf(state, edge.child);
@@ -200,6 +211,14 @@ function divertName(
   const to = { parent: from.parent, name };
   moveLink(context, ours, { from, to, isShown: true });
   recordConflict(context, to, { kind: isRefused ? "refused" : "copy", mountId, path: scan.path });
+  countConflict(context, ours.id);
+}
+
+/** Lets a writer that waits for write-back notice that its data has not reached its name. */
+function countConflict(context: Context, id: InodeId): void {
+  const file = inodeOf(context.state, id);
+  if (file?.kind === "file")
+    patchInode(context, id, { conflictCount: (file.conflictCount ?? 0) + 1 });
 }
 
 /**
@@ -238,7 +257,7 @@ function substitute(
 /** Records a conflict for a delete or rename that was skipped after an external change. */
 export function afterSkipped(context: Context, op: WritebackOp): void {
   const { action } = op;
-  if (action.kind === "delete") recordSkipped(context, op, "notDeleted");
+  if (action.kind === "delete" && op.isObserved !== true) recordSkipped(context, op, "notDeleted");
   if (action.kind !== "rename") return;
   recordSkipped(context, op, "notRenamed");
   // The UFS rename was skipped, so upload Weir's version to the target path instead. A file with

@@ -72,16 +72,27 @@ interface Queued {
   readonly tombstone?: Link | undefined;
   readonly arrival?: Link;
   readonly moves?: boolean;
+  readonly isConditional?: true;
 }
 
 export function queue(context: Context, request: Queued): WritebackOpId {
   const id = allocateId(context, "WritebackOp") as WritebackOpId;
-  const { mountId, action, directories, moves = false } = request;
+  const { mountId, action, directories, moves = false, isConditional } = request;
   const entryOf = (link?: Link) => link && { directory: link.parent, name: link.name };
   const tombstone = entryOf(request.tombstone);
   const arrival = entryOf(request.arrival);
   const queuedMs = context.clusterTimeMs;
-  const op = { id, mountId, action, directories, tombstone, moves, queuedMs, arrival };
+  const op = {
+    id,
+    mountId,
+    action,
+    directories,
+    tombstone,
+    moves,
+    queuedMs,
+    arrival,
+    isConditional,
+  };
   context.state.add(writebackOp, writebackOpKey(mountId, id), enterNames(context, op));
   if (isMove(op)) context.state.write(storedId, ufsMoveKey(mountId, id), id);
   const pendingOps = mountOf(context.state, mountId)!.pendingOps + 1;
@@ -238,7 +249,7 @@ export function queueExchange(context: Context, first: Entry, second: Entry): vo
 }
 
 /** Queues the creation of a directory and its ancestors, top down, if the UFS lacks them. */
-function ensureParents(context: Context, directory: InodeId): void {
+export function ensureParents(context: Context, directory: InodeId): void {
   const inode = inodeOf(context.state, directory)!;
   if (inode.mountPoint || ufsMayHold(inode)) return;
   queueCreate(context, inode);

@@ -41,6 +41,7 @@ function updatesReplacement({ precedesReplacement, failed }: WritebackOp, file: 
  */
 export function isSuperseded(reader: PointReader, op: WritebackOp): boolean {
   const { action } = op;
+  if (op.isConditional === true) return op.isOutdated === true;
   if (action.kind !== "persist" && action.kind !== "migrate") return false;
   const file = inodeOf(reader, action.inode);
   if (file !== undefined && updatesReplacement(op, file)) return false;

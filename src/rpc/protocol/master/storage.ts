@@ -18,6 +18,7 @@ import { inodeId as inode } from "../ids.ts";
 import { method } from "../../tcp/method.ts";
 import { fileStatus, mountInfo, spaceOutlook, workerInfo, writeType } from "../namespace.ts";
 import { consistency, appliedIndex, nothing, optionalCaller } from "./fields.ts";
+import { conditionalOutcome, objectVersion } from "../conflicts.ts";
 
 const syncCounts = {
   added: unsigned(),
@@ -85,6 +86,32 @@ export const storageMethods = {
   spaceOutlook: method("spaceOutlook", struct({ inode }), spaceOutlook),
   /** Spills the caller's flushed unnamed file to the UFS. Repeat the call until it is done. */
   stageUnnamed: method("stageUnnamed", struct({ inode }), stagingProgress),
+  /**
+   * Looks up at most 1,000 names in the UFS before they are replaced or deleted, and loads what has
+   * changed. Their directory is at the path `below` under `parent`, and need not exist in Weir.
+   * Returns the objects that cannot be loaded because their names have unpersisted changes.
+   */
+  observeNames: method(
+    "observeNames",
+    struct({
+      parent: inode,
+      below: list(name),
+      names: list(name),
+      /**
+       * `strict` fails if the UFS does not respond, and `lenient` does not. `settled` is strict, and
+       * first waits for the pending write-back of the names.
+       */
+      mode: word("lenient", "strict", "settled"),
+      caller: optionalCaller,
+    }),
+    struct({ observed: list(struct({ name, object: objectVersion })) }),
+  ),
+  /** Returns the outcome of a conditional write, after waiting up to a second for it to end. */
+  awaitConditional: method(
+    "awaitConditional",
+    struct({ inode }),
+    struct({ appliedIndex, status: fileStatus, outcome: conditionalOutcome }),
+  ),
   /** Returns a file's write-back progress. Linearizable. */
   persistProgress: method(
     "persistProgress",

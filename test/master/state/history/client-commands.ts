@@ -136,7 +136,22 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     const expected = present.once(5) ? { inode: undefined, version: undefined } : undefined;
     const below = present.perhaps(present.some(names, 2));
     const completes = present.once(4) ? { upload: present.upload(), result: "" } : undefined;
-    return { kind: "publish", completes, inode, parent, name: present.name(), below, expected };
+    const isConditional = present.once(3);
+    return {
+      kind: "publish",
+      completes,
+      inode,
+      parent,
+      name: present.name(),
+      below,
+      expected,
+      isConditional,
+    };
+  },
+  unlinkConditionally: (present) => {
+    const { parent, name } = present.edge((inode) => !isDirectory(inode));
+    const inode = present.file(({ unpublished }) => unpublished?.session === present.session);
+    return { kind: "unlinkConditionally", inode, parent, name };
   },
   putMarker: (present) => ({
     kind: "putMarker",

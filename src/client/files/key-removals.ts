@@ -1,0 +1,52 @@
+/** The steps of removing files as an object store does: in the version that the UFS holds now. */
+import { randomUUID } from "node:crypto";
+import { posix } from "node:path";
+import type { ObjectVersion } from "../../rpc/protocol/conflicts.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { PathPlace } from "../path-names.ts";
+import type { Paths } from "../paths.ts";
+import { atDeepPlace } from "./deep-places.ts";
+import { createUnnamed } from "./whole-files.ts";
+
+export class KeyRemovals {
+  readonly #paths: Paths;
+
+  constructor(paths: Paths) {
+    this.#paths = paths;
+  }
+
+  /**
+   * Compares up to 1,000 paths of one directory with the UFS; see `masterApi.observeNames`.
+   * `beneath` is an existing ancestor. Returns the values for `PruneOptions.observed`, by name.
+   * @throws WeirError the UFS's error; errors of `atDeepPlace`
+   */
+  async observe(
+    siblings: readonly string[],
+    { beneath, mode }: { readonly beneath: string; readonly mode: "strict" | "settled" },
+  ): Promise<ReadonlyMap<string, ObjectVersion>> {
+    const paths = this.#paths;
+    const names = siblings.map((path) => posix.basename(path));
+    const { observed } = await atDeepPlace(paths, { path: siblings[0]!, beneath }, (place) => {
+      const below = [place.name, ...place.below].slice(0, -1);
+      return paths.read(masterApi.observeNames, { parent: place.parent, below, names, mode });
+    });
+    return new Map(observed.map(({ name, object }) => [name, object]));
+  }
+
+  /**
+   * Removes the file `found`, from the UFS first, and then prunes its implicit parents.
+   * @throws WeirError `VersionConflict` if it has changed in Weir; `Conflict` if it has changed in
+   *   the UFS or is being written
+   */
+  async removeIfUnchanged(place: PathPlace, found: FileStatus): Promise<void> {
+    const receipt = await createUnnamed(this.#paths, { ...place, name: randomUUID() }, {});
+    try {
+      await receipt.flush();
+      await this.#paths.inodes.unlinkConditionally(place, found, receipt.status.inode);
+    } finally {
+      // The file is empty, and ends with the session at the latest.
+      await receipt.close().catch(() => undefined);
+    }
+  }
+}

@@ -1,0 +1,76 @@
+/**
+ * Lets a replacement or deletion apply to an object that was written outside Weir while its name
+ * had unpersisted changes. Such an object cannot be loaded, so the command itself names it.
+ */
+import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
+import { permission } from "../../../rpc/inode-rules/access.ts";
+import type { ObjectVersion } from "../../../rpc/protocol/conflicts.ts";
+import type { Caller } from "../../../rpc/protocol/namespace.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { mayTraverse } from "../access/visibility.ts";
+import { type Context, patchInternal, refuse, requireAtMost } from "../core/context.ts";
+import { arrivalKey, tombstoneKey, writebackOpKey } from "../core/keys.ts";
+import { type Link, storedId, writebackOp } from "../core/model.ts";
+import { edgeOf, inodeOf, may, mountOf, writebackOpOf } from "../core/queries.ts";
+import { baseOf, putBase } from "./base-versions.ts";
+import { ufsMayHold } from "./queue.ts";
+import type { WritebackOpId } from "../../../lib/ids.ts";
+
+/** Concurrent requests may observe different objects, and be applied in any order. */
+const rememberedObjects = 8;
+const maxFingerprintLength = 1024;
+
+/**
+ * Returns whether the caller may replace an object at `link` without loading it. In a file system
+ * that takes the superuser, because the object has an owner and mode of its own.
+ */
+export function mayReplaceUnloaded(
+  reader: PointReader,
+  caller: Caller | undefined,
+  { parent, name }: Link,
+): boolean {
+  const edge = edgeOf(reader, parent, name);
+  const file = edge && inodeOf(reader, edge.child);
+  if (file?.kind !== "file" || file.nlink !== 1) return false;
+  // A queued rename would move the object to another name.
+  const pending = reader.get(tombstoneKey(parent, name)) ?? reader.get(arrivalKey(parent, name));
+  if (pending !== undefined) return false;
+  return (
+    caller === undefined ||
+    (isObjectStoreUri(mountOf(reader, file.mountId)?.uri ?? "") &&
+      mayTraverse(reader, caller, parent) &&
+      may(reader, caller, file, permission.read | permission.write))
+  );
+}
+
+/**
+ * Adds an object to the base version of a name whose file the command replaces or removes. Fails
+ * with `VersionConflict` if the client must observe the name again.
+ */
+export function acceptObserved(
+  context: Context,
+  link: Link,
+  object: ObjectVersion | undefined,
+): void {
+  if (object === undefined) return;
+  const { state, caller } = context;
+  const { fingerprint, size, mtime } = object;
+  requireAtMost(fingerprint.length, maxFingerprintLength, "characters of fingerprint");
+  if (!mayReplaceUnloaded(state, caller, link))
+    refuse("VersionConflict", `"${link.name}" has changed`);
+  const base = baseOf(state, link);
+  const observed = [...new Set(base.observed).add(fingerprint)].slice(-rememberedObjects);
+  putBase(context, link, { ...base, observed });
+  const file = inodeOf(state, edgeOf(state, link.parent, link.name)!.child)!;
+  // A file that has never left the cache would otherwise be removed without any write-back.
+  if (!ufsMayHold(file))
+    patchInternal(context, file.id, { oldObject: { fingerprint, size, mtime } });
+}
+
+/** Sets `isObserved` on the delete of a name that was just removed, if one is queued. */
+export function markObserved({ state }: Context, { parent, name }: Link): void {
+  const id = state.read(storedId, tombstoneKey(parent, name)) as WritebackOpId | undefined;
+  const op = id && writebackOpOf(state, id);
+  if (op?.action.kind !== "delete") return;
+  state.write(writebackOp, writebackOpKey(op.mountId, op.id), { ...op, isObserved: true });
+}

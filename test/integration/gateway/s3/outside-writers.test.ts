@@ -1,0 +1,360 @@
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { mkdir, readFile, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { S3, type S3ServiceException } from "@aws-sdk/client-s3";
+import { masterApi } from "../../../../src/rpc/protocol/master-api.ts";
+import { eventually } from "../../../support/eventually.ts";
+import { startGateway } from "../../../support/gateway.ts";
+import { assertS3Error, type TestKey } from "../../../support/s3-api.ts";
+import { s3Server } from "../../../support/servers/s3-server.ts";
+import { isChange, S3Tap } from "../../../support/servers/s3-tap.ts";
+import { StoreGate } from "../../../support/store-gate.ts";
+import { assertProblem } from "../gateway-cluster.ts";
+import { useS3Cluster } from "./s3-cluster.ts";
+
+describe("S3 API: a bucket that has other writers [needs: s3]", function () {
+  this.timeout(60_000);
+  const parts = useS3Cluster();
+  const Bucket = `outside-${randomUUID()}`;
+  const gate = new StoreGate();
+  const exclusive = { IfNoneMatch: "*" };
+  let tap: S3Tap;
+  let weir: S3;
+  let direct: S3;
+  let refused: RegExp | undefined;
+
+  const connect = (endpoint: string, key: TestKey) =>
+    new S3({
+      endpoint,
+      credentials: { ...key },
+      region: "us-east-1",
+      forcePathStyle: true,
+      maxAttempts: 1,
+    });
+
+  before(async () => {
+    const { endpoint, accessKey, secretKey } = await s3Server();
+    direct = connect(endpoint, { accessKeyId: accessKey, secretAccessKey: secretKey });
+    weir = connect(parts.gateway.s3Url, parts.key);
+    await direct.createBucket({ Bucket });
+    tap = await S3Tap.start(endpoint);
+    const meet =
+      (isDone: boolean): S3Tap["afterCall"] =>
+      async (request) => {
+        const call = { worker: 0, isDone, call: request.method, paths: [request.path] };
+        if (isChange(request)) await gate.meet(call);
+      };
+    tap.afterCall = meet(true);
+    tap.beforeCall = async (request) => {
+      await meet(false)(request);
+      return (
+        refused?.test(`${request.method} ${request.path}${request.query}`) !== true || {
+          status: 403,
+          code: "AccessDenied",
+        }
+      );
+    };
+    const options = { endpoint: tap.endpoint, accessKey, secretKey, pathStyle: "true" };
+    await parts.admin.mounts.add(`/${Bucket}`, `s3://${Bucket}`, { options });
+    await weir.listObjectsV2({ Bucket });
+  });
+  afterEach(() => gate.open());
+  after(async () => {
+    weir?.destroy();
+    direct?.destroy();
+    await tap?.close();
+  });
+
+  const pathOf = (key: string) => `/${Bucket}/${key}`;
+  const put = (s3: S3, Key: string, Body: string, conditions = {}) =>
+    s3.putObject({ Bucket, Key, Body: Buffer.from(Body), ...conditions });
+  const get = (s3: S3, Key: string) =>
+    s3.getObject({ Bucket, Key }).then(
+      ({ Body }) => Body!.transformToString(),
+      ({ name }: S3ServiceException) => name,
+    );
+  const keys = async (s3: S3, Prefix: string) =>
+    ((await s3.listObjectsV2({ Bucket, Prefix })).Contents ?? []).map(({ Key }) => Key!);
+  /** Holds Weir's next change of a key, before or after the bucket performs it. */
+  const hold = (key: string, isDone = false) =>
+    gate.holdNext((call) => call.isDone === isDone && call.paths[0] === pathOf(key));
+  const drained = () =>
+    eventually(
+      "write-back to end",
+      async () => {
+        const limits = { deadlineMs: 10_000, idempotent: true };
+        const queue = await parts.admin.masters.call(
+          masterApi.flushProgress,
+          { lastOp: undefined },
+          limits,
+        );
+        return queue.operations === 0;
+      },
+      20_000,
+    );
+
+  /** Checks both views of a key after write-back, and that no conflict is left. */
+  async function assertHolds(key: string, content = "NoSuchKey") {
+    await drained();
+    for (const s3 of [direct, weir]) {
+      assert.equal(await get(s3, key), content);
+      assert.deepEqual(await keys(s3, `${key}.`), []);
+    }
+    const examples = (await parts.admin.problems()).flatMap((problem) => problem.examples);
+    assert.deepEqual(
+      examples.filter(({ path }) => path.startsWith(pathOf(key))),
+      [],
+    );
+  }
+
+  describe("conditional writes", () => {
+    it("lets one of many win, and has it in the bucket by then", async () => {
+      const outcomes = await Promise.all(
+        Array.from({ length: 8 }, (_, n) =>
+          put(weir, "race/0", `${n}`, exclusive).then(
+            async () => assert.equal(await get(direct, "race/0"), `${n}`),
+            ({ name }: Error) => name,
+          ),
+        ),
+      );
+      assert.deepEqual(outcomes.filter(Boolean), Array(7).fill("PreconditionFailed"));
+    });
+
+    const writes: Record<string, (Key: string) => Promise<void>> = {
+      put: (Key) => assertS3Error(put(weir, Key, "inside", exclusive), 412),
+      "put of equal bytes": (Key) => assertS3Error(put(weir, Key, "outside", exclusive), 412),
+      async copy(Key) {
+        await put(weir, "source", "inside");
+        const CopySource = pathOf("source");
+        await assert.rejects(weir.copyObject({ Bucket, Key, CopySource, ...exclusive }), {
+          name: "PreconditionFailed",
+        });
+      },
+      async completion(Key) {
+        const upload = {
+          Bucket,
+          Key,
+          UploadId: (await weir.createMultipartUpload({ Bucket, Key })).UploadId,
+        };
+        const { ETag } = await weir.uploadPart({ ...upload, PartNumber: 1, Body: "inside" });
+        const MultipartUpload = { Parts: [{ ETag, PartNumber: 1 }] };
+        await assert.rejects(
+          weir.completeMultipartUpload({ ...upload, MultipartUpload, ...exclusive }),
+          { name: "PreconditionFailed" },
+        );
+        assert.equal((await weir.listParts(upload)).Parts?.length, 1);
+      },
+      "REST upload": (key) => {
+        const request = { method: "PUT", body: "inside", headers: { "if-none-match": "*" } };
+        return assertProblem(
+          parts.gateway.fetch(`/api/v1/files/content?path=${pathOf(key)}&parents=true`, request),
+          412,
+          "VersionConflict",
+        );
+      },
+    };
+    for (const [index, [name, write]] of Object.entries(writes).entries()) {
+      it(`never shows a ${name} that loses in the last instant`, async () => {
+        const key = `late-${index}/key`;
+        const outside = async () => {
+          await hold(key);
+          assert.equal(await get(weir, key), "NoSuchKey");
+          await put(direct, key, "outside");
+          gate.open();
+        };
+        await Promise.all([outside(), write(key)]);
+        await assertHolds(key, "outside");
+      });
+    }
+
+    it("compares If-Match with the bucket, after pending write-back", async () => {
+      const one = await put(weir, "swap", "one");
+      const two = await put(weir, "swap", "two", { IfMatch: one.ETag });
+      assert.equal(await get(direct, "swap"), "two");
+      const outside = hold("swap").then(async () => {
+        assert.equal(await get(weir, "swap"), "two");
+        await direct.deleteObject({ Bucket, Key: "swap" });
+        gate.open();
+      });
+      await Promise.all([
+        outside,
+        assertS3Error(put(weir, "swap", "3", { IfMatch: two.ETag }), 404),
+      ]);
+      await assertHolds("swap");
+    });
+
+    it("deletes only the matching version, before it responds", async () => {
+      const object = { Bucket, Key: "gone/key" };
+      const { ETag } = await put(weir, object.Key, "one", exclusive);
+      await drained();
+      await put(direct, object.Key, "outside");
+      await assertS3Error(weir.deleteObject({ ...object, IfMatch: ETag }), 412);
+      await weir.deleteObject({ ...object, IfMatch: (await weir.headObject(object)).ETag });
+      assert.equal(await get(direct, object.Key), "NoSuchKey");
+      await assertHolds(object.Key);
+    });
+
+    it("makes other writers of the name wait", async () => {
+      const rival = hold("lock").then(async () => {
+        const created = parts.admin.writeFile(pathOf("lock"), [], { exclusive: true });
+        await Promise.all([
+          assert.rejects(created, { code: "AlreadyExists" }),
+          put(weir, "other", "").then(() => gate.open()),
+        ]);
+      });
+      await Promise.all([rival, put(weir, "lock", "mine", exclusive)]);
+      await assertHolds("lock", "mine");
+    });
+
+    it("leaves the other hard links of the old file intact", async () => {
+      const { ETag } = await put(weir, "link-1", "old");
+      await parts.admin.link(pathOf("link-1"), pathOf("link-2"));
+      await put(weir, "link-1", "new", { IfMatch: ETag });
+      await parts.admin.inodes.free((await parts.admin.stat(pathOf("link-2"))).inode);
+      await assertHolds("link-1", "new");
+      await assertHolds("link-2", "old");
+    });
+
+    it("obeys quotas together", async () => {
+      await parts.admin.mkdir(pathOf("small"));
+      await parts.admin.policies.set(pathOf("small"), { quota: { bytes: 10, inodes: undefined } });
+      await Promise.allSettled(
+        ["a", "b", "c"].map((key) => put(weir, `small/k${key}`, "123456", exclusive)),
+      );
+      assert.equal((await keys(direct, "small/k")).length, 1);
+    });
+
+    it("fails and frees the name if the bucket refuses the upload", async () => {
+      refused = /^PUT .*refused/;
+      await assertS3Error(put(weir, "refused", "inside", exclusive), 503);
+      await assertHolds("refused");
+    });
+
+    it("finishes when the gateway dies", async () => {
+      const gateway = await startGateway(parts.cluster, {
+        name: "doomed",
+        adminToken: parts.gateway.adminToken,
+      });
+      const killed = hold("orphan").then(() => gateway.process.kill());
+      await Promise.all([
+        killed,
+        assert.rejects(put(connect(gateway.s3Url, parts.key), "orphan", "inside", exclusive)),
+      ]);
+      gate.open();
+      await assertHolds("orphan", "inside");
+    });
+
+    it("recognizes its own upload after a change of leader", async () => {
+      const master = parts.cluster.masters[0]!;
+      const restarted = hold("failover", true).then(async () => {
+        await master.kill();
+        gate.open();
+        master.start();
+        await master.ready();
+      });
+      const written = parts.admin.replaceFile(pathOf("failover"), [Buffer.from("inside")], {
+        precondition: (current) => current === undefined,
+      });
+      await Promise.all([restarted, written]);
+      await eventually("the gateway to reconnect", () => weir.headBucket({ Bucket }));
+      await assertHolds("failover", "inside");
+    });
+  });
+
+  const situations: Record<string, (key: string) => Promise<unknown>> = {
+    "under an unknown prefix": () => Promise.resolve(),
+    "in a new directory": (key) => put(weir, `${key}-sibling`, ""),
+    "that Weir has cached": (key) => put(weir, key, "first").then(drained),
+    "with an upload in flight": (key) => Promise.all([hold(key), put(weir, key, "first")]),
+    "with an unreported upload": (key) => Promise.all([hold(key, true), put(weir, key, "first")]),
+    "with a pending delete": async (Key) => {
+      await put(weir, Key, "first").then(drained);
+      await weir.deleteObject({ Bucket, Key });
+    },
+  };
+  for (const [index, [name, prepare]] of Object.entries(situations).entries()) {
+    for (const content of ["inside", undefined]) {
+      const verb = content === undefined ? "deletes" : "replaces";
+      it(`${verb} the bucket's version of a key ${name}`, async () => {
+        const Key = `${verb}-${index}/a/key`;
+        await prepare(Key);
+        await put(direct, Key, "outside");
+        await (content === undefined
+          ? weir.deleteObject({ Bucket, Key })
+          : put(weir, Key, content));
+        gate.open();
+        await assertHolds(Key, content);
+      });
+    }
+  }
+
+  it("deletes a batch of unknown keys without a lookup for each", async () => {
+    const Objects = Array.from({ length: 40 }, (_, n) => ({ Key: `batch/key-${n}` }));
+    await put(weir, "batch/stays", "");
+    await Promise.all(Objects.slice(0, 3).map(({ Key }) => put(direct, Key, "outside")));
+    tap.requests.length = 0;
+    await weir.deleteObjects({ Bucket, Delete: { Objects } });
+    assert.equal(tap.requests.filter(({ path }) => /key-\d\d/.test(path)).length, 0);
+    await drained();
+    assert.deepEqual(await keys(direct, "batch/key"), []);
+  });
+
+  it("refuses a delete that it cannot check", async () => {
+    await put(direct, "unchecked", "outside");
+    refused = /unchecked/;
+    await assert.rejects(weir.deleteObject({ Bucket, Key: "unchecked" }));
+  });
+
+  it("replaces and swaps files of a local UFS", async () => {
+    const directory = join(parts.cluster.directory, "host");
+    await mkdir(directory);
+    await parts.admin.mounts.add("/host", `file://${directory}`);
+    const host = { Bucket: "host" };
+    await put(weir, "log/0", "first", { ...host, ...exclusive });
+    await writeFile(join(directory, "log/1"), "outside");
+    await assertS3Error(put(weir, "log/1", "inside", { ...host, ...exclusive }), 412);
+    const one = await put(weir, "log/1", "one", host);
+    const two = await put(weir, "log/1", "two", { ...host, IfMatch: one.ETag });
+    assert.equal(await readFile(join(directory, "log/1"), "utf8"), "two");
+    await weir.deleteObject({ ...host, Key: "log/1", IfMatch: two.ETag });
+    await assert.rejects(readFile(join(directory, "log/1")), { code: "ENOENT" });
+  });
+
+  describe("write-through", () => {
+    before(async () => {
+      await parts.admin.mkdir(pathOf("through"));
+      await parts.admin.policies.set(pathOf("through"), { writeType: "CACHE_THROUGH" });
+    });
+    const data = Buffer.from("inside");
+    const writes: Record<string, (key: string) => Promise<void>> = {
+      put: (key) => assertS3Error(put(weir, key, "inside"), 409),
+      close: (key) =>
+        assert.rejects(parts.admin.writeFile(pathOf(key), [data]), { code: "Conflict" }),
+      async fsync(key) {
+        await put(direct, key, "old");
+        await assertS3Error(put(weir, key, "", exclusive), 412);
+        const file = await parts.admin.open(pathOf(key), "r+");
+        await file.write(0, data);
+        await assert.rejects(file.sync(), { code: "Conflict" });
+        await file.close();
+      },
+    };
+    for (const [name, write] of Object.entries(writes)) {
+      it(`reports a conflict to ${name}, and keeps both versions`, async () => {
+        const key = `through/${name}`;
+        const outside = hold(key)
+          .then(() => put(direct, key, "outside"))
+          .then(() => gate.open());
+        await Promise.all([outside, write(key)]);
+        await drained();
+        const versions = await keys(direct, key);
+        assert.deepEqual(await Promise.all(versions.map((each) => get(direct, each))), [
+          "outside",
+          "inside",
+        ]);
+        await parts.admin.writeFile(pathOf(versions[1]!), [Buffer.from("merged")]);
+      });
+    }
+  });
+});

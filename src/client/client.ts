@@ -351,7 +351,7 @@ export class WeirClient {
     });
   }
 
-  /** Opens the current version of a file. Reads return that version, or fail with `Stale`. */
+  /** Opens the last complete version of a file. Reads return it, or fail with `Stale`. */
   openSnapshot(path: string, options: SnapshotOptions = {}): Promise<FileHandle> {
     return openSnapshot(this.#paths, path, options);
   }

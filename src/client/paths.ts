@@ -26,6 +26,7 @@ export interface FollowOptions {
 export interface ResolveOptions extends FollowOptions {
   readonly forReading?: boolean | undefined;
   readonly withLayout?: boolean | undefined;
+  readonly asObject?: boolean | undefined;
   readonly noSymlinks?: boolean | undefined;
   readonly xattrs?: readonly string[] | undefined;
   readonly withProperties?: boolean | undefined;

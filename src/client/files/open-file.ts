@@ -163,7 +163,11 @@ export class OpenFile implements FileHandle {
     this.#file = file;
     this.#options = options;
     this.#conflictCount = status.conflictCount ?? 0;
-    this.#reader = new FileReader(host.reads, status, options.cachesEagerly);
+    const mayBePrevious = options.snapshot === true && status.draft !== undefined;
+    const reads = mayBePrevious
+      ? { ...host.reads, layouts: host.reads.layouts.ofPrevious(status.version) }
+      : host.reads;
+    this.#reader = new FileReader(reads, status, options.cachesEagerly);
     this.#snapshot = options.snapshot === true ? status : undefined;
     file.handles.add(this);
     const session = options.draft && host.writes.session.current;

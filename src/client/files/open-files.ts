@@ -211,6 +211,8 @@ export class OpenFiles {
   async #opened(inode: InodeId, options: OpenOptions): Promise<FileStatus> {
     if (options.resolved !== undefined) {
       const { status, layout, lazy = false } = options.resolved;
+      // The status may describe the version before an overwrite, which only the handle can locate.
+      if (options.snapshot === true && status.draft !== undefined) return status;
       if (layout !== undefined && status.size <= layoutWindowBytes) this.#layouts.adopt(layout);
       // A job's output may have to be computed first. Fetch its layout even for a lazy open,
       // because that request waits for the job.

@@ -155,14 +155,19 @@ async function targetOf(paths: Paths, path: string, beneath: string | undefined)
   if (beneath !== undefined) {
     return {
       at: (work) => atDeepPlace(paths, { path, beneath }, work),
-      current: () => statusOf(paths.resolve(path, { noSymlinks: true })),
+      current: () => statusOf(paths.resolve(path, { noSymlinks: true, asObject: true })),
     };
   }
   const place = await paths.placeOfTarget(path);
   const request = { ...place, consistency: "linearizable" } as const;
   return {
     at: (work) => work(place),
-    current: () => statusOf(paths.read(masterApi.lookup, request)),
+    current: async () => {
+      const found = await statusOf(paths.read(masterApi.lookup, request));
+      return found?.draft === undefined
+        ? found
+        : statusOf(paths.resolve(path, { follow: true, asObject: true }));
+    },
   };
 }
 
@@ -207,7 +212,7 @@ export async function openSnapshot(
   path: string,
   { lazy }: SnapshotOptions,
 ): Promise<FileHandle> {
-  const request = { follow: true, forReading: true, withLayout: lazy !== true };
+  const request = { follow: true, asObject: true, forReading: true, withLayout: lazy !== true };
   let file = await paths.resolve(path, request);
   for (let attempt = 1; ; attempt++) {
     try {

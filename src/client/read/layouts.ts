@@ -55,6 +55,8 @@ interface LayoutsOptions {
   readonly onFetched?: (layout: FileLayout) => void;
   /** Default for files whose path policy sets no read type. */
   readonly readType: ReadType;
+  /** See `masterApi.layout`. */
+  readonly version?: number;
 }
 
 /** A block file that contains unpersisted data. */
@@ -83,6 +85,11 @@ export class Layouts {
    */
   through(masters: MasterConnection): Layouts {
     return new Layouts({ ...this.#options, masters }, this.#known);
+  }
+
+  /** Returns a `Layouts` that still finds `version` during an overwrite, and has its own cache. */
+  ofPrevious(version: number): Layouts {
+    return new Layouts({ ...this.#options, version }, lru(1));
   }
 
   /**
@@ -240,7 +247,7 @@ export class Layouts {
     const { requestedAtMs } = this.#options.cache.mark();
     const { layout, appliedIndex, waitsFor } = await this.#options.masters.call(
       masterApi.layout,
-      { ...request, consistency: "linearizable" },
+      { ...request, version: this.#options.version, consistency: "linearizable" },
       { deadlineMs: this.#options.operationTimeoutMs, idempotent: true },
     );
     if (waitsFor !== undefined) {
@@ -251,7 +258,9 @@ export class Layouts {
       );
     }
     this.#blockSizeBytes = layout.blockSizeBytes;
-    this.#options.cache.putStatus(layout.status, { index: appliedIndex, requestedAtMs });
+    if (this.#options.version === undefined) {
+      this.#options.cache.putStatus(layout.status, { index: appliedIndex, requestedAtMs });
+    }
     return readAs(layout, this.#options.readType);
   }
 

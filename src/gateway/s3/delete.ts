@@ -167,7 +167,11 @@ async function deleteCurrent(
   const { Key: key } = object;
   const path = objectPath({ bucket, key });
   const isDirectory = key.endsWith("/");
-  const found = await client.resolve(path, { noSymlinks: true, xattrs: [digestXattr] });
+  const found = await client.resolve(path, {
+    noSymlinks: true,
+    asObject: isConditional(object),
+    xattrs: [digestXattr],
+  });
   const { status, xattrs = [] } = found;
   const digest = xattrs.find(({ name }) => name === digestXattr)?.value;
   if (status.kind !== (isDirectory ? "directory" : "file")) return false;

@@ -79,6 +79,8 @@ import { leaseBarrier, treeBarrier, withBarriers } from "./lease-barrier.ts";
 import { withProperties } from "./properties.ts";
 import { writableBucketsOf } from "../state/mounts/buckets.ts";
 import { propertyFault } from "../../lib/object-properties.ts";
+import { asObjects, untilClosed } from "./overwritten-files.ts";
+import { beforeOverwrite } from "../state/content/previous-content.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
 const maxPageSize = 500;
@@ -113,7 +115,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     const options = { caller, follow, noSymlinks };
     const respond = (found: Found) => {
       if (!found.found) throw missing(found.code, `Cannot find ${quoted(path)}`, caller);
-      const { inode, parent } = found;
+      const { parent } = found;
+      const inode = request.asObject === true ? beforeOverwrite(found.inode) : found.inode;
       checkTrailingSlash(path, inode);
       if (forReading === true) requireOpenable(metastore, caller, inode, permission.read);
       const xattrs = request.xattrs && readableXattrs(metastore, caller, inode, request.xattrs);
@@ -127,12 +130,19 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     const read = () => whenLoaded(parts, find, call, respond);
     const target = () =>
       Array.from(pathSteps(metastore, path, options), ({ directory }) => directory);
-    const resolve = () =>
+    const resolveNow = () =>
       withBarriers(parts, { consistency, holder, target }, call, () =>
         isNeverSynced(parts) || consistency === "stale"
           ? read()
           : freshenAlong(parts, path, options, call.signal).then(read),
       );
+    const resolveObject = async () => {
+      const first = await resolveNow();
+      if (first.status.draft === undefined) return first;
+      await untilClosed(parts, [first.status], call.signal);
+      return resolveNow();
+    };
+    const resolve = request.asObject === true ? resolveObject : resolveNow;
     const needsProperties = forReading === true && request.withProperties === true;
     const resolved = needsProperties ? withProperties(parts, resolve, call.signal) : resolve();
     if (forReading !== true || request.withLayout !== true) return resolved;
@@ -239,7 +249,12 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       leaseId ??= await acquireForListing(parts, request, { signal, principal });
       await yieldBeforeListing(metastore, directory, limit);
       const readAtIndex = appliedIndex();
-      const { entries, more } = await listDirectory(metastore, directory, { after, limit, upTo });
+      const { entries: current, more } = await listDirectory(metastore, directory, {
+        after,
+        limit,
+        upTo,
+      });
+      const entries = request.asObject === true ? await asObjects(parts, current, signal) : current;
       // Refuse to list a directory that is no longer reachable. A job's replaced output directory
       // is emptied in the background, and clients must not see it half empty.
       if (found.nlink > 0 && !isReachable(metastore, directory)) {
@@ -302,7 +317,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     for (let isRetry = false; ; isRetry = true) {
       if (isRetry) await sleepOn(clock, lostAgainMs, signal);
       const readAtIndex = appliedIndex();
-      const layout = await leader.layouts.layoutOf(inode, offset, length, max);
+      const layout = await leader.layouts.layoutOf(inode, offset, length, max, request.version);
       // Read permission was not checked for an empty range, so return no block access token. Also
       // hide the UFS fingerprint from callers without read permission: on S3 it is a hash of the
       // content.
@@ -313,6 +328,12 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       }
       if (!leader.layouts.isLost(layout)) {
         return { appliedIndex: readAtIndex, layout: withReadTokens(parts, layout, principal) };
+      }
+      if (
+        layout.status.draft !== undefined &&
+        layout.status.version !== inodeOf(metastore, inode)?.version
+      ) {
+        throw new WeirError("Stale", `Cannot read inode ${inode}: it is being overwritten`);
       }
       const leftMs = untilMs - clock.monotonicMs();
       await leader.writeback.untilSearched(inode);

@@ -30,6 +30,7 @@ import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { extentsOf } from "./listings.ts";
 import type { Locations } from "../workers/locations.ts";
+import { beforeOverwrite } from "../state/content/previous-content.ts";
 
 /** Minimum extents per page when a read is retried because the file changed meanwhile. */
 const minPageExtents = 500;
@@ -55,16 +56,19 @@ export class Layouts {
 
   /**
    * Returns the layout of bytes [offset, offset + length), clipped to the file size. The layout
-   * ends early after `max` extents or `max` blocks.
-   * @throws WeirError `NotFound`, `IsDirectory`, `InvalidArgument` (not a regular file)
+   * ends early after `max` extents or `max` blocks. It describes the current version, unless
+   * `version` is the one before an unfinished overwrite.
+   * @throws WeirError `NotFound`, `IsDirectory`, `InvalidArgument` (not a regular file); `Stale` if
+   *   that earlier version is no longer readable
    */
   async layoutOf(
     inode: InodeId,
     offset = 0,
     length = Number.MAX_SAFE_INTEGER,
     max?: number,
+    version?: number,
   ): Promise<FileLayout> {
-    const file = this.#fileOf(inode);
+    const file = this.#fileOf(inode, version);
     const { blockSizeBytes } = clusterOf(this.#reader)!;
     const from = Math.min(offset, file.size);
     const asked = Math.min(file.size, from + Math.min(length, file.size - from));
@@ -77,11 +81,11 @@ export class Layouts {
     const last = stored[stored.length - 1];
     const to = last !== undefined && stored.length === max ? endOf(last) : reach;
     const extents = withSource(stored, visibleSource(file), { from, to, blockSizeBytes });
-    if (!isSameContent(inodeOf(this.#reader, inode), file)) {
+    if (!isSameContent(this.#fileOf(inode, version), file)) {
       // The file changed while its extents were read. Retry with a smaller page, which is read
       // faster and so is less likely to race with another change.
       const fewer = max === undefined ? undefined : Math.max(Math.ceil(max / 2), minPageExtents);
-      return this.layoutOf(inode, offset, length, fewer);
+      return this.layoutOf(inode, offset, length, fewer, version);
     }
     return {
       status: statusForOpen(this.#reader, file),
@@ -215,7 +219,7 @@ export class Layouts {
     return (file !== undefined && isUncomputed(this.#reader, file)) || hasLostBytes(layout);
   }
 
-  #fileOf(inode: InodeId): Inode {
+  #fileOf(inode: InodeId, version?: number): Inode {
     const file = inodeOf(this.#reader, inode);
     if (file === undefined) {
       throw new WeirError("NotFound", `Cannot locate inode ${inode}: it does not exist`);
@@ -226,7 +230,10 @@ export class Layouts {
         `Cannot locate inode ${inode}: it is a ${file.kind}`,
       );
     }
-    return file;
+    const previous = file.draft?.previous;
+    if (previous === undefined || previous.version !== version) return file;
+    if (previous.isReadable) return beforeOverwrite(file);
+    throw new WeirError("Stale", `Cannot read inode ${inode}: it is being overwritten`);
   }
 
   /** Builds the segments for bytes [from, to), filling the gaps between extents with holes. */
@@ -270,7 +277,7 @@ export class Layouts {
     const { from, to } = range;
     if (from >= to) return [];
     const extents: Extent[] = [];
-    for (const extent of await extentsOf(this.#reader, file.id, range)) {
+    for (const extent of await extentsOf(this.#reader, file.id, range, file)) {
       const start = Math.max(extent.fileOffset, from);
       const end = Math.min(extent.fileOffset + extent.length, to);
       if (start >= end) continue;

@@ -237,9 +237,9 @@ export async function extentsOf(
   reader: StateReader,
   inode: InodeId,
   range: { readonly from: number; readonly to: number; readonly limit?: number | undefined },
+  node = inodeOf(reader, inode),
 ): Promise<Extent[]> {
   const { blockSizeBytes } = clusterOf(reader)!;
-  const node = inodeOf(reader, inode);
   if (node === undefined) return [];
   const { from, limit = Number.MAX_SAFE_INTEGER } = range;
   const end = Math.min(range.to, node.cleared?.tailFrom ?? range.to);
@@ -410,9 +410,14 @@ export async function garbageBefore(
 export async function clearingsPage(
   reader: StateReader,
   limit: number,
+  isWanted: (clearing: { inode: InodeId; generation: number }) => boolean,
 ): Promise<{ inode: InodeId; generation: number }[]> {
-  const page = await reader.iterate(clearingRange, limit);
-  return page.map(([key]) => clearingOfKey(key));
+  const page = [];
+  for await (const [key] of keysOf(reader, clearingRange)) {
+    const clearing = clearingOfKey(key);
+    if (isWanted(clearing) && page.push(clearing) === limit) break;
+  }
+  return page;
 }
 
 /** A page request in inode id order. `after` is exclusive. */

@@ -9,6 +9,7 @@ import type { Inode } from "../state/core/model.ts";
 import { inodeOf, may, xattrOf } from "../state/core/queries.ts";
 import { ufsEtagOf } from "../state/mounts/buckets.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
+import { beforeOverwrite } from "../state/content/previous-content.ts";
 
 /** Listings omit larger values, which bounds the size of a page. */
 const maxListedBytes = 1024;
@@ -57,7 +58,8 @@ export function withUfsEtag(
   caller: Caller | undefined,
   status: FileStatus,
 ): FileStatus {
-  const inode = inodeOf(reader, status.inode);
+  const current = inodeOf(reader, status.inode);
+  const inode = current && beforeOverwrite(current);
   if (inode?.version !== status.version) return status;
   const ufsEtag = ufsEtagOf(reader, inode);
   const isShown = ufsEtag !== undefined && may(reader, caller, inode, permission.read);

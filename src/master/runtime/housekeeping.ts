@@ -2,7 +2,7 @@
  * Runs the leader's periodic cleanup tasks in turn. Each task reads the current state and does a
  * limited amount of work per round.
  */
-import { clearObsoleteExtents } from "../gc/obsolete-extents.ts";
+import { clearObsoleteExtents, type ObsoleteExtentsOptions } from "../gc/obsolete-extents.ts";
 import { OrphanSweeper, type OrphanSweeperOptions } from "../gc/orphan-sweeper.ts";
 import { HolderCheck, type HolderCheckOptions } from "../replication/holder-check.ts";
 import {
@@ -18,6 +18,7 @@ const intervalMs = 500;
 type HousekeepingOptions = FailureDetectorOptions &
   OrphanSweeperOptions &
   ExpiryContext &
+  ObsoleteExtentsOptions &
   Pick<HolderCheckOptions, "repair">;
 
 /** Starts the cleanup tasks. They stop when the leader term ends. */

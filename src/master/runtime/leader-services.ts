@@ -323,7 +323,6 @@ export class LeaderServices {
         }),
     });
     void persistOpenFiles(shared);
-    startHousekeeping({ ...shared, repair: copier.repair.bind(copier) });
     const isRetained = (inode: InodeId) =>
       this.recovery.isInput(inode) || this.checkpoints.isNeeded(inode);
     const isShortOfSpace = ({ id, tiers }: Worker) =>
@@ -332,6 +331,11 @@ export class LeaderServices {
       reachable()
         .filter(isShortOfSpace)
         .map(({ id }) => id);
+    startHousekeeping({
+      ...shared,
+      repair: copier.repair.bind(copier),
+      isShortOfSpace: () => shortOfSpace().length > 0,
+    });
     const spilling = { ...shared, shortOfSpace };
     this.staging = new StagingObjects({ ...shared, packedLayoutOf });
     this.spiller = new Spiller({ ...spilling, staging: this.staging, writeback: this.writeback });

@@ -16,6 +16,7 @@ import { baseOf } from "../state/writeback/base-versions.ts";
 import { ufsMayHold } from "../state/writeback/queue.ts";
 import { type AttributeLoaderOptions, possiblePaths } from "./attribute-loader.ts";
 import { failureOf } from "./ufs-lister.ts";
+import { beforeOverwrite } from "../state/content/previous-content.ts";
 
 const cacheBytes = 64 * 1024 * 1024;
 const entryOverheadBytes = 256;
@@ -43,7 +44,8 @@ export function knownProperties(
 }
 
 /** Returns the properties that a client uploaded with the current content. */
-function recordedProperties({ properties, version, kind }: Inode): ClientProperties | undefined {
+function recordedProperties(inode: Inode): ClientProperties | undefined {
+  const { properties, version, kind } = beforeOverwrite(inode);
   if (properties?.values.headers === undefined) return undefined;
   return kind === "directory" || properties.version === version ? properties.values : undefined;
 }

@@ -80,6 +80,7 @@ describe("Housekeeping", () => {
       requestsTaken: () => 0,
     });
     startHousekeeping({
+      isShortOfSpace: () => false,
       repair: () => false,
       reader,
       appliedIndex: () => machine.index,

@@ -22,14 +22,14 @@ export function bucketTree(
       const request = { directory, after, limit, isFirstPage, namesOnly: true, xattr: digestXattr };
       return client.masters.call(
         masterApi.list,
-        { ...request, consistency: "linearizable" },
+        { ...request, asObject: true, consistency: "linearizable" },
         options,
       );
     },
     async find(path) {
       if (path !== "" && !path.split("/").every(isKeyComponent)) return undefined;
       const found = await client
-        .resolve(`${root}/${path}`, { noSymlinks: true, xattrs: [digestXattr] })
+        .resolve(`${root}/${path}`, { noSymlinks: true, asObject: true, xattrs: [digestXattr] })
         .catch(undefinedOn("NotFound", "NotDirectory"));
       return found && { status: found.status, xattr: found.xattrs?.[0]?.value };
     },

@@ -45,6 +45,7 @@ export async function findObject(
   const found = await client
     .resolve(path, {
       noSymlinks: true,
+      asObject: true,
       forReading: true,
       withLayout,
       withProperties,

@@ -32,7 +32,8 @@ export async function readSmall(
   // The S3 ETag cannot identify the version, because a user can set it.
   const version = etagOf(object.status);
   const cached = contents.get(name);
-  if (cached?.version === version) return cached.bytes;
+  // During an overwrite, only the masters know whether the previous content may still be read.
+  if (cached?.version === version && object.status.draft === undefined) return cached.bytes;
   const bytes = Buffer.alloc(object.size);
   const file = await openObject(client, object);
   await file.readInto(bytes, 0).finally(() => file.close());

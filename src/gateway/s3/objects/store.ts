@@ -71,7 +71,7 @@ async function storeMarker(
  */
 async function currentEtag(request: S3Request, file: FileStatus): Promise<string> {
   const found = await request.client
-    .resolve(objectPath(request), { noSymlinks: true, xattrs: [digestXattr] })
+    .resolve(objectPath(request), { noSymlinks: true, asObject: true, xattrs: [digestXattr] })
     .catch(undefinedOn("NotFound", "NotDirectory"));
   return etagOf(found?.status ?? file, found?.xattrs?.[0]?.value);
 }

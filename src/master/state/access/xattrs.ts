@@ -22,6 +22,7 @@ import { type Context, refuse } from "../core/context.ts";
 import { xattrKey, xattrRange } from "../core/keys.ts";
 import { accessAclBit, defaultAclBit, type Inode, xattrValue } from "../core/model.ts";
 import { aclOf, defaultAclOf, xattrOf } from "../core/queries.ts";
+import { patchPrevious } from "../content/previous-content.ts";
 
 /** The inode fields that summarize its extended attributes. */
 export type XattrFields = Pick<Inode, "xattrCount" | "xattrBytes" | "acl">;
@@ -38,6 +39,8 @@ export function putXattr(
 ): XattrFields {
   const key = xattrKey(inode.id, name);
   const before = xattrOf(context.state, inode.id, name);
+  // A new ACL must not reveal the content from before an unfinished overwrite.
+  if (name === accessAclName) patchPrevious(context, inode.id, { isReadable: false });
   let count = inode.xattrCount ?? 0;
   let bytes = inode.xattrBytes ?? 0;
   if (before !== undefined) {

@@ -50,6 +50,7 @@ import {
   queueCreateAll,
   ufsMayHold,
 } from "../writeback/queue.ts";
+import { contentToKeep } from "./previous-content.ts";
 
 /**
  * Grants the write lease. Returns the file's status and the write id that identifies the data
@@ -200,9 +201,14 @@ export function truncate(context: Context, command: CommandOf<"truncate">): Comm
     }
     return statusResult(context, inode.id);
   }
-  changeContent(context, inode, { added: [], size });
+  const previous = isDraft ? contentToKeep(inode) : undefined;
+  changeContent(context, inode, {
+    added: [],
+    size,
+    keepsExtents: (previous?.extentCount ?? 0) > 0,
+  });
   if (isReplaced) patchInode(context, inode.id, { pendingRestore: undefined });
-  if (isDraft) beginDraft(context, inode.id);
+  if (isDraft) beginDraft(context, inode.id, previous);
   dropSetId(context, inode);
   if (inode.lease === undefined) persistByWriteType(context, inode.id);
   return statusResult(context, inode.id);

@@ -47,6 +47,7 @@ import type { Inode } from "../core/model.ts";
 import { oldObjectOf } from "../writeback/old-objects.ts";
 import { blockFileOf, holesOf, referencedSourceId, visibleSource } from "../core/queries.ts";
 import { requireStorableSize } from "../writeback/ufs-limits.ts";
+import { beforeOverwrite, patchPrevious } from "./previous-content.ts";
 
 /**
  * Each written range may replace this many extents for free. Only further extents count towards
@@ -102,16 +103,20 @@ function affectedExtents(context: Context, inode: Inode, change: ContentChange):
  *
  * If too many extents would be replaced, only the first part of the change is applied, the size is
  * unchanged and `isWhole` is false. `unreferencedBytes` counts data that the client wrote and then
- * overwrote before committing, which is garbage from the start.
+ * overwrote before committing, which is garbage from the start. With `keepsExtents`, a truncation
+ * to zero leaves all extents to background deletion.
  */
 export function changeContent(
   context: Context,
   inode: Inode,
-  change: ContentChange & { readonly unreferencedBytes?: number },
+  change: ContentChange & { readonly unreferencedBytes?: number; readonly keepsExtents?: boolean },
 ): { readonly isWhole: boolean } {
   requireStorableSize(context.state, inode, change.size);
   requireOutsideTail(inode, change.added);
-  const { extents, isTailLong, until } = affectedExtents(context, inode, change);
+  const { extents, isTailLong, until }: Affected =
+    change.keepsExtents === true
+      ? { extents: [], isTailLong: true }
+      : affectedExtents(context, inode, change);
   const isWhole = until === undefined;
   const added = isWhole ? change.added : partBefore(change.added, until);
   const size = isWhole ? change.size : inode.size;
@@ -320,6 +325,9 @@ export function moveSource(
   fingerprint: string,
 ): void {
   const source = moveToNewObject(context, inode, size, fingerprint);
+  patchPrevious(context, inode.id, {
+    source: moveToNewObject(context, beforeOverwrite(inode), size, fingerprint),
+  });
   const oldObject = source === undefined ? { fingerprint, size, mtime: inode.mtime } : undefined;
   patchInternal(context, inode.id, { source, oldObject });
 }

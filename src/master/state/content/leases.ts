@@ -24,6 +24,7 @@ import { type Inode, presence } from "../core/model.ts";
 import { inodeOf, isOpen } from "../core/queries.ts";
 import { isEntryFull, persistByWriteType } from "../writeback/queue.ts";
 import { nearestValue } from "../policies/path-policies.ts";
+import { patchPrevious } from "./previous-content.ts";
 
 /** Rejects the command unless the inode is a regular file. */
 export function requireFile(inode: Inode): void {
@@ -112,6 +113,7 @@ export function endLease(
   context.state.delete(leaseKey(lease.session, id));
   if (lease.recalledAtMs !== undefined) context.state.delete(recallKey(id));
   patchInternal(context, id, { lease: undefined });
+  patchPrevious(context, id, { flushedAt: context.wallTime });
   retireBlockFile(context, id, lease.writeId);
   if (continues !== true) persistByWriteType(context, id);
   retireInode(context, id);

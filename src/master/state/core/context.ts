@@ -302,6 +302,7 @@ export function patchInternal(
       | "readers"
       | "lastParent"
       | "unpublished"
+      | "draft"
     >
   >,
 ): void {

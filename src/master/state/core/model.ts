@@ -101,6 +101,46 @@ export type Tree = Infer<typeof tree>;
 /** `meta/configuration`: Raft membership. The payload is opaque to the state machine. */
 export const storedConfiguration = struct({ index: unsigned(), payload: bytes });
 
+/** A UFS object that backs a file. */
+const source = struct({
+  writeId,
+  fingerprint: text,
+  size: unsigned(),
+  /**
+   * For a partly overwritten file: gaps between extents below this offset are read from the UFS
+   * object. If absent, the file uses the object only where an extent points to it.
+   */
+  shown: appended(unsigned()),
+  /**
+   * The write id by which existing extents refer to this UFS object. An upload gives the object
+   * a new `writeId`; keeping the old one here avoids rewriting those extents.
+   */
+  named: appended(writeId),
+  /** When the object was first seen in the UFS (Unix seconds). Absent if Weir created it. */
+  since: appended(unsigned()),
+  /**
+   * How many of the bytes that the file uses from this object are known to be holes. Used for
+   * `du`.
+   */
+  holes: appended(unsigned()),
+});
+
+/** The content that a file had before its unfinished overwrite (content/previous-content.ts). */
+const previousContent = struct({
+  version: unsigned(),
+  size: unsigned(),
+  mtime: timestamp,
+  form: word("source", "extents"),
+  source: optional(source),
+  /** The generation of its extents, which await deletion. */
+  generation: unsigned(),
+  extentCount: unsigned(),
+  /** False once its extents are being deleted, or the file's permissions have changed. */
+  isReadable: boolean,
+  /** When the writer last gave up its lease, as it does just before the last close. */
+  flushedAt: optional(timestamp),
+});
+
 /**
  * `inode/<id>`: an inode. Extents have their own rows, so this record does not grow with the file.
  */
@@ -145,30 +185,7 @@ export const inode = struct({
   /** The latest queued upload, mkdir or symlink operation. It supersedes earlier ones. */
   persistOp: optional(unsigned<WritebackOpId>()),
   /** The UFS object that backs the file. It is cached as block file (inode, writeId). */
-  source: optional(
-    struct({
-      writeId,
-      fingerprint: text,
-      size: unsigned(),
-      /**
-       * For a partly overwritten file: gaps between extents below this offset are read from the UFS
-       * object. If absent, the file uses the object only where an extent points to it.
-       */
-      shown: appended(unsigned()),
-      /**
-       * The write id by which existing extents refer to this UFS object. An upload gives the object
-       * a new `writeId`; keeping the old one here avoids rewriting those extents.
-       */
-      named: appended(writeId),
-      /** When the object was first seen in the UFS (Unix seconds). Absent if Weir created it. */
-      since: appended(unsigned()),
-      /**
-       * How many of the bytes that the file uses from this object are known to be holes. Used for
-       * `du`.
-       */
-      holes: appended(unsigned()),
-    }),
-  ),
+  source: optional(source),
   /**
    * `source`: the content equals the UFS object, and there are no extents. `extents`: extents
    * describe the content. Gaps are read from the UFS object up to `source.shown`, and are otherwise
@@ -351,6 +368,7 @@ export const inode = struct({
       version: unsigned(),
       /** Another session has written to the file too. */
       isShared: boolean,
+      previous: appended(previousContent),
     }),
   ),
   /**

@@ -83,6 +83,7 @@ import { ownerOfPrefix, rightsOfPrefix } from "../access/prefix-rights.ts";
 import { preserveRights } from "../writeback/markers.ts";
 import { hasReservedEntries } from "../writeback/reserved-entries.ts";
 import { acceptObserved, markObserved } from "../writeback/observed-objects.ts";
+import { patchPrevious } from "../content/previous-content.ts";
 
 /** Returns a successful result with the inode's current status. */
 export function statusResult(context: Context, id: InodeId, writeId?: WriteId): CommandResult {
@@ -488,6 +489,14 @@ export function setAttributes(
     ...(inode.kind === "directory" && (mode ?? uid ?? gid) !== undefined && { isImplicit: false }),
     ctime: context.seenAt ?? context.wallTime,
   });
+  // New permissions are meant for the new content, and must not reveal the old.
+  if (
+    (changed.mode & ~inode.mode & 0o444) !== 0 ||
+    changed.uid !== inode.uid ||
+    changed.gid !== inode.gid
+  ) {
+    patchPrevious(context, inode.id, { isReadable: false });
+  }
   const mustResend = mayDifferInUfs(context, inode, { mode, uid, gid });
   const updates = {
     mode: changed.mode === inode.mode && !mustResend ? undefined : mode,

@@ -59,6 +59,9 @@ export function publish(context: Context, command: CommandOf<"publish">): Comman
   if (old === undefined) requireFree(context, parent, link.name);
   requireStorableName(context.state, file, link);
   const { expected } = command;
+  if (expected?.inode !== undefined && expected.inode === old?.id && old.draft !== undefined) {
+    refuse("Conflict", `"${link.name}" is being written`);
+  }
   if (expected && (expected.inode !== old?.id || expected.version !== old?.version)) {
     refuse("VersionConflict", `"${link.name}" has changed`);
   }

@@ -112,6 +112,7 @@ export function unlinkConditionally(
   const link = { parent: parent.id, name: command.name };
   const old = requireInode(context, requireEdge(context, parent, link.name).child);
   requireRemovable(context, parent, old);
+  if (old.draft !== undefined) refuse("Conflict", `"${link.name}" is being written`);
   requireExpected(old, command.expected);
   if (old.kind !== "file" || !ufsMayHold(old)) {
     setOutcome(context, file.id, "applied");

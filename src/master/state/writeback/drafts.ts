@@ -22,6 +22,7 @@ import { type Inode, presence, writebackOp } from "../core/model.ts";
 import { oldObjectOf, restoreFromUfs } from "./old-objects.ts";
 import { inodeOf, persistOpOf, statusOf } from "../core/queries.ts";
 import { persistByWriteType, ufsMayHold } from "./queue.ts";
+import type { PreviousContent } from "../content/previous-content.ts";
 
 type EndDraft = CommandOf<"endDraft">;
 
@@ -29,7 +30,7 @@ type EndDraft = CommandOf<"endDraft">;
  * Marks a file that was just created or emptied as a draft (still being written) of this session,
  * replacing any other session's mark.
  */
-export function beginDraft(context: Context, id: InodeId): Inode {
+export function beginDraft(context: Context, id: InodeId, replaced?: PreviousContent): Inode {
   const { state, session } = context;
   const file = inodeOf(state, id)!;
   if (session === 0) return file;
@@ -38,7 +39,10 @@ export function beginDraft(context: Context, id: InodeId): Inode {
   state.put(draftKey(session, id), presence);
   const kind = ufsMayHold(file) ? "overwrite" : "new";
   const isShared = earlier !== undefined && (earlier.isShared || earlier.session !== session);
-  return patchInode(context, id, { draft: { session, kind, version: file.version, isShared } });
+  const previous = earlier?.previous ?? replaced;
+  return patchInode(context, id, {
+    draft: { session, kind, version: file.version, isShared, previous },
+  });
 }
 
 /**
@@ -106,7 +110,7 @@ export function prepareReplacement(context: Context, source: Inode, target: Inod
   if (draft?.kind === "new") {
     if (!ufsMayHold(source) && source.nlink === 1 && target.nlink === 1) {
       patchInode(context, id, {
-        draft: { ...draft, kind: "overwrite" },
+        draft: { ...draft, kind: "overwrite", previous: undefined },
         oldObject: oldObjectOf(target),
       });
       return true;

@@ -46,6 +46,8 @@ export const namespaceMethods = {
        * Disables following symbolic links. A link before the last component causes `NotDirectory`.
        */
       noSymlinks: appended(boolean),
+      /** Describes a file that is being overwritten as it was before. See `layout.version`. */
+      asObject: appended(boolean),
       /** Names of extended attributes to read together with the status. */
       xattrs: appended(list(name)),
       /** With `forReading`, adds the S3 properties, which may take a request to the UFS. */
@@ -133,6 +135,8 @@ export const namespaceMethods = {
       lease: appended(leaseMode),
       /** An extended attribute to return with each entry, if it is readable and at most 1 KiB. */
       xattr: appended(name),
+      /** As in `resolve`. */
+      asObject: appended(boolean),
       /**
        * Marks the first page of a listing even though `after` is set. The directory is then synced
        * with the UFS if a sync is due.
@@ -177,6 +181,8 @@ export const namespaceMethods = {
       caller: optionalCaller,
       opened: appended(boolean),
       changed: appended(text),
+      /** Describes this version if it is the one before an unfinished overwrite. */
+      version: appended(unsigned()),
       max: appended(unsigned()),
       /** Permission bits to check, as in `getStatus`. Saves a round trip when opening a file. */
       access: appended(unsigned()),

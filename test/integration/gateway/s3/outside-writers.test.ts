@@ -321,6 +321,64 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
     await assert.rejects(readFile(join(directory, "log/1")), { code: "ENOENT" });
   });
 
+  describe("a file that is being rewritten", () => {
+    const overwrite = async (key: string) => {
+      const { inode } = await parts.admin.stat(pathOf(key));
+      const file = await parts.admin.inodes.open(inode, {
+        read: false,
+        write: true,
+        truncate: true,
+      });
+      await file.write(0, Buffer.from("new"));
+      return file;
+    };
+    const origins: Record<string, (key: string) => Promise<unknown>> = {
+      uncached: async (key) => {
+        await put(direct, key, "old content");
+        await assertS3Error(put(weir, key, "", exclusive), 412);
+      },
+      unpersisted: (key) => Promise.all([hold(key), put(weir, key, "old content")]),
+      appended: async (key) => {
+        await put(weir, key, "old ", exclusive);
+        await Promise.all([
+          hold(key),
+          parts.admin.writeFile(pathOf(key), [Buffer.from("content")], { append: true }),
+        ]);
+      },
+    };
+    for (const [name, prepare] of Object.entries(origins)) {
+      it(`keeps showing its ${name} content`, async () => {
+        const Key = `rewritten-${name}`;
+        await prepare(Key);
+        const { ETag } = await weir.headObject({ Bucket, Key });
+        const file = await overwrite(Key);
+        await file.flush();
+        assert.equal(await get(weir, Key), "old content");
+        assert.equal((await weir.headObject({ Bucket, Key, IfMatch: ETag })).ContentLength, 11);
+        const [listed] = (await weir.listObjectsV2({ Bucket, Prefix: Key })).Contents!;
+        assert.deepEqual([listed!.Size, listed!.ETag], [11, ETag]);
+        await weir.copyObject({ Bucket, Key: `copy-${Key}`, CopySource: pathOf(Key) });
+        assert.equal(await get(weir, `copy-${Key}`), "old content");
+        gate.open();
+        await drained();
+        const download = await parts.gateway.fetch(`/api/v1/files/content?path=${pathOf(Key)}`);
+        assert.equal(await download.text(), "old content");
+        await assertS3Error(put(weir, Key, "swap", { IfMatch: ETag }), 409);
+        await file.close();
+        await assertHolds(Key, "new");
+      });
+    }
+
+    it("does not reveal its old content under new permissions", async () => {
+      await parts.admin.writeFile(pathOf("private"), [Buffer.from("secret")], { mode: 0o600 });
+      assert.equal(await get(weir, "private"), "secret");
+      const file = await overwrite("private");
+      await parts.admin.setAttributes(pathOf("private"), { mode: 0o644 });
+      assert.equal(await get(weir, "private"), "SlowDown");
+      await file.close();
+    });
+  });
+
   describe("write-through", () => {
     before(async () => {
       await parts.admin.mkdir(pathOf("through"));

@@ -37,7 +37,6 @@ import type {
   PropertyTarget,
   ReadOptions,
   Removal,
-  UfsAttributes,
   UfsPage,
   UfsStat,
   UnderFileSystem,
@@ -309,12 +308,18 @@ export class UnionFileSystem implements UnderFileSystem {
    */
   async setAttributes(
     path: string,
-    attributes: UfsAttributes,
+    attributes: DirectoryAttributes,
     control: Conditional = {},
   ): Promise<string | undefined> {
     const operation = cannot(this, "change attributes of", path);
     const found = await this.#layers.find(path, operation);
     if (found === undefined) throw new WeirError("NotFound", `${operation}: it does not exist`);
+    if (attributes.hasMarker === true) {
+      // Writing a marker needs no ownership, so it must not change the rights in other layers.
+      await this.#layers.makeParents(path, control);
+      await this.#layers.write.ufs.mkdir(path, attributes, control);
+      return undefined;
+    }
     const { stat } = found;
     requireVisibleVersion(control.expected, found, operation);
     const options = { ...control, expected: control.expected && stat.fingerprint };

@@ -47,8 +47,9 @@ export function inheritRights(context: Context, parent: Inode, found: Inode): Pa
   };
 }
 
-/** Returns whether anybody would gain rights if the directory inherited those of `parent`. */
-export function isStricterThan({ mode, uid, gid }: Inode, parent: Inode): boolean {
+/** Returns whether anybody could gain rights if the directory inherited those of `parent`. */
+export function isStricterThan({ mode, uid, gid, acl }: Inode, parent: Inode): boolean {
+  if (acl !== undefined && parent.acl === undefined) return true;
   const inherited = parent.mode & 0o777 & ~foundUmask;
   if (ownerOfPrefix(parent, uid) !== uid || (inherited & ~mode) !== 0) return true;
   // With another group, a user can move from either class to the other.

@@ -406,8 +406,7 @@ export function queueAttributes(
     "mode" | "uid" | "gid" | "mtime" | "properties" | "hasMarker"
   >,
 ): void {
-  const marker =
-    (attributes.hasMarker ?? attributes.properties) === undefined && addMarkerFor(context, inode);
+  if ((attributes.hasMarker ?? attributes.properties) === undefined) ensureMarker(context, inode);
   if (!ufsMayHold(inode) || !isWritable(context, inode.mountId)) return;
   const [first, ...others] = linksOf(context.state, inode.id);
   requireEntryBudget(context, others.length + 1);
@@ -420,7 +419,7 @@ export function queueAttributes(
     if (path === undefined) continue;
     const op = queue(context, {
       mountId: inode.mountId,
-      action: { kind: "setAttributes", path, inode: inode.id, ...attributes, ...marker, ...acls },
+      action: { kind: "setAttributes", path, inode: inode.id, ...attributes, ...acls },
       directories: link === undefined ? [] : [link.parent],
     });
     const isItsObject = link === first && (inode.source ?? inode.hasMarker) !== undefined;
@@ -429,13 +428,14 @@ export function queueAttributes(
 }
 
 /**
- * Gives a prefix the marker that it needs to store an attribute. Returns the further attributes to
- * store, because a directory with a marker no longer inherits its rights.
+ * Gives a prefix the marker that it needs to store an attribute. The marker records all its rights,
+ * because the directory then no longer inherits them.
  */
-function addMarkerFor(context: Context, { id, mountId, hasMarker, mode, uid, gid }: Inode) {
-  if (hasMarker !== false || !storesRightsInMarkers(mountOf(context.state, mountId))) return {};
-  patchInode(context, id, { hasMarker: true, isImplicit: false });
-  return { mode, uid, gid, hasMarker: true };
+function ensureMarker(context: Context, { id, mountId, hasMarker }: Inode): void {
+  if (hasMarker !== false || !storesRightsInMarkers(mountOf(context.state, mountId))) return;
+  const directory = patchInode(context, id, { hasMarker: true, isImplicit: false });
+  const { mode, uid, gid } = directory;
+  queueAttributes(context, directory, { mode, uid, gid, mtime: undefined, hasMarker: true });
 }
 
 /**

@@ -86,7 +86,7 @@ export interface UfsPage {
   readonly last: boolean;
   /** Cursor for the next page. Defaults to the name of the last entry. */
   readonly after?: string | undefined;
-  /** In the first page from an object store: whether the directory has a marker. */
+  /** In the first page from an object store, below its root: whether the directory has a marker. */
   readonly hasMarker?: boolean | undefined;
 }
 

@@ -307,9 +307,7 @@ export class DirectorySync {
     const { reader, propose } = this.#options;
     const { directory, startedAtMs, counts } = run;
     const { hasMarker } = listing;
-    const known = inodeOf(reader, directory);
-    const isSame =
-      known?.mountPoint === true || (hasMarker ?? known?.hasMarker) === known?.hasMarker;
+    const isSame = hasMarker === undefined || hasMarker === inodeOf(reader, directory)?.hasMarker;
     if (entries.length === 0 && missing.length === 0 && isSame && !isLast) return false;
     const exists = (name: string) => edgeOf(reader, directory, name) !== undefined;
     const present = entries.filter(({ name }) => exists(name)).length;

@@ -46,7 +46,10 @@ export async function listBelow(
     requestConcurrency,
   );
   const isLast = found.last && page.length === parts.length;
-  const listed = { entries, ...(after === "" && { hasMarker: found.hasMarker }) };
+  const listed = {
+    entries,
+    ...(after === "" && key !== store.root && { hasMarker: found.hasMarker }),
+  };
   return isLast ? { ...listed, last: true } : { ...listed, last: false, after: page.at(-1) };
 }
 

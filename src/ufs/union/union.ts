@@ -104,7 +104,9 @@ export class UnionFileSystem implements UnderFileSystem {
     const counts = (name: string, layer: UnionLayer) =>
       !name.startsWith(markPrefix) && (layer === write || isMasked(name) !== true);
     const { hasMarker } = found.stat;
-    const marker = options.after === undefined && hasMarker !== undefined && { hasMarker };
+    const marker = path !== "" &&
+      options.after === undefined &&
+      hasMarker !== undefined && { hasMarker };
     for (let { after } = options; ; ) {
       const { names, upTo } = await mergedNames(contributing, path, { ...options, after, counts });
       const entries = await Promise.all(

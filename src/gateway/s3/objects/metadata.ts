@@ -20,6 +20,8 @@ export interface ObjectMetadata extends ClientProperties {
 
 /** The headers that an operation must declare if it calls `metadataOf`. */
 export const metadataHeaders = ["x-amz-meta-*", "x-amz-tagging"];
+/** The type that S3 gives an object that is uploaded without one. */
+const defaultContentType = "binary/octet-stream";
 
 /** @throws S3Error `MetadataTooLarge`, `InvalidArgument`, `InvalidTag` */
 export function metadataOf(request: S3Request["headers"]): ObjectMetadata {
@@ -28,6 +30,7 @@ export function metadataOf(request: S3Request["headers"]): ObjectMetadata {
     if (typeof value !== "string") continue;
     if (name.startsWith(metadataPrefix) || contentHeaders.includes(name)) headers[name] = value;
   }
+  headers["content-type"] ??= defaultContentType;
   const metadata = { headers, tags: tagsOf([...new URLSearchParams(request["x-amz-tagging"])]) };
   throwFault(propertyFault(metadata));
   return metadata;

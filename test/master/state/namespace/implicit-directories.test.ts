@@ -10,6 +10,8 @@ import {
   parentOf,
   requestOf,
 } from "../machine-fixture.ts";
+import { aclOf } from "../../../../src/master/state/core/queries.ts";
+import { accessAclName } from "../../../../src/rpc/inode-rules/acl.ts";
 
 describe("implicit directories", () => {
   let machine: Machine;
@@ -48,6 +50,33 @@ describe("implicit directories", () => {
     machine.done(deletion("/b/x/y/z/2"));
     assert.equal(machine.at("/b/x/y").childCount, 1);
     machine.done(deletion("/b/x/y/1"));
+    assert.equal(machine.at("/b").childCount, 0);
+  });
+
+  it("inherit the group, mode and ACL of their parent", () => {
+    // user::rwx, user:7:rwx, group::---, mask::rwx, other::---
+    const entries = [
+      "01000700ffffffff",
+      "0200070007000000",
+      "04000000ffffffff",
+      "10000700ffffffff",
+      "20000000ffffffff",
+    ];
+    const value = Buffer.from(`02000000${entries.join("")}`, "hex");
+    machine.done({
+      kind: "setXattr",
+      inode: machine.at("/b").id,
+      name: accessAclName,
+      value,
+      how: "set",
+    });
+    machine.done(upload("x/y/1"), session);
+    const rightsOf = (path: string) => {
+      const inode = machine.at(path);
+      return [inode.uid, inode.gid, inode.mode, aclOf(machine.state, inode)];
+    };
+    assert.deepEqual(rightsOf("/b/x/y"), rightsOf("/b"));
+    assert.ok(machine.runAs({ uid: 7, gid: 7, groups: [] }, deletion("/b/x/y/1")).ok);
     assert.equal(machine.at("/b").childCount, 0);
   });
 

@@ -1,0 +1,101 @@
+/**
+ * Corrects Ceph where it departs from the AWS S3 API Reference, which Weir follows. Each departure
+ * is listed in docs/guides/s3-api.md.
+ */
+import type { Outcome, Send } from "./endpoint.ts";
+import type { Input } from "./requests.ts";
+
+const noSuchKey = { status: 404, code: "NoSuchKey" };
+const preconditionFailed = { status: 412, code: "PreconditionFailed" };
+const noSuchUpload = { status: 404, code: "NoSuchUpload" };
+
+interface Part {
+  readonly PartNumber: number;
+  readonly ETag: string;
+}
+
+function sourceOf({ Bucket, CopySource }: Input) {
+  return { Bucket, Key: decodeURIComponent(CopySource as string).replace(/^.*?\//, "") };
+}
+
+export function likeAws(send: Send): Send {
+  const head = ({ Bucket, Key }: Input) => send("HeadObject", { Bucket, Key });
+  const listParts = ({ Bucket, Key, UploadId }: Input) =>
+    send("ListParts", { Bucket, Key, UploadId });
+
+  /** Evaluates the conditions of a write, most of which Ceph ignores. */
+  const write: Send = async (name, { IfMatch, IfNoneMatch, ...input }) => {
+    if ((IfMatch ?? IfNoneMatch) === undefined) return send(name, input);
+    const { ETag } = await head(input);
+    if (ETag !== undefined && ETag !== IfMatch) return preconditionFailed;
+    if (ETag !== IfMatch && name !== "DeleteObject") return noSuchKey;
+    return send(name, input);
+  };
+
+  /** Ceph ignores the source's conditions, and mixes up the two directives. */
+  const copy: Send = async (name, input) => {
+    const { Bucket, Key, CopySourceIfMatch, MetadataDirective, TaggingDirective } = input;
+    const source = sourceOf(input);
+    const { ETag } = await head(source);
+    if (ETag === undefined) return noSuchKey;
+    if ((CopySourceIfMatch ?? ETag) !== ETag) return preconditionFailed;
+    if (source.Key === Key && MetadataDirective !== "REPLACE") return send(name, input);
+    const given = [...new URLSearchParams(input["Tagging"] as string | undefined)];
+    const TagSet =
+      TaggingDirective === "REPLACE"
+        ? given.map(([tag, Value]) => ({ Key: tag, Value }))
+        : ((await send("GetObjectTagging", source))["TagSet"] as unknown[]);
+    const outcome = await write(name, input);
+    if (outcome.status !== 200) return outcome;
+    await send(TagSet.length > 0 ? "PutObjectTagging" : "DeleteObjectTagging", {
+      Bucket,
+      Key,
+      Tagging: { TagSet },
+    });
+    return { ...outcome, CopyObjectResult: { ETag } };
+  };
+
+  const complete: Send = async (name, input) => {
+    const { Parts } = input["MultipartUpload"] as { Parts: Part[] };
+    const stored = ((await listParts(input))["Parts"] ?? []) as Part[];
+    // Errors in the parts take precedence over conditions. Every generated part is small.
+    if (Parts.length > stored.length) return { status: 400, code: "InvalidPart" };
+    if (Parts.length > 1) return send(name, input);
+    const outcome = await write(name, input);
+    return outcome.status === 200 ? { ...outcome, ETag: (await head(input))["ETag"] } : outcome;
+  };
+
+  const corrections: Record<string, Send> = {
+    PutObject: write,
+    DeleteObject: write,
+    CopyObject: copy,
+    CompleteMultipartUpload: complete,
+    /** Ceph decodes the source's key twice. */
+    async UploadPartCopy(_name, input) {
+      const source = await send("GetObject", sourceOf(input));
+      if (source.status !== 200) return source;
+      const { status, ETag } = await send("UploadPart", {
+        ...input,
+        Body: Buffer.from(source["Body"] as string),
+      });
+      return { status, CopyPartResult: { ETag } };
+    },
+    async GetObjectAttributes(_name, input) {
+      const { status, ETag, ContentLength } = await head(input);
+      if (status === 404) return noSuchKey;
+      return { status, ETag: (ETag as string).slice(1, -1), ObjectSize: ContentLength };
+    },
+  };
+
+  return async (name, input) => {
+    const namesUpload = "UploadId" in input && name !== "HeadObject";
+    if (namesUpload && (await listParts(input)).status === 404) return noSuchUpload;
+    const outcome = await (corrections[name] ?? send)(name, input);
+    if (outcome["TagCount"] === 0) delete outcome["TagCount"];
+    // After an object is copied onto itself, listings lack its ETag.
+    for (const object of (outcome["Contents"] ?? outcome["Versions"] ?? []) as Outcome[]) {
+      if (object["ETag"] === '""') object["ETag"] = (await head({ ...input, ...object }))["ETag"];
+    }
+    return outcome;
+  };
+}

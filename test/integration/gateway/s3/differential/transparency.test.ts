@@ -1,0 +1,108 @@
+/**
+ * Sends the same random requests to a bucket directly and to its twin through Weir. Set
+ * `WEIR_S3_SEED` and `WEIR_S3_RUNS` to try other sequences.
+ */
+import assert from "node:assert/strict";
+import fc from "fast-check";
+import { operations } from "../../../../../src/gateway/s3/operations.ts";
+import { useRealBuckets } from "../real-buckets.ts";
+import { likeAws } from "./ceph.ts";
+import { comparable, Endpoint, type Outcome, senderOf } from "./endpoint.ts";
+import { type Input, inputs, populations, type Request, steps } from "./requests.ts";
+
+const seed = Number(process.env["WEIR_S3_SEED"] ?? 1);
+const numRuns = Number(process.env["WEIR_S3_RUNS"] ?? 20);
+const reads = ["GetObject", "GetObjectTagging"];
+
+describe("S3 API over a mounted bucket [needs: s3]", () => {
+  const parts = useRealBuckets();
+  const succeeded = new Set<string>();
+
+  /** Asks the direct bucket, so that the lookup loads nothing into Weir. */
+  async function withCurrentEtags(direct: Endpoint, { name, input }: Request): Promise<Request> {
+    const resolved = { ...input };
+    for (const field of Object.keys(input).filter(
+      (each) => each.endsWith("Match") && input[each] === "current",
+    )) {
+      const object = field.startsWith("CopySource")
+        ? { Key: input["CopySource"] }
+        : "UploadId" in input
+          ? { UploadId: input["UploadId"] }
+          : { Key: input["Key"] };
+      const [head] = await direct.perform({ name: "HeadObject", input: object });
+      resolved[field] = head!["ETag"] ?? '"missing"';
+    }
+    return { name, input: resolved };
+  }
+
+  async function compare(population: Input[], sequence: (Request | "write-back" | "sync")[]) {
+    const { admin, server } = parts;
+    const [name, twinName] = await Promise.all([parts.newBucket(), parts.newBucket()]);
+    const direct = new Endpoint(likeAws(senderOf(parts.direct)), name);
+    const twin = new Endpoint(likeAws(senderOf(parts.direct)), twinName);
+    const weir = new Endpoint(senderOf(parts.weir), name);
+    const puts = population.map((input) => ({ name: "PutObject", input }));
+    await Promise.all(puts.flatMap((put) => [direct.perform(put), twin.perform(put)]));
+    await admin.mounts.add(`/${name}`, `s3://${twinName}`, { options: { ...server } });
+    try {
+      for (const step of sequence) {
+        if (step === "write-back") await parts.writtenBack();
+        else if (step === "sync") await admin.sync(`/${name}`, { recursive: true });
+        else {
+          const request = await withCurrentEtags(direct, step);
+          const [actual, expected] = await Promise.all([
+            weir.perform(request),
+            direct.perform(request),
+          ]);
+          assertSame(request, actual, expected);
+          if (actual[0]!.status < 300) succeeded.add(step.name);
+        }
+      }
+      await parts.writtenBack();
+      assertSame("objects in Weir", await weir.objects(reads), await direct.objects(reads));
+      const expected = await direct.objects([...reads, "GetObjectAcl"]);
+      const stored = await twin.objects([...reads, "GetObjectAcl"]);
+      for (const [key, [object]] of Object.entries(stored))
+        undoWriteback(object!, expected[key]?.[0]);
+      assertSame("objects in the bucket", stored, expected);
+    } finally {
+      await admin.mounts.remove(`/${name}`, { force: true });
+      await direct.perform({ name: "DeleteBucket", input: { Bucket: "spare" } });
+    }
+  }
+
+  it("has a generator for every operation", () => {
+    assert.deepEqual(Object.keys(inputs).sort(), operations.map(({ name }) => name).sort());
+  });
+
+  it("gives the responses and leaves the objects that the bucket itself would", async () => {
+    const sequences = fc.array(steps, { maxLength: 120, size: "max" });
+    await fc.assert(fc.asyncProperty(populations, sequences, compare), {
+      seed,
+      numRuns,
+      unbiased: true,
+      // Shrinking takes minutes, because every attempt needs new buckets.
+      endOnFailure: process.env["WEIR_S3_SHRINK"] === undefined,
+    });
+    if (seed === 1 && numRuns >= 20)
+      assert.deepEqual([...succeeded].sort(), Object.keys(inputs).sort());
+  }).timeout(numRuns * 60_000);
+});
+
+function assertSame<T>(subject: Request | string, actual: T, expected: T): void {
+  assert.deepEqual(
+    comparable({ subject, result: actual }),
+    comparable({ subject, result: expected }),
+  );
+}
+
+/** Write-back adds a file's attributes to its metadata, and chooses its own part size. */
+function undoWriteback(stored: Outcome, expected: Outcome | undefined): void {
+  stored["Metadata"] = comparable(stored["Metadata"], [
+    "weir-mode",
+    "weir-uid",
+    "weir-gid",
+    "weir-mtime",
+  ]);
+  if (String(expected?.["ETag"]).includes("-")) stored["ETag"] = expected!["ETag"];
+}

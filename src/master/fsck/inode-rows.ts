@@ -352,6 +352,8 @@ export class InodeRows {
     const { length: count } = blockFile.holders;
     if (count < (blockFile.wanted ?? 1)) relation.add(facts.short(count, inode.id, writeId), -1);
     const live = blockFile.holders.filter((holder) => tables.live.has(holder));
+    // Nobody misses the data of an unacknowledged upload, or of a file that awaits deletion.
+    if (inode.unpublished !== undefined || isInodeUnused(inode)) return;
     if (blockFile.references > 0 && !this.#holders({ inode: inode.id, writeId }, live)) {
       const is = "is referenced by the file, but no live worker has it";
       this.#report("lost", subject, is, "a replica on one of its holders");

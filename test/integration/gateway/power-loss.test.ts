@@ -11,6 +11,7 @@ import { startGateway } from "../../support/gateway.ts";
 import { assertS3Error, s3KeyOf } from "../../support/s3-api.ts";
 import { s3Server } from "../../support/servers/s3-server.ts";
 import { S3Tap, type TappedRequest } from "../../support/servers/s3-tap.ts";
+import { weir } from "../support/weir-command.ts";
 import { useGatewayCluster } from "./gateway-cluster.ts";
 
 const Bucket = "data";
@@ -140,11 +141,20 @@ describe("A power loss on workers with a disk tier [needs: s3]", function () {
       };
     });
     for (const name of ["lost", "uploaded"]) await parts.admin.writeFile(`/data/${name}`, content);
+    const { inode } = await parts.admin.stat("/data");
+    const options = { mode: 0o600, uid: 0, gid: 0, exclusive: true, unnamed: true };
+    const unfinished = await parts.admin.inodes.create(inode, "unfinished", options);
+    await unfinished.write(0, content);
+    await unfinished.flush();
     await uploaded;
     await world.cutPower();
     await world.assertObject("uploaded");
     assert.equal((await parts.admin.stat("/data/uploaded")).persistence, "persisted");
     await assertS3Error(world.s3.getObject({ Bucket, Key: "lost" }), 500, "InternalError");
+    const { stdout } = await weir(parts.cluster.configPath, "fsck", "--json");
+    assert.ok(stdout.includes("/data/lost"), stdout);
+    assert.ok(!stdout.includes(`block file ${unfinished.status.inode}.`), stdout);
+    await unfinished.close();
     await parts.admin.remove("/data/lost");
   });
 });

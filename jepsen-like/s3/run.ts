@@ -92,11 +92,13 @@ async function saveAccess({ cluster, gateways, options }: World): Promise<Access
 
 /** Reads an object. It counts as lost if reads still fail at `endMs`. */
 async function lastGet(gateway: S3, name: ObjectName, endMs: number): Promise<S3Operation> {
-  for (; ; await sleep(200)) {
+  for (;;) {
     const operation = await timed(lastReader, { kind: "get", ...name }, () => get(gateway, name));
     if (operation.result.kind === "ok") return operation;
-    if (performance.now() < endMs) continue;
-    return { ...operation, result: { kind: "ok", output: "lost", position: 0 } };
+    if (performance.now() >= endMs) {
+      return { ...operation, result: { kind: "ok", output: "lost", position: 0 } };
+    }
+    await sleep(200);
   }
 }
 

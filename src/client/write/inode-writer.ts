@@ -623,8 +623,8 @@ export class InodeWriter {
   #staysDurable({ release }: { readonly release: boolean }): boolean {
     if (isMemoryOnly(this.#status)) return false;
     if (this.#targets.synced.has(this.#inode)) return true;
-    // The only commit of an unnamed file endangers nothing. Its data is synced later, when the block
-    // file is closed and can share an fsync with others.
+    // The only commit of an unnamed file endangers nothing. Its data is synced later, when the
+    // block file is closed and can share an fsync with others.
     return this.#syncsEveryCommit && !(release && this.#status.nlink === 0);
   }
 

@@ -18,13 +18,15 @@ export async function untilStaged(
   { clock, timeoutMs }: { readonly clock: Pick<Clock, "monotonicMs">; readonly timeoutMs: number },
 ): Promise<void> {
   const endMs = clock.monotonicMs() + timeoutMs + size / slowestBytesPerMs;
-  for (let healthyAtMs = clock.monotonicMs(); ; await sleep(pauseMs)) {
+  for (let healthyAtMs = clock.monotonicMs(); ; ) {
     const { isDone, error } = await stage();
     if (isDone) return;
     const nowMs = clock.monotonicMs();
     if (error === undefined) healthyAtMs = nowMs;
-    if (nowMs < Math.min(endMs, healthyAtMs + timeoutMs)) continue;
-    const reason = `neither a disk tier nor the UFS accepted the data (${error ?? "timed out"})`;
-    throw new WeirError("Unavailable", `Cannot sync inode ${inode}: ${reason}`);
+    if (nowMs >= Math.min(endMs, healthyAtMs + timeoutMs)) {
+      const reason = `neither a disk tier nor the UFS accepted the data (${error ?? "timed out"})`;
+      throw new WeirError("Unavailable", `Cannot sync inode ${inode}: ${reason}`);
+    }
+    await sleep(pauseMs);
   }
 }

@@ -419,7 +419,8 @@ export class BlockStore {
     }
     if (pack) {
       try {
-        return await this.placement.rewrite(blockFile, "repack");
+        await this.placement.rewrite(blockFile, "repack");
+        return;
       } catch (error) {
         // Syncing the file in place needs no space for a copy.
         if (!isFullDisk(error)) throw error;
@@ -439,7 +440,7 @@ export class BlockStore {
     });
   }
 
-  /** Whether this is a small, intact, dirty block file in a file of its own that was never synced. */
+  /** Whether this is a small, intact, dirty block file that was never packed or synced. */
   #isWorthPacking(blockFile: BlockFile): boolean {
     const { record, kept, loaded, syncedRevision, hasFailedSync, bytes } = blockFile;
     if (record !== undefined || !kept || loaded || syncedRevision > 0 || hasFailedSync)

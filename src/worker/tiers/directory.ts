@@ -136,7 +136,11 @@ export class TierDirectory {
   }
 
   /** Makes the names of the block files durable. Concurrent calls share one fsync. */
-  readonly syncNames: () => Promise<void> = batched<void>(() =>
+  syncNames(): Promise<void> {
+    return this.#syncNamesSoon(undefined);
+  }
+
+  readonly #syncNamesSoon = batched<undefined>(() =>
     this.call(() => syncPath(this.blockFilesPath), { syncs: true }),
   );
 

@@ -15,7 +15,7 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
   rpc: ["lib", "security"],
   diagnostics: ["lib", "security", "metrics", "rpc"],
   master: ["lib", "security", "metrics", "diagnostics", "raft", "journal", "rpc", "lineage"],
-  ufs: ["lib", "rpc/inode-rules/acl.ts"],
+  ufs: ["lib", "rpc/inode-rules/acl.ts", "rpc/inode-rules/rights.ts"],
   blocks: ["lib", "security"],
   worker: ["lib", "security", "metrics", "diagnostics", "rpc", "blocks", "ufs", "lineage"],
   lineage: ["lib", "rpc", "kubernetes/client.ts"],

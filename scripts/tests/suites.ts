@@ -140,6 +140,7 @@ function suiteOf(file: string): string {
   if (file.startsWith("test/scripts/")) return "tooling";
   if (file.startsWith("test/scenarios/")) return "scenarios";
   if (file.startsWith("test/integration/gateway/")) return "api";
+  if (file.startsWith("test/integration/security/permissions/")) return "mount";
   if (text.includes("[needs: ") && file.includes("/engine")) return "engines";
   if (text.includes("[needs: prometheus]")) return "monitoring";
   if (text.includes("[needs: browser]")) return "browser";

@@ -46,6 +46,8 @@ export interface UfsStat {
    * Without one, its mode and owner are only defaults.
    */
   readonly hasMarker?: boolean | undefined;
+  /** The UFS stores no mode or owner for this entry, so it shows the mount's defaults. */
+  readonly hasDefaultRights?: boolean | undefined;
 }
 
 /** The status of a directory for which the UFS stores no attributes. */
@@ -58,6 +60,7 @@ export const defaultDirectory: UfsStat = {
   mtime: { sec: 0, nsec: 0 },
   fingerprint: "directory",
   target: undefined,
+  hasDefaultRights: true,
 };
 
 export interface UfsListEntry extends UfsStat {

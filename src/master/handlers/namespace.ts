@@ -260,6 +260,9 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       if (found.nlink > 0 && !isReachable(metastore, directory)) {
         throw new WeirError("NotFound", `Cannot list inode ${directory}: it was removed`);
       }
+      // The sync may have brought other rights along with the entries.
+      const synced = inodeOf(metastore, directory) ?? found;
+      requireAccess(metastore, caller, synced, needed, `Cannot list inode ${directory}`);
       const pending = entries.filter(({ status }) => status.attributesPending === true);
       // An ordinary user sees a file's ETag only if its mode allows reading.
       const needsModes =

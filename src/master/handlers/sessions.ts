@@ -14,7 +14,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { CallContext, RpcServer } from "../../rpc/tcp/server.ts";
 import { pendingAttributesOf } from "../state/mounts/pending-attributes.ts";
 import { directoriesToLoad, unknownNames } from "../state/mounts/preload.ts";
-import { primaryLinkOf, sessionOf, writebackOpOf } from "../state/core/queries.ts";
+import { primaryLinkOf, sessionOf, writebackOpOf, edgeOf, inodeOf } from "../state/core/queries.ts";
 import { isDecided, sequenceWindow } from "../state/sessions/session-table.ts";
 import { postOpAttributesOf } from "../reads/post-op-attributes.ts";
 import { checkUfs, ufsToCheck } from "../ufs-sync/mount-check.ts";
@@ -26,6 +26,7 @@ import { isKnownOwner, ownsSession, sessionOwnerOf } from "../auth/session-owner
 import { writeTokensOf } from "./block-tokens.ts";
 import { checkLeaseCount, withPermittedLeases, grantsOfRequest } from "./directory-leases.ts";
 import { holdingsOf } from "../state/directory-leases/table.ts";
+import type { Link } from "../state/core/model.ts";
 
 /**
  * Loading the directories that a request needs from the UFS can reveal more to load. After this
@@ -197,19 +198,38 @@ async function mutateWhenReady(
   // gone, a recently deleted job still counts as a reader of other jobs' outputs.
   if (deletesJob(received)) await inputs.sweep();
   const names = revalidation.namesFor(received.commands);
+  const hasName = (command: Command) =>
+    (command.kind === "setAttributes" ||
+      command.kind === "setXattr" ||
+      command.kind === "removeXattr") &&
+    primaryLinkOf(metastore, command.inode) !== undefined;
+  const hadName = received.commands.map(hasName);
   await Promise.all(names.map((name) => revalidation.check(name, signal)));
+  // A chmod by path must not succeed on a file that has just turned out to be replaced.
+  const place = received.commands.findIndex(
+    (command, i) => hadName[i] === true && !hasName(command),
+  );
+  if (place >= 0 && names.some((link) => isFromUfs(parts, link))) {
+    const detail = "the file was replaced in the UFS; try again";
+    return await proposer.submit(refused(received, { place, code: "Stale", detail }), signal);
+  }
   if (endsWriteback(received)) await finishDelayedUploads(parts, signal);
   const absent = await loadForCommands(parts, received.commands, signal);
   const request = absent.length === 0 ? received : { ...received, absent };
-  const refusal = queriesUfs(parts, request)
+  const checked = queriesUfs(parts, request)
     ? await checkAgainstUfs(parts, request, signal)
-    : undefined;
+    : request;
   // `absent` lists names that were not found in the UFS. If leadership has changed since, another
   // leader may have renamed their directories and the list may be out of date, so make the client
   // retry.
   if (absent.length > 0 && leadership.leaderTerm !== leaderTerm) throw leadership.error();
-  if (refusal === undefined) return await proposer.submit(request, signal);
-  return await proposer.submit(refused(request, refusal), signal);
+  return await proposer.submit(checked, signal);
+}
+
+/** Returns whether a name refers to a file that was found in the UFS, not written through Weir. */
+function isFromUfs({ metastore }: MasterParts, { parent, name }: Link): boolean {
+  const edge = edgeOf(metastore, parent, name);
+  return edge !== undefined && inodeOf(metastore, edge.child)?.source?.since !== undefined;
 }
 
 /**
@@ -263,15 +283,17 @@ interface UfsRefusal {
 }
 
 /**
- * Returns the first mount or rename command that its UFS cannot accept. The caller commits the
+ * Returns the request with the rights of new mount roots, or refused. The caller commits a
  * rejection through Raft. If it were sent as a plain RPC error, the client would keep retrying for
  * as long as the UFS is down.
  */
 async function checkAgainstUfs(
   parts: MasterParts,
-  { commands, caller }: Request,
+  request: Request,
   signal: AbortSignal,
-): Promise<UfsRefusal | undefined> {
+): Promise<Request> {
+  const { caller } = request;
+  const commands = [...request.commands];
   for (const [place, command] of commands.entries()) {
     const ufs = caller === undefined ? ufsToCheck(parts.metastore, command) : undefined;
     const moved = lengthenedDirectories(parts.metastore, command, caller);
@@ -279,14 +301,15 @@ async function checkAgainstUfs(
     try {
       await checkDescendantKeys({ reader: parts.metastore, loader }, moved);
       if (ufs === undefined) continue;
-      await checkUfs({ reader: parts.metastore, dispatcher }, ufs, signal);
+      const rootRights = await checkUfs({ reader: parts.metastore, dispatcher }, ufs, signal);
+      if (command.kind === "mount") commands[place] = { ...command, rootRights };
     } catch (thrown) {
       if (signal.aborted || hasCode(thrown, "NotLeader")) throw thrown;
       const { code, message: detail } = toWeirError(thrown, "Cannot check the UFS");
-      return { place, code, detail };
+      return refused(request, { place, code, detail });
     }
   }
-  return undefined;
+  return { ...request, commands };
 }
 
 function expired(session: SessionId): WeirError {

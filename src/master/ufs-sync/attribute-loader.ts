@@ -160,7 +160,15 @@ export class AttributeLoader {
         if (paths.length === 1) await this.#syncIfChanged(inode, entry);
         // An inode missing from the UFS keeps its placeholder attributes, which grant no access.
         const { mode, uid, gid, mtime } = entry ?? inode;
-        return { inode: inode.id, mode, uid, gid, mtime, hasMarker: entry?.hasMarker };
+        return {
+          inode: inode.id,
+          mode,
+          uid,
+          gid,
+          mtime,
+          acls: entry?.acls,
+          hasMarker: entry?.hasMarker,
+        };
       });
     await propose(
       [{ kind: "loadAttributes", inodes: await Promise.all(loaded) }],

@@ -8,6 +8,7 @@
  *    disappeared is emptied bottom-up and is never removed while it has entries.
  * 3. A page rejected as stale, because of a concurrent change through Weir, is listed again.
  */
+import pMap from "p-map";
 import { backoffMs } from "../../lib/backoff.ts";
 import { sleep } from "../../lib/clock.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
@@ -29,9 +30,12 @@ import type { ChangedNames } from "./changed-names.ts";
 import { namesBelow } from "../reads/listings.ts";
 import { type Listing, pageLength, type UfsLister } from "./ufs-lister.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
+import { showsOtherRights } from "../state/mounts/ufs-rights.ts";
 
 /** Entries added or removed per command. Applying them takes a few milliseconds. */
 const namesPerCommand = 250;
+/** Concurrent lookups of changed entries. */
+const lookups = { concurrency: 16 };
 /** Maximum retries of a page that is rejected as stale. */
 const maxStaleRetries = 20;
 
@@ -199,6 +203,8 @@ export class DirectorySync {
   ): Promise<Difference> {
     const { reader } = this.#options;
     const difference: Difference = { entries: [], missing: [] };
+    // Changed entries whose mtime or rights are needed, which a bucket listing does not include.
+    const inexact: string[] = [];
     for (const { name, child } of known) {
       let entry = listed.get(name);
       // A name that is escaped in its S3 key may appear on another page of the listing, so look it
@@ -209,17 +215,21 @@ export class DirectorySync {
       if (inode === undefined) continue;
       if (entry !== undefined && isSameKind(inode, entry)) {
         if (isRefreshable(inode) && hasDiverged(reader, inode, run.directory, entry)) {
-          // Look the file up individually, because the state machine needs its mtime and a bucket
-          // listing does not include that.
-          const exact = await this.#lookUp(run.directory, name, signal);
-          if (exact !== undefined) difference.entries.push(exact);
+          inexact.push(name);
           continue;
         }
         const isChanged =
           isRefreshable(inode) &&
           inode.source?.fingerprint !== entry.fingerprint &&
           isPrimaryLink(reader, inode, { parent: run.directory, name });
-        if (isChanged || isCacheDirectory(inode)) difference.entries.push(entry);
+        const link = { parent: run.directory, name };
+        if (isChanged || isCacheDirectory(inode)) {
+          if (entry.attributesPending === true && inode.attributesPending !== true)
+            inexact.push(name);
+          else difference.entries.push(entry);
+        } else if (!inode.mountPoint && showsOtherRights(reader, inode, link, entry)) {
+          difference.entries.push(entry);
+        }
         continue;
       }
       const mount = mountOf(reader, inode.mountId);
@@ -235,6 +245,8 @@ export class DirectorySync {
       if (entry !== undefined) difference.entries.push(entry);
       else difference.missing.push({ name, inode: child });
     }
+    const exact = await pMap(inexact, (name) => this.#lookUp(run.directory, name, signal), lookups);
+    difference.entries.push(...exact.filter((entry) => entry !== undefined));
     return difference;
   }
 
@@ -306,8 +318,11 @@ export class DirectorySync {
   ): Promise<boolean> {
     const { reader, propose } = this.#options;
     const { directory, startedAtMs, counts } = run;
-    const { hasMarker } = listing;
-    const isSame = hasMarker === undefined || hasMarker === inodeOf(reader, directory)?.hasMarker;
+    const { hasMarker, self } = listing;
+    const known = inodeOf(reader, directory);
+    const hasSameMarker = hasMarker === undefined || hasMarker === known?.hasMarker;
+    const isSame =
+      hasSameMarker && !(known && self && showsOtherRights(reader, known, known.link, self));
     if (entries.length === 0 && missing.length === 0 && isSame && !isLast) return false;
     const exists = (name: string) => edgeOf(reader, directory, name) !== undefined;
     const present = entries.filter(({ name }) => exists(name)).length;
@@ -321,6 +336,7 @@ export class DirectorySync {
       startedAtMs,
       omitsChanged,
       hasMarker,
+      self,
     };
     const [result] = await propose([command], signal);
     if (result?.ok === true) {

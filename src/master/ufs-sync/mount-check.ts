@@ -19,6 +19,8 @@ import {
 import type { StateReader } from "../metastore/types.ts";
 import { failureOf } from "./ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import { storedRightsOf } from "../state/mounts/ufs-rights.ts";
+import type { Rights } from "../../rpc/inode-rules/rights.ts";
 
 /** Timeout of the whole check. Without it, the S3 client would keep retrying a dead endpoint. */
 const checkTimeoutMs = 8000;
@@ -43,14 +45,15 @@ export function ufsToCheck(reader: StateReader, command: Command): UfsSpec | und
 }
 
 /**
- * Checks that a worker can list the UFS, and write to it unless it is read-only.
+ * Checks that a worker can list the UFS, and write to it unless it is read-only. Returns the
+ * rights of its root, if it stores any.
  * @throws WeirError the UFS's error; `Unavailable` if no worker is live or the check times out
  */
 export async function checkUfs(
   leader: { readonly reader: StateReader; readonly dispatcher: TaskDispatcher },
   ufs: UfsSpec,
   signal: AbortSignal,
-): Promise<void> {
+): Promise<Rights | undefined> {
   const { reader, dispatcher } = leader;
   if (!workersOf(reader).some((worker) => worker.state === "live")) {
     throw new WeirError(
@@ -60,7 +63,14 @@ export async function checkUfs(
   }
   const timeout = timeoutSignal(checkTimeoutMs);
   const mount = { id: unmountedId, ...ufs };
-  const task = { kind: "listDirectory" as const, mount, path: "", after: undefined, limit: 0 };
+  const task = {
+    kind: "listDirectory" as const,
+    mount,
+    path: "",
+    after: undefined,
+    limit: 0,
+    withSelf: true,
+  };
   const result = await dispatcher
     .run(task, { urgent: true }, AbortSignal.any([signal, timeout]))
     .catch((thrown: unknown) => {
@@ -70,7 +80,7 @@ export async function checkUfs(
         `no worker could list the UFS within ${checkTimeoutMs / 1000} s`,
       );
     });
-  if (result.kind === "listed") return;
+  if (result.kind === "listed") return storedRightsOf(result.self);
   const { code, message } = failureOf(result, "Cannot list the UFS");
   throw new WeirError(code, result.kind === "failed" ? partsOf(result.message).reason : message);
 }

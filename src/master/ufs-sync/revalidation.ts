@@ -11,7 +11,6 @@ import type { Config } from "../../lib/config/config.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import { accessAclName } from "../../rpc/inode-rules/acl.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { tombstoneKey } from "../state/core/keys.ts";
 import { isValidName } from "../state/namespace/links.ts";
@@ -21,6 +20,8 @@ import { edgeOf, primaryLinkOf, inodeOf, linksOf, mountOf } from "../state/core/
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { DirectoryLoader } from "./directory-loader.ts";
+import { accessAclName, defaultAclName } from "../../rpc/inode-rules/acl.ts";
+import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 
 /** An append skips its UFS check if the file was checked at open less than this long ago. */
 const openIsRecentMs = 1000;
@@ -35,6 +36,7 @@ const backoffFactor = 4;
  */
 const maxCheckedLinks = 16;
 
+/** An empty `name` stands for the directory `parent` itself. */
 export interface NameToCheck extends Link {
   /**
    * Keep the entry even if it was deleted from the UFS, so that writes to the open file survive.
@@ -86,16 +88,23 @@ export class Revalidation {
       } else if (command.kind === "rename") {
         this.#add(names, { parent: command.sourceParent, name: command.sourceName });
         this.#add(names, { parent: command.targetParent, name: command.targetName });
+        this.#addDirectory(
+          names,
+          edgeOf(this.#options.reader, command.sourceParent, command.sourceName)?.child,
+        );
       } else if (command.kind === "recordLineage") {
         for (const output of command.outputs) this.#add(names, output);
       } else if (command.kind === "setAttributes") {
         const { inode, mode, uid, gid, mtime, touch } = command;
         if ((mode ?? uid ?? gid ?? mtime) !== undefined || touch === true)
           this.#addFile(names, inode);
+        if ((mode ?? uid ?? gid) !== undefined) this.#addDirectory(names, inode);
+      } else if (command.kind === "setXattr" || command.kind === "removeXattr") {
+        if (command.name !== accessAclName && command.name !== defaultAclName) continue;
+        this.#addFile(names, command.inode);
+        this.#addDirectory(names, command.inode);
       } else if (command.kind === "setProperties") {
         this.#addFile(names, command.inode);
-      } else if (command.kind === "setXattr" || command.kind === "removeXattr") {
-        if (command.name === accessAclName) this.#addFile(names, command.inode);
       } else if (command.kind === "lease" && command.append === true) {
         // Check the UFS before an append, so that it continues from the latest content. Other
         // writes are not checked here; write-back reports a newer UFS version as a conflict.
@@ -162,6 +171,16 @@ export class Revalidation {
   /** Resumes the checks of a mount whose UFS answers again. */
   resume(mount: MountId): void {
     this.#backoffUntilMs.delete(mount);
+  }
+
+  /** Adds a check of a directory's own rights, which decide who may change or move it. */
+  #addDirectory(names: NameToCheck[], id: InodeId | undefined): void {
+    const { reader } = this.#options;
+    const directory = id && inodeOf(reader, id);
+    if (directory?.kind !== "directory" || directory.attributesOp !== undefined) return;
+    if (isObjectStoreUri(mountOf(reader, directory.mountId)?.uri ?? "")) return;
+    if (directory.mountPoint || directory.persistence === "persisted")
+      names.push({ parent: directory.id, name: "" });
   }
 
   #addFile(names: NameToCheck[], inode: InodeId): void {

@@ -9,6 +9,7 @@ import { inodeOf, mountOf, mountTargetOf, workersOf } from "../state/core/querie
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 
 /** Names per page. */
 export const pageLength = 1000;
@@ -32,6 +33,8 @@ export interface Listing {
   readonly listedAtIndex: number;
   /** In the first page from an object store: whether the directory has a marker. */
   readonly hasMarker?: boolean | undefined;
+  /** The status of the directory itself, if it was asked for. */
+  readonly self?: UfsEntry | undefined;
   /** The directory does not exist in the UFS and is treated as empty. */
   readonly isGone: boolean;
   /** The directory had the same path, and no pending rename, before and after the listing. */
@@ -96,6 +99,7 @@ export class UfsLister {
         after: request.after,
         limit: pageLength,
         only: request.only,
+        withSelf: this.#needsSelf(directory, mount, request.only),
       },
       // Treat every listing as urgent, even a prefetch, because a client may start waiting for it.
       { urgent: true },
@@ -106,7 +110,15 @@ export class UfsLister {
     if (result.kind === "listed") {
       const { entries, last, hasMarker } = result;
       const upTo = last ? undefined : (result.after ?? entries.at(-1)?.name);
-      return { entries, upTo, listedAtIndex, hasMarker, isGone: false, isSteady };
+      return {
+        entries,
+        upTo,
+        listedAtIndex,
+        hasMarker,
+        self: result.self,
+        isGone: false,
+        isSteady,
+      };
     }
     if (path !== "" && isMissing(result)) {
       await this.#checkRoot(mount, signal);
@@ -114,6 +126,18 @@ export class UfsLister {
     }
     if (path === "" && isMissing(result)) throw noRoot(mount, result);
     throw failureOf(result, `Cannot list "${mount.uri}/${path}"`);
+  }
+
+  /**
+   * Returns whether to fetch the directory's own rights. In a bucket that takes further requests,
+   * so lookups and first listings skip it if the rights have already come from the UFS.
+   */
+  #needsSelf(directory: InodeId, mount: Mount, only: string | undefined): boolean {
+    if (only === "" || !isObjectStoreUri(mount.uri)) return true;
+    const { mountPoint, loaded, persistence } = inodeOf(this.#options.reader, directory)!;
+    return mountPoint
+      ? !loaded || only === undefined
+      : persistence !== "persisted" || (loaded && only === undefined);
   }
 
   /** Returns the UFS location that corresponds to the directory's current path. */

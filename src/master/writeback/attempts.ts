@@ -20,7 +20,14 @@ import { isSuperseded, takesLaterVersion } from "../state/writeback/superseded.t
 import { inodeOf, mountOf, mountTargetOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { conflictCommand } from "./conflicts.ts";
-import { type WritebackWork, attemptOf, done, laterVersion, workOf } from "./task-builder.ts";
+import {
+  type WritebackWork,
+  attemptOf,
+  done,
+  laterVersion,
+  workOf,
+  parentRightsOf,
+} from "./task-builder.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { WritebackPacer } from "./pacer.ts";
 import { findUpload } from "./lost-uploads.ts";
@@ -178,7 +185,13 @@ export class WritebackAttempts {
       const attempt = attemptOf(op, work);
       if (attempt.length > 0) await this.#options.propose(attempt, leaderTerm.signal);
       const result = await dispatcher.run(
-        { kind: "writebackOp", op: op.id, mount: mountTargetOf(mount), action: work.action },
+        {
+          kind: "writebackOp",
+          op: op.id,
+          mount: mountTargetOf(mount),
+          action: work.action,
+          parents: parentRightsOf(reader, op),
+        },
         { prefer: work.prefer, urgent: false, cancel: cancel.signal },
         leaderTerm.signal,
       );
@@ -231,7 +244,10 @@ export class WritebackAttempts {
   async #resolve(pending: PendingWriteback, obstacle: UfsObstacle): Promise<void> {
     const { op } = pending;
     const { reader, logger, resync } = this.#options;
-    logger.warn({ op: op.id, ...obstacle }, "write-back conflicts with a change in the UFS");
+    logger.warn(
+      { op: op.id, reason: obstacle.reason, path: obstacle.path },
+      "write-back conflicts with a change in the UFS",
+    );
     await this.#propose([pending], [await conflictCommand(reader, op, obstacle)]);
     this.#pause(pending);
     resync(op.mountId, obstacle.path);

@@ -19,6 +19,8 @@ import { aclsFieldOf, inodeOf } from "../state/core/queries.ts";
 import { ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { unwrittenProperties } from "../state/writeback/properties.ts";
+import { baseRightsOf, permittedChange, rightsOf } from "../state/mounts/ufs-rights.ts";
+import type { Rights } from "../../rpc/inode-rules/rights.ts";
 
 export interface WritebackWork {
   readonly action: UfsAction;
@@ -34,7 +36,7 @@ interface TaskContext {
 
 /**
  * Returns the UFS action for an operation, and the workers best placed to run it. Returns undefined
- * if the file version to upload no longer exists.
+ * if the file version to upload, or the entry to change, no longer exists.
  */
 export async function workOf(
   context: TaskContext,
@@ -119,8 +121,11 @@ export async function workOf(
       return anywhere({ kind: "migrate", path, from, to, keep, fingerprint, properties });
     }
     case "setAttributes": {
-      const { path, mode, uid, gid, mtime, acls } = action;
-      const isDirectory = inodeOf(reader, action.inode)?.kind === "directory";
+      const change = permittedChange(reader, op, action);
+      if (change === undefined) return undefined;
+      const { path, mode, uid, gid, mtime, acls } = change;
+      const inode = inodeOf(reader, action.inode);
+      const isDirectory = inode?.kind === "directory";
       const { properties } = action;
       if (properties !== undefined) {
         // If the file's first upload was superseded, the path still has the object it replaces.
@@ -143,10 +148,25 @@ export async function workOf(
         mtime,
         ...(acls && { acls }),
         hasMarker: action.hasMarker,
+        baseRights: inode && baseRightsOf(reader, inode, sourceNameOf(op)),
         base: isDirectory ? undefined : base,
       });
     }
   }
+}
+
+/** Maximum number of ancestors whose rights a task carries. */
+const maxParents = 32;
+
+/** Returns the rights of the directories above an operation's target, nearest first. */
+export function parentRightsOf(reader: StateReader, op: WritebackOp): Rights[] {
+  const parents: Rights[] = [];
+  let directory = inodeOf(reader, targetNameOf(op).parent);
+  while (directory?.link !== undefined && !directory.mountPoint && parents.length < maxParents) {
+    parents.push(rightsOf(reader, directory));
+    directory = inodeOf(reader, directory.link.parent);
+  }
+  return parents;
 }
 
 /** Maximum number of a file's other hard links to list in its upload task. */
@@ -209,7 +229,7 @@ export function laterVersion(
 export function attemptOf({ id: op }: WritebackOp, { action }: WritebackWork): Command[] {
   if (action.kind !== "persist" || action.isConditional === true) return [];
   const { size, version } = action.layout.status;
-  const upload = { size, mtime: action.mtime, op, version };
+  const upload = { size, mtime: action.mtime, op, version, uid: action.uid };
   if (isDeepStrictEqual(action.base?.uploads.at(-1), upload)) return [];
   return [{ kind: "ufsAttempt", ...upload }];
 }
@@ -219,8 +239,8 @@ export function done(
   { id }: WritebackOp,
   result: Partial<Omit<Extract<Command, { kind: "ufsDone" }>, "kind">>,
 ): Command {
-  const { fingerprint, aside, error, written, stored, skipped } = result;
-  return { kind: "ufsDone", op: id, fingerprint, error, aside, written, stored, skipped };
+  const { fingerprint, aside, error, written, stored, skipped, rights } = result;
+  return { kind: "ufsDone", op: id, fingerprint, error, aside, written, stored, skipped, rights };
 }
 
 function anywhere(action: UfsAction): WritebackWork {

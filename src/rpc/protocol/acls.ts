@@ -1,5 +1,13 @@
-/** POSIX ACLs as they travel between the masters and a UFS. */
-import { appended, bytes, struct } from "../../lib/codec/schema.ts";
+/** Rights and POSIX ACLs as they travel between the masters and a UFS. */
+import { appended, bytes, struct, unsigned } from "../../lib/codec/schema.ts";
 
 /** The schema of `EncodedAcls` (rpc/inode-rules/acl.ts). */
 export const encodedAcls = struct({ access: appended(bytes), defaults: appended(bytes) });
+
+/** The schema of `Rights` (rpc/inode-rules/rights.ts). */
+export const rights = struct({
+  mode: unsigned(),
+  uid: unsigned(),
+  gid: unsigned(),
+  acls: appended(encodedAcls),
+});

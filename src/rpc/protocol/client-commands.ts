@@ -39,6 +39,7 @@ import { user } from "./users.ts";
 import { reservedId, reservedInodeCommands } from "./reserved-inodes.ts";
 import { clientProperties } from "../../lib/object-properties.ts";
 import { objectVersion } from "./conflicts.ts";
+import { rights } from "./acls.ts";
 
 /**
  * The inode and version that a name must still refer to, or the command fails with
@@ -375,6 +376,8 @@ export const clientCommands = {
     layers: appended(list(mountLayer)),
     /** Name of the layer that receives writes. If absent, no layer is writable. */
     writeLayer: appended(text),
+    /** Set by the leader: the rights of the UFS's root, if it stores any. */
+    rootRights: appended(rights),
   },
   /**
    * Removes a mount. Fails if it has unpersisted data, unless `force` lists the write-back

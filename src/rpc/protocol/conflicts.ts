@@ -11,14 +11,14 @@ import {
   word,
 } from "../../lib/codec/schema.ts";
 import { timestamp, type Timestamp } from "./namespace.ts";
+import { rights } from "./acls.ts";
+import { inodeId } from "./ids.ts";
 
 /** One version of an object in a UFS. `size` is in bytes. */
 export const objectVersion = struct({
   fingerprint: text,
   size: unsigned(),
   mtime: timestamp,
-  /** The mode that Weir expects, used to detect permissions that were revoked outside Weir. */
-  mode: appended(unsigned()),
 });
 export type ObjectVersion = Infer<typeof objectVersion>;
 
@@ -41,6 +41,7 @@ export const baseVersion = struct({
       /** The write-back operation, and the version of its file that the attempt wrote. */
       op: appended(unsigned()),
       version: appended(unsigned()),
+      uid: appended(unsigned()),
     }),
   ),
   /**
@@ -53,6 +54,10 @@ export const baseVersion = struct({
    * that a client has since replaced or deleted (see `observeNames`).
    */
   observed: appended(list(text)),
+  /** The inode whose content `object` is. Another inode may have taken the name since. */
+  inode: appended(inodeId),
+  /** The rights that Weir last saw or left on `object`. */
+  rights: appended(rights),
 });
 export type BaseVersion = Infer<typeof baseVersion>;
 
@@ -71,9 +76,12 @@ export const ufsObstacle = struct({
    * - `occupied`: something written outside Weir is now at `path`, the target or an ancestor of it.
    * - `baseLost`: the upload needs uncached data from a UFS object that no longer exists.
    * - `refused`: the UFS cannot store the name at the end of `path`, which a rename would create.
+   * - `noParent`: the directory `path` is missing. Only a batch reports this.
+   * - `otherRights`: the entry at `path` was given `rights` outside Weir.
    */
-  reason: word("occupied", "baseLost", "refused"),
+  reason: word("occupied", "baseLost", "refused", "otherRights", "noParent"),
   path: name,
+  rights: appended(rights),
 });
 export type UfsObstacle = Infer<typeof ufsObstacle>;
 

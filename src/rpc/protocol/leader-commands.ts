@@ -14,7 +14,7 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
-import { encodedAcls } from "./acls.ts";
+import { encodedAcls, rights } from "./acls.ts";
 import { objectVersion, ufsObstacle } from "./conflicts.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
 import { extent, fileKind, medium, timestamp } from "./namespace.ts";
@@ -41,6 +41,8 @@ export const ufsEntry = struct({
   holes: appended(unsigned()),
   /** For a directory of an object store: whether it has a marker, if that is known. */
   hasMarker: appended(boolean),
+  /** The UFS stores no mode or owner for this entry, so it shows the mount's defaults. */
+  hasDefaultRights: appended(boolean),
 });
 export type UfsEntry = Infer<typeof ufsEntry>;
 
@@ -190,6 +192,8 @@ export const leaderCommands = {
     omitsChanged: appended(boolean),
     /** In the first page from an object store: whether the directory has a marker. */
     hasMarker: appended(boolean),
+    /** The status of the directory itself, taken after the listing. */
+    self: appended(ufsEntry),
   },
   /**
    * Stores the mode, owner and mtime fetched from the UFS for inodes that had only placeholders.
@@ -203,6 +207,7 @@ export const leaderCommands = {
         gid: unsigned(),
         mtime: timestamp,
         hasMarker: appended(boolean),
+        acls: appended(encodedAcls),
       }),
     ),
   },
@@ -226,6 +231,8 @@ export const leaderCommands = {
      */
     stored: appended(objectVersion),
     skipped: appended(boolean),
+    /** The rights that the operation left on the entry, if it set any. */
+    rights: appended(rights),
   },
   /**
    * Records the size and mtime of an upload before it starts, so that a retry can recognize the
@@ -236,6 +243,7 @@ export const leaderCommands = {
     size: unsigned(),
     mtime: timestamp,
     version: appended(unsigned()),
+    uid: appended(unsigned()),
   },
   /**
    * Reports that a write-back operation conflicts with an external change. `affected` lists the

@@ -18,7 +18,7 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
-import { encodedAcls } from "./acls.ts";
+import { encodedAcls, rights } from "./acls.ts";
 import { baseVersion, objectVersion, ufsObstacle } from "./conflicts.ts";
 import { attemptOutput, ufsEntry } from "./leader-commands.ts";
 import {
@@ -178,6 +178,8 @@ export const ufsAction = union({
     mtime: optional(timestamp),
     /** The ACLs that go with `mode`. A mode without them removes those of the UFS entry. */
     acls: appended(encodedAcls),
+    /** The rights that the entry must still have. */
+    baseRights: appended(rights),
     base: appended(baseVersion),
     /** Also creates or deletes a directory's marker in an object store. */
     hasMarker: appended(boolean),
@@ -208,6 +210,8 @@ export const task = union({
     only: appended(name),
     /** Looks up these mount-relative paths instead of listing. Each result's name is its path. */
     paths: appended(list(struct({ path: name, isDirectory: boolean }))),
+    /** Also return the status of the directory itself. If `only` is empty, return nothing else. */
+    withSelf: appended(boolean),
   },
   writebackOp: {
     taskId: unsigned(),
@@ -216,6 +220,8 @@ export const task = union({
     action: ufsAction,
     /** Further operations, which make the task a batch. They may run in any order. */
     others: appended(list(struct({ op: unsigned<WritebackOpId>(), action: ufsAction }))),
+    /** Without `others`: the rights of the directories above the target, nearest first. */
+    parents: appended(list(rights)),
   },
   /** Uploads one block file, described by `layout`, to a temporary (staging) object in the UFS. */
   stage: { taskId: unsigned(), mount: mountTarget, path: name, layout: fileLayout },
@@ -328,6 +334,8 @@ const batchOutcome = struct({
   stored: appended(objectVersion),
   skipped: appended(boolean),
   obstacle: appended(ufsObstacle),
+  /** The rights that the operation left on the entry, if it set any. */
+  rights: appended(rights),
   error: appended(struct({ code: text, message: text })),
 });
 export type BatchOutcome = Infer<typeof batchOutcome>;
@@ -341,6 +349,7 @@ export const taskResult = union({
     after: appended(name),
     /** In the first page from an object store: whether the directory has a marker. */
     hasMarker: appended(boolean),
+    self: appended(ufsEntry),
   },
   ufsDone: {
     taskId: unsigned(),
@@ -365,6 +374,8 @@ export const taskResult = union({
     skipped: appended(boolean),
     /** The conflict that blocked the operation. The leader must resolve it before a retry. */
     obstacle: appended(ufsObstacle),
+    /** The rights that the operation left on the entry, if it set any. */
+    rights: appended(rights),
     /** For a task with `others`: the result of each operation, in order. */
     batch: appended(list(batchOutcome)),
   },

@@ -123,10 +123,10 @@ export async function replaceFile(
     await keepReplaced(anchor, name, options.keeps);
     await publish(hidden, { anchor, name }, options, operation);
     placed = true;
-    await syncPath(anchor.self);
     // Moving the file into place changed its ctime, so stat it again. If another program has
     // already modified it, return the earlier fingerprint, so that the change is detected.
     const now = await handle.stat({ bigint: true });
+    await syncPath(anchor.self);
     return fingerprintOf(statMatchesFingerprint(fingerprintOf(written), now) ? now : written);
   } catch (thrown) {
     throw toWeirError(thrown, operation);

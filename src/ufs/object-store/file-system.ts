@@ -144,6 +144,7 @@ export class ObjectFileSystem implements UnderFileSystem {
       mode: attributes.mode ?? defaultDirectory.mode,
       uid: attributes.uid ?? owner.uid,
       gid: attributes.gid ?? owner.gid,
+      hasDefaultRights: (attributes.mode ?? attributes.uid ?? attributes.gid) === undefined,
       mtime: attributes.mtime ?? timestampOf(marker?.LastModified),
       hasMarker: marker !== undefined && !marker.ContentLength,
     };

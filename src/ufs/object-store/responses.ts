@@ -141,6 +141,7 @@ export function statOf(head: Head, { attributes, owner }: AttributeOptions): Ufs
     mtime: mtime ?? timestampOf(head.LastModified),
     fingerprint: objectFingerprint(head),
     target,
+    hasDefaultRights: (mode ?? uid ?? gid) === undefined,
   };
 }
 

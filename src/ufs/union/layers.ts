@@ -32,6 +32,7 @@ import {
 } from "./whiteouts.ts";
 import { ignoreCodes, isUnreachable } from "../errors.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
+import { guardingLower } from "./directory-rights.ts";
 
 export interface UnionLayer {
   /**
@@ -113,7 +114,14 @@ export class UnionLayers {
         stat.kind === "directory"
           ? contributing.filter((_, at) => stats[at]?.kind === "directory")
           : [layer];
-      found = { layer, stat, contributing };
+      const lower = stats
+        .slice(index + 1)
+        .flatMap((each) => (each?.kind === "directory" ? each : []));
+      found = {
+        layer,
+        stat: stat.kind === "directory" ? lower.reduce(guardingLower, stat) : stat,
+        contributing,
+      };
     }
     return found;
   }

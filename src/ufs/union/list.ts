@@ -12,13 +12,14 @@ import { isEscaped, mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import { escapedSortKey } from "../object-store/names.ts";
 import type { ListOptions, UfsListEntry } from "../types.ts";
 import { inUnion, withLayerName, type UnionLayer } from "./layers.ts";
+import { isPublic } from "./directory-rights.ts";
 
 export interface MergedNames {
   readonly names: readonly {
     readonly name: string;
     /**
      * The entry from the highest-priority layer. Undefined if the listings cannot show which layer
-     * that is; the caller must then look the name up.
+     * that is, or its rights; the caller must then look the name up.
      */
     readonly shown: UfsListEntry | undefined;
   }[];
@@ -44,10 +45,20 @@ export async function mergedNames(
   );
   const ends = pages.flatMap(({ last, after }) => (last || after === undefined ? [] : [after]));
   const shown = new Map<string, UfsListEntry>();
+  const guarded = new Set<string>();
   for (const { layer, entries } of pages) {
     for (const entry of entries) {
-      if (!counts(entry.name, layer) || shown.has(entry.name)) continue;
-      shown.set(entry.name, inUnion(layer, entry));
+      if (!counts(entry.name, layer)) continue;
+      const upper = shown.get(entry.name);
+      if (upper === undefined) shown.set(entry.name, inUnion(layer, entry));
+      else if (
+        upper.kind === "directory" &&
+        entry.kind === "directory" &&
+        upper.attributesPending !== true
+      ) {
+        // The lower directory may restrict the rights of the upper one.
+        if (entry.attributesPending === true || !isPublic(entry)) guarded.add(entry.name);
+      }
     }
   }
   const ordinary = [...shown.keys()].filter((name) => !mayListOutOfOrder(name)).sort();
@@ -58,7 +69,8 @@ export async function mergedNames(
     name <= upTo ||
     (isEscaped(name) ? escapedSortKey(name) <= upTo : mayListOutOfOrder(name));
   const names = [...shown.keys()].filter(isWithin).sort();
-  const isAsked = (name: string) => mayListOutOfOrder(name) && layers.length > 1;
+  const isAsked = (name: string) =>
+    guarded.has(name) || (mayListOutOfOrder(name) && layers.length > 1);
   return {
     names: names.map((name) => ({ name, shown: isAsked(name) ? undefined : shown.get(name) })),
     upTo,

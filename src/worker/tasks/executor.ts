@@ -24,6 +24,7 @@ import { type FileSources, WritebackExecutor } from "../writeback/executor.ts";
 import type { Attempt } from "./task-table.ts";
 import { parseUfsUri } from "../../ufs/uri.ts";
 import { joinPath } from "../../ufs/paths.ts";
+import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 
 export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly client: BlockClient;
@@ -71,7 +72,17 @@ export class TaskExecutor {
     switch (task.kind) {
       case "listDirectory": {
         const { mounts } = this.#options;
-        const list = (ufs: UnderFileSystem) => listIn(ufs, task, signal);
+        const list = async (ufs: UnderFileSystem) => {
+          const page = await listIn(ufs, task, signal);
+          // In a bucket, the status is worth its requests only if there is something to protect.
+          const isFutile =
+            isObjectStoreUri(ufs.uri) && (task.only ?? "") !== "" && page.entries.length === 0;
+          const self =
+            task.withSelf === true && !isFutile
+              ? await ufs.stat(task.path, "directory")
+              : undefined;
+          return self?.kind === "directory" ? { ...page, self: { ...self, name: "" } } : page;
+        };
         const listed =
           task.mount.id === unmountedId
             ? await mounts.useOnce(task.mount, async (ufs) => {
@@ -89,7 +100,10 @@ export class TaskExecutor {
           const batch = await performBatch(actions, ufs, this.#options, attempt);
           return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, batch };
         }
-        const done = await new WritebackExecutor(ufs, this.#options, attempt).perform(task.action);
+        const done = await new WritebackExecutor(ufs, this.#options, attempt).perform(
+          task.action,
+          task.parents,
+        );
         return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, ...done };
       }
       case "readProperties": {
@@ -186,7 +200,7 @@ async function listIn(
     return { entries: found.flat(), last: true };
   }
   if (only === undefined) return ufs.list(path, { after, limit, signal });
-  const stat = await ufs.stat(joinPath(path, only));
+  const stat = only === "" ? undefined : await ufs.stat(joinPath(path, only));
   return { entries: stat === undefined ? [] : [{ name: only, ...stat }], last: false };
 }
 

@@ -13,6 +13,9 @@ import type { OperationControl, UfsStat, UnderFileSystem, Expected } from "../..
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { prefixesOf } from "../../ufs/union/layers.ts";
 import { isSameUfsVersion } from "../../ufs/union/whiteouts.ts";
+import { isStoredForm, mayBelongTo, mayBeUnfinished } from "./rights-checks.ts";
+import { pickRights, type Rights, withoutAcls } from "../../rpc/inode-rules/rights.ts";
+import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 
 /** A UFS object's path and the result of a recent `stat`. */
 export interface Seen extends UfsStat {
@@ -56,10 +59,40 @@ export class BaseChecks {
     if (seen.kind === "directory") return false;
     if (seen.kind === "symlink" && seen.target === target) return true;
     if (observed?.includes(seen.fingerprint) === true) return true;
-    if (uploads.some(({ size, mtime }) => size === seen.size && isStoredAs(mtime, seen.mtime))) {
-      return true;
-    }
+    // A user can copy the size and mtime of another user's file, but not its owner.
+    const isUpload = ({ size, mtime, uid }: BaseVersion["uploads"][number]) =>
+      size === seen.size &&
+      isStoredAs(mtime, seen.mtime) &&
+      (mayBelongTo(seen, uid) || this.#isHdfs);
+    if (uploads.some(isUpload)) return true;
     return object !== undefined && (await this.#isVersion(seen, object.fingerprint));
+  }
+
+  /** HDFS gives new entries to the mount's user, unless that user is its superuser. */
+  get #isHdfs(): boolean {
+    return /^s?webhdfs:/.test(this.#ufs.uri);
+  }
+
+  /** Returns whether `path` is another program's directory, which must not get the `wanted` rights. */
+  async isOthersDirectory(path: string, wanted: Rights): Promise<boolean> {
+    const seen = await this.#ufs.stat(path);
+    if (seen?.kind !== "directory" || isStoredForm(seen, wanted)) return false;
+    if (!mayBeUnfinished(seen, wanted) && !this.#isHdfs) return true;
+    const { entries } = await this.#ufs.list(path, { limit: 1, signal: this.#attempt.signal });
+    return entries.length > 0;
+  }
+
+  /**
+   * Returns the rights that the UFS stored when it was given `wanted`. If the entry no longer has
+   * `fingerprint`, returns `wanted`, so that the next sync notices the outside change.
+   */
+  async storedRights(path: string, wanted: Rights, fingerprint?: string): Promise<Rights> {
+    if (isObjectStoreUri(this.#ufs.uri))
+      return withoutAcls({ ...wanted, mode: wanted.mode & 0o1777 });
+    const seen = await this.lookAtTarget(path);
+    const isUnchanged =
+      seen !== undefined && (fingerprint ?? seen.fingerprint) === seen.fingerprint;
+    return pickRights(isUnchanged && seen.hasDefaultRights !== true ? seen : wanted);
   }
 
   /** Returns the precondition for replacing `seen`, or false unless it is the version `wanted`. */
@@ -100,6 +133,7 @@ export class BaseChecks {
    */
   async isCopy(target: Seen, source: Seen): Promise<boolean> {
     if (await this.#isVersion(target, source.fingerprint)) return true;
+    if (!isStoredForm(target, source)) return false;
     if (source.kind === "symlink") return source.target === target.target;
     return source.kind === "file" && this.hasBytes(target, source.size, () => this.#read(source));
   }
@@ -115,6 +149,7 @@ export class BaseChecks {
   async wouldOverwrite(source: Seen, target: Seen): Promise<boolean> {
     if ((source.kind === "directory") !== (target.kind === "directory")) return true;
     if (source.kind !== "directory") return !(await this.isCopy(target, source));
+    if (source.hasDefaultRights !== true && !isStoredForm(target, source)) return true;
     const { signal } = this.#attempt;
     for (let after: string | undefined; ; ) {
       const page = await this.#ufs.list(target.path, { after, limit: pageLength, signal });

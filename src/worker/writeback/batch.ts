@@ -12,6 +12,9 @@ import { batchConcurrency, type BatchOutcome, type UfsAction } from "../../rpc/p
 import type { NewFile, UnderFileSystem } from "../../ufs/types.ts";
 import type { Attempt } from "../tasks/task-table.ts";
 import { type FileSources, WritebackExecutor } from "./executor.ts";
+import { BaseChecks } from "./base-checks.ts";
+import { areSameRights, pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
+import { missingParents } from "./parents.ts";
 
 const limit = { concurrency: batchConcurrency };
 
@@ -33,8 +36,15 @@ export async function performBatch(
       attempt.onStillRunning(ended);
     },
   });
+  // A batch lacks the rights for missing parents. After an obstacle, the leader retries alone.
+  const inParent = async (action: UfsAction): Promise<BatchOutcome> => {
+    const [path] = await missingParents(ufs, action);
+    return path === undefined
+      ? executor.perform(action)
+      : { obstacle: { reason: "noParent", path } };
+  };
   const perform = (action: UfsAction) =>
-    executor.perform(action).catch((thrown: unknown) => {
+    inParent(action).catch((thrown: unknown) => {
       const { code, message } = toWeirError(thrown, "Cannot write back to the UFS");
       const outcome = { error: { code, message } };
       // After one timeout, fail the remaining operations at once instead of waiting for each to
@@ -77,11 +87,19 @@ async function createNewFiles(
   await pMap(actions, (action) => read(action).catch(() => (isReadable = false)), limit);
   if (files.length === 0) return created;
   const fingerprints = await ufs.createFiles(files, { ...attempt, ...limit });
-  for (const [i, { action, attributes, bytes }] of files.entries()) {
+  const checks = new BaseChecks(ufs, attempt);
+  // Rights that the UFS has stored exactly need no further stat.
+  const storable: Rights[] = [];
+  for (const [i, { action, path, attributes, bytes }] of files.entries()) {
     const fingerprint = fingerprints[i];
     if (fingerprint === undefined) continue;
-    const { mtime, mode } = attributes;
-    created.set(action, { fingerprint, stored: { fingerprint, size: bytes.length, mtime, mode } });
+    let rights = pickRights(attributes);
+    if (!storable.some((each) => areSameRights(each, attributes))) {
+      rights = await checks.storedRights(path, attributes, fingerprint);
+      if (areSameRights(rights, attributes)) storable.push(rights);
+    }
+    const stored = { fingerprint, size: bytes.length, mtime: attributes.mtime };
+    created.set(action, { fingerprint, stored, rights });
   }
   return created;
 }

@@ -16,16 +16,28 @@ import {
 import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult, UfsAction } from "../../rpc/protocol/tasks.ts";
 import { contentPart } from "../../ufs/local/stat.ts";
-import type {
-  Expected,
-  FileDeleteResult,
-  OperationControl,
-  UfsAttributes,
-  UnderFileSystem,
+import {
+  defaultDirectory,
+  type Expected,
+  type FileDeleteResult,
+  type OperationControl,
+  type UfsAttributes,
+  type UnderFileSystem,
 } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { BaseChecks, type Seen } from "./base-checks.ts";
 import { portableOf } from "../../ufs/object-store/client-properties.ts";
+import {
+  afterChange,
+  hasWorkersOwner,
+  isStoredForm,
+  mayBelongTo,
+  outsideRights,
+} from "./rights-checks.ts";
+import { pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
+import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import { conflictError } from "../../ufs/conditions.ts";
+import { restoreParents } from "./parents.ts";
 
 type ActionOf<K extends UfsAction["kind"]> = Extract<UfsAction, { kind: K }>;
 type Outcome = Partial<Omit<Extract<TaskResult, { kind: "ufsDone" }>, "kind" | "taskId" | "op">>;
@@ -66,13 +78,15 @@ export class WritebackExecutor {
 
   /**
    * Executes one action. A conflict with a change made outside Weir is reported in the result.
+   * `parents` are the rights for missing directories above the target, nearest first.
    * @throws WeirError from the UFS or from reading the file
    */
-  async perform(action: UfsAction): Promise<Outcome> {
+  async perform(action: UfsAction, parents: readonly Rights[] = []): Promise<Outcome> {
     for (let round = 1; ; round++) {
       this.#attempt.signal.throwIfAborted();
       this.#attempt.permit?.();
       try {
+        await restoreParents(this.#ufs, action, parents, this.#attempt);
         return await this.#perform(withExplicitAcls(action));
       } catch (thrown) {
         if (hasCode(thrown, "Conflict") && round < maxRounds) continue;
@@ -122,15 +136,23 @@ export class WritebackExecutor {
         return action.of === "directory" ? this.#renameDirectory(action) : this.#renameFile(action);
       case "mkdir": {
         const { mode, uid, gid, acls, hasMarker } = action;
+        if (await this.#checks.isOthersDirectory(action.path, action)) return occupied(action.path);
         await ufs.mkdir(action.path, { mode, uid, gid, acls, hasMarker }, attempt);
-        return {};
+        return { rights: await this.#checks.storedRights(action.path, action) };
       }
       case "symlink": {
         const { path, target, base, attributes } = action;
-        const expected = await this.#replaceable(path, base, (seen) => seen.target === target);
+        const expected = await this.#replaceable(
+          path,
+          base,
+          (seen) => seen.target === target && mayBelongTo(seen, attributes?.uid),
+        );
         if (expected === false) return occupied(path);
         await ufs.symlink(path, target, { ...attempt, expected, attributes });
-        return {};
+        return {
+          rights:
+            attributes && (await this.#checks.storedRights(path, { ...attributes, mode: 0o777 })),
+        };
       }
       case "migrate": {
         const { path, from, to, keep, fingerprint, properties: clientProperties } = action;
@@ -149,6 +171,7 @@ export class WritebackExecutor {
             clientProperties,
             ...attempt,
           }),
+          ...(await this.#afterCopy(path)),
         };
       }
       case "setAttributes":
@@ -208,10 +231,11 @@ export class WritebackExecutor {
 
   /** Uploads a file. Read errors are returned as `readError`; UFS write errors are thrown. */
   async #upload(
-    { path, base, mode, uid, gid, mtime, acls, properties, isConditional }: ActionOf<"persist">,
+    action: ActionOf<"persist">,
     layout: FileLayout,
     lost?: WriteId,
   ): Promise<Outcome | { readonly readError: unknown }> {
+    const { path, base, mode, uid, gid, mtime, acls, properties, isConditional } = action;
     const { readFile, holeBytesOf } = this.#files;
     const { signal } = this.#attempt;
     const { size } = layout.status;
@@ -225,7 +249,8 @@ export class WritebackExecutor {
       }
     }
     try {
-      const isIdentical = (seen: Seen) => this.#checks.hasBytes(seen, size, bytes);
+      const isIdentical = (seen: Seen) =>
+        isStoredForm(seen, action) && this.#checks.hasBytes(seen, size, bytes);
       let expected: Expected | false;
       if (isConditional === true) {
         const seen = await this.#checks.lookAtTarget(path);
@@ -238,38 +263,49 @@ export class WritebackExecutor {
           (await isIdentical(seen))
         ) {
           const { fingerprint } = seen;
-          return { fingerprint, stored: { fingerprint, size, mtime, mode } };
+          return { fingerprint, stored: { fingerprint, size, mtime }, rights: pickRights(seen) };
         }
       } else expected = await this.#replaceable(path, base, isIdentical);
       if (expected === false) return occupied(path);
-      const revoked = await this.#revokedBits(path, base, expected);
-      const fingerprint = await this.#ufs.write(path, bytes(), {
+      const changedRights = () => this.#changedRights(action, expected);
+      const changed = await changedRights();
+      if (changed !== undefined) return otherRights(path, changed);
+      // An upload can take hours, and must not undo a chmod that was made meanwhile.
+      async function* checkedBytes(): AsyncIterable<Uint8Array> {
+        yield* bytes();
+        if ((await changedRights()) !== undefined) throw conflictError(`Cannot write "${path}"`);
+      }
+      const fingerprint = await this.#ufs.write(path, checkedBytes(), {
         size,
         expected,
         clientProperties: properties,
-        attributes: { mode: mode & ~revoked, uid, gid, mtime, acls },
+        attributes: { mode, uid, gid, mtime, acls },
         keeps: replacedSource(layout, path),
         holeBytes: () => holeBytesOf(layout, signal),
         ...this.#attempt,
       });
-      return { fingerprint, stored: { fingerprint, size, mtime, mode } };
+      const rights = await this.#checks.storedRights(path, action, fingerprint);
+      return { fingerprint, stored: { fingerprint, size, mtime }, rights };
     } catch (thrown) {
       if (readError === undefined || signal.aborted) throw thrown;
       return { readError };
     }
   }
 
-  /** Returns the permission bits that a chmod outside Weir has removed from a local UFS file. */
-  async #revokedBits(
-    path: string,
-    base: BaseVersion | undefined,
-    found: Expected,
-  ): Promise<number> {
-    const known = base?.object?.mode;
-    const isLocal = typeof found === "string" && contentPart(found) !== found;
-    if (known === undefined || !isLocal) return 0;
+  /** Returns a file's rights if a copy to another layer may have made the worker its owner. */
+  async #afterCopy(path: string): Promise<Outcome> {
     const seen = await this.#checks.lookAtTarget(path);
-    return known & ~(seen?.mode ?? known) & 0o777;
+    return seen !== undefined && hasWorkersOwner(seen) ? { rights: pickRights(seen) } : {};
+  }
+
+  /** Returns the rights of the file that an upload replaces, if they were changed outside Weir. */
+  async #changedRights(action: ActionOf<"persist">, found: Expected): Promise<Rights | undefined> {
+    const { object, rights } = action.base ?? {};
+    const isBase =
+      typeof found === "string" && contentPart(found) === contentPart(object?.fingerprint ?? "");
+    if (!isBase || isObjectStoreUri(this.#ufs.uri)) return undefined;
+    const seen = await this.#checks.lookAtTarget(action.path);
+    return seen && outsideRights(seen, rights, action);
   }
 
   /**
@@ -358,7 +394,11 @@ export class WritebackExecutor {
     const ufs = this.#ufs;
     const stored = versionOf(moved);
     if (ufs instanceof UnionFileSystem) {
-      return { stored, fingerprint: known && (await ufs.currentFingerprintOf(to, known)) };
+      return {
+        stored,
+        fingerprint: known && (await ufs.currentFingerprintOf(to, known)),
+        ...(!hasWorkersOwner(moved) && (await this.#afterCopy(to))),
+      };
     }
     const stat = ufs.uri.startsWith("file:") ? await ufs.stat(to) : undefined;
     return { stored, fingerprint: stat?.kind === "file" ? stat.fingerprint : undefined };
@@ -389,32 +429,35 @@ export class WritebackExecutor {
     if (seen === undefined) await this.#ufs.mkdir(path, attributes, this.#attempt);
     else if (seen.kind !== "directory") return skipped;
     else {
+      const changed = outsideRights(seen, attributes.baseRights, attributes);
+      if (changed !== undefined) return otherRights(path, changed);
       const changes = attributes.hasMarker === true ? attributes : { hasMarker: false };
       await this.#ufs.setAttributes(path, changes, this.#attempt);
     }
-    return {};
+    if (attributes.hasMarker !== true) return {};
+    const wanted = afterChange(seen ?? defaultDirectory, attributes);
+    return { rights: await this.#checks.storedRights(path, wanted) };
   }
 
   /**
-   * Sets the mode, owner and mtime of a UFS object, unless another program has replaced it. For a
-   * directory, only checks that it is still a directory.
+   * Sets the mode, owner and mtime of a UFS entry, unless another program has replaced it or
+   * changed its rights.
    */
-  async #setAttributes({
-    path,
-    base,
-    mode,
-    uid,
-    gid,
-    mtime,
-    acls,
-  }: ActionOf<"setAttributes">): Promise<Outcome> {
+  async #setAttributes(action: ActionOf<"setAttributes">): Promise<Outcome> {
+    const { path, base, mode, uid, gid, mtime, acls } = action;
     const seen = await this.#checks.look(path);
     if (seen === undefined) return skipped;
     const isOurs =
       base === undefined
         ? seen.kind === "directory"
-        : await this.#checks.isOurs(seen, withTime(base, mtime));
+        : await this.#checks.isOurs(seen, withTime(base, action));
     if (!isOurs) return skipped;
+    // After an upload of unknown outcome, the base rights may be those of the previous object.
+    const isBase =
+      !base?.uploads.length ||
+      contentPart(seen.fingerprint) === contentPart(base.object?.fingerprint ?? "");
+    const changed = isBase ? outsideRights(seen, action.baseRights, action) : undefined;
+    if (changed !== undefined) return otherRights(path, changed);
     const options = { ...this.#attempt, expected: base && seen.fingerprint };
     const fingerprint =
       seen.hasHardLinks && mtime !== undefined
@@ -422,12 +465,14 @@ export class WritebackExecutor {
         : await this.#ufs.setAttributes(path, { mode, uid, gid, mtime, acls }, options);
     const now = { fingerprint: fingerprint ?? seen.fingerprint, mtime: mtime ?? seen.mtime };
     const stored = versionOf({ ...seen, ...now });
-    // Report the new mode as stored only if the UFS confirmed the change with a fingerprint. A
-    // read-only layer of a union mount ignores the change and returns none.
-    return {
-      fingerprint,
-      stored: stored && fingerprint !== undefined ? { ...stored, mode } : stored,
-    };
+    const isCopied = seen.hasHardLinks === true && mtime !== undefined;
+    if ((mode ?? uid ?? gid) === undefined && !isCopied) return { fingerprint, stored };
+    const rights = await this.#checks.storedRights(
+      path,
+      afterChange(seen, action),
+      stored && fingerprint,
+    );
+    return { fingerprint, stored, rights };
   }
 
   /**
@@ -464,6 +509,10 @@ function occupied(path: string): Outcome {
   return { obstacle: { reason: "occupied", path } };
 }
 
+function otherRights(path: string, rights: Rights): Outcome {
+  return { obstacle: { reason: "otherRights", path, rights } };
+}
+
 function versionOf({ kind, fingerprint, size, mtime }: Seen): ObjectVersion | undefined {
   return kind === "directory" || kind === "symlink" ? undefined : { fingerprint, size, mtime };
 }
@@ -472,8 +521,17 @@ function versionOf({ kind, fingerprint, size, mtime }: Seen): ObjectVersion | un
  * Returns the expected UFS version `base`, extended to accept the new `mtime` too. A retry then
  * recognizes an object whose mtime an earlier attempt has already set.
  */
-function withTime(base: BaseVersion, mtime: ObjectVersion["mtime"] | undefined): BaseVersion {
+function withTime(base: BaseVersion, { mtime, uid }: UfsAttributes): BaseVersion {
   if (mtime === undefined) return base;
-  const versions = base.object === undefined ? base.uploads : [base.object, ...base.uploads];
-  return { ...base, uploads: [...base.uploads, ...versions.map(({ size }) => ({ size, mtime }))] };
+  const versions =
+    base.object === undefined
+      ? base.uploads
+      : [{ ...base.object, uid: base.rights?.uid }, ...base.uploads];
+  return {
+    ...base,
+    uploads: [
+      ...base.uploads,
+      ...versions.map((each) => ({ size: each.size, mtime, uid: uid ?? each.uid })),
+    ],
+  };
 }

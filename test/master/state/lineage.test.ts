@@ -338,7 +338,9 @@ describe("the link between an output and its lineage", () => {
       return isAsRecorded(machine.at("/x"), lineageOf(machine.state, reader)!.inputs[0]!);
     };
     assert.equal(isInput(), true);
-    machine.done(pageOf(rootInodeId, [entryOf("x", { fingerprint: "uploaded" })]));
+    machine.done(
+      pageOf(rootInodeId, [entryOf("x", { fingerprint: "uploaded", hasDefaultRights: true })]),
+    );
     assert.deepEqual([machine.at("/x").lineageId, isInput()], [undefined, false]);
   });
 

@@ -369,9 +369,59 @@ for (const [title, open] of Object.entries(stores)) {
       return world.contentOf(inode(path));
     };
 
+    const theirRights = { mode: 0o700, uid: 7, gid: 8 };
+    const rightsAt = async (path: string) => {
+      const { mode, uid, gid } = (await ufs.stat(path))!;
+      return { mode, uid, gid };
+    };
+
+    it("takes over neither another user's directory nor an identical file [needs: root]", async () => {
+      mkdir("d");
+      const [inner, same] = [write("d/f"), write("same")];
+      await ufs.mkdir("d", theirRights);
+      const attributes = { ...theirRights, mtime: world.machine.inode(inode("same")).mtime };
+      await ufs.write("same", Readable.from([Buffer.from(same)]), {
+        size: same.length,
+        attributes,
+      });
+      await expect({ "d~/f": inner, same, "same~": same }, ["copy", "copy"]);
+      assert.deepEqual([await rightsAt("d"), await rightsAt("same")], [theirRights, theirRights]);
+    });
+
+    it("keeps a queued chmod from a directory that has a new owner [needs: root]", async () => {
+      mkdir("d");
+      await world.settle();
+      touch("d");
+      await ufs.setAttributes("d", theirRights);
+      await expect({}, []);
+      assert.deepEqual(await rightsAt("d"), theirRights);
+      assert.equal(world.machine.inode(inode("d")).uid, theirRights.uid);
+    });
+
+    if (open !== bucket) {
+      it("recreates a removed directory with its rights [needs: root]", async () => {
+        make("d", { fileKind: "directory", ...theirRights });
+        await world.settle();
+        await ufs.delete("d", { of: "emptyDirectory" });
+        await expect({ "d/f": write("d/f") }, []);
+        assert.deepEqual(await rightsAt("d"), theirRights);
+      });
+    }
+
+    if (open === union) {
+      it("does not open a private directory of a lower layer", async () => {
+        await ufs.mkdir("d", { mode: 0o755 });
+        await lowerLayer.mkdir("d", { mode: 0o700 });
+        await sync();
+        assert.equal(world.machine.inode(inode("d")).mode, 0o700);
+      });
+    }
+
     it("applies a chmod to a file that was replaced before the call", async () => {
       await stored("a");
       await outside("a");
+      const { mode, uid, gid } = world.machine.inode(inode("a"));
+      await ufs.setAttributes("a", { mode, uid, gid });
       const unchanged = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
       const chmod = {
         kind: "setAttributes",

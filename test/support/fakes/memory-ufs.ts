@@ -22,6 +22,7 @@ import type {
   FileDeleteResult,
   FileToRemove,
   OperationControl,
+  LinkOptions,
   Move,
   Removal,
   UfsAttributes,
@@ -199,13 +200,13 @@ export class MemoryUfs implements UnderFileSystem {
     });
   }
 
-  async symlink(path: string, target: string, going: Conditional = {}): Promise<void> {
+  async symlink(path: string, target: string, going: LinkOptions = {}): Promise<void> {
     componentsOf(path, "Cannot make");
     rejectExchangePath(path, "Cannot make");
     await this.#change(going, "make symbolic link", path, () => {
       this.#need(path, going.expected);
       this.#makeParents(path);
-      this.#put(path, "symlink", {}, nothing, target);
+      this.#put(path, "symlink", going.attributes ?? {}, nothing, target);
     });
   }
 

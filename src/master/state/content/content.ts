@@ -48,6 +48,7 @@ import { oldObjectOf } from "../writeback/old-objects.ts";
 import { blockFileOf, holesOf, referencedSourceId, visibleSource } from "../core/queries.ts";
 import { requireStorableSize } from "../writeback/ufs-limits.ts";
 import { beforeOverwrite, patchPrevious } from "./previous-content.ts";
+import { rightsOf } from "../mounts/ufs-rights.ts";
 
 /**
  * Each written range may replace this many extents for free. Only further extents count towards
@@ -150,7 +151,7 @@ export function changeContent(
     ...keepForJobs(context, inode),
     extentCount,
     size,
-    oldObject: source === undefined ? oldObjectOf(inode) : undefined,
+    oldObject: source === undefined ? oldObjectOf(context, inode) : undefined,
     source: withFewerHoles(source, isTailLong ? inode.size : taken),
     cleared,
     compaction,
@@ -328,7 +329,10 @@ export function moveSource(
   patchPrevious(context, inode.id, {
     source: moveToNewObject(context, beforeOverwrite(inode), size, fingerprint),
   });
-  const oldObject = source === undefined ? { fingerprint, size, mtime: inode.mtime } : undefined;
+  const { id, mtime, oldObject: earlier } = inode;
+  const rights = earlier?.inode === id ? earlier.rights : rightsOf(context.state, inode);
+  const oldObject =
+    source === undefined ? { fingerprint, size, mtime, inode: id, rights } : undefined;
   patchInternal(context, inode.id, { source, oldObject });
 }
 

@@ -64,7 +64,7 @@ export function punchRange(
     ...keepForJobs(context, inode),
     ...{ form: "extents", extentCount, holes: (inode.holes ?? 0) + taken },
     source: withFewerHoles(remaining, taken),
-    oldObject: remaining === undefined ? oldObjectOf(inode) : undefined,
+    oldObject: remaining === undefined ? oldObjectOf(context, inode) : undefined,
     compaction: compactionAfter(context, inode, { removed: [hole], extentCount, size: inode.size }),
     blockFileGc: blockFileGcAfter(context, inode, { deadBytes: taken, extentCount }),
     version: inode.version + 1,

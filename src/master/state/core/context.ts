@@ -293,6 +293,8 @@ export function patchInternal(
       | "removeOp"
       | "attributesOp"
       | "properties"
+      | "baseRights"
+      | "rightsFromOp"
       | "aside"
       | "syncedAtMs"
       | "compaction"

@@ -30,7 +30,7 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
-import { encodedAcls } from "../../../rpc/protocol/acls.ts";
+import { encodedAcls, rights } from "../../../rpc/protocol/acls.ts";
 import {
   caller,
   dataPolicyRun,
@@ -373,9 +373,18 @@ export const inode = struct({
   ),
   /**
    * The outdated object that is still in the UFS after the file was completely overwritten or
-   * truncated. Set only while `source` is absent.
+   * truncated. Set only while `source` is absent. `inode` and `rights` are those of the file whose
+   * content it was, which is another file if this one took over the name.
    */
-  oldObject: appended(struct({ fingerprint: text, size: unsigned(), mtime: timestamp })),
+  oldObject: appended(
+    struct({
+      fingerprint: text,
+      size: unsigned(),
+      mtime: timestamp,
+      inode: optional(inodeId),
+      rights,
+    }),
+  ),
   /** Cluster time of creation, for a directory created through Weir. */
   createdAtMs: appended(unsigned()),
   /**
@@ -431,6 +440,13 @@ export const inode = struct({
    * directory only stores its rights (writeback/markers.ts), and is hidden from S3 clients.
    */
   hasMarker: appended(boolean),
+  /**
+   * Except for regular files: the rights that Weir last saw or left on the UFS entry, and the log
+   * index at that time (mounts/ufs-rights.ts).
+   */
+  baseRights: appended(struct({ rights, index: unsigned() })),
+  /** Queued operations with a lower id must not change the rights of the inode's UFS entry. */
+  rightsFromOp: appended(unsigned<WritebackOpId>()),
 });
 export type Inode = Infer<typeof inode>;
 

@@ -83,6 +83,8 @@ import { moveToTrash } from "../tree-ops/removal.ts";
 import { forgetOp } from "../writeback/completion.ts";
 import { updateAclForMode } from "../access/xattrs.ts";
 import { noteSyncOption } from "./sync-interval.ts";
+import { adoptRights, setBaseRights } from "./ufs-rights.ts";
+import { pickRights, withMode } from "../../../rpc/inode-rules/rights.ts";
 
 /** Initializes the cluster with the root mount at "/" and the trash directory. */
 export function bootstrap(context: Context, command: CommandOf<"bootstrap">): CommandResult {
@@ -94,7 +96,9 @@ export function bootstrap(context: Context, command: CommandOf<"bootstrap">): Co
   context.state.write(cluster, clusterKey, { clusterId, clusterName, blockSizeBytes });
   context.usage.setTree({});
   const directory = { kind: "directory", mode: 0o755, uid, gid, mountId: rootMountId } as const;
-  createInode(context, directory, { id: rootInodeId, mountPoint: true, loaded: false });
+  // No worker can ask the UFS yet. The root takes its real rights with the first listing.
+  const baseRights = { rights: pickRights(directory), index: 0 };
+  createInode(context, directory, { id: rootInodeId, mountPoint: true, loaded: false, baseRights });
   createInode(context, { ...directory, mode: 0 }, { id: trashInodeId });
   context.state.write(storedId, counterKey("Inode"), trashInodeId + 1);
   context.state.write(storedId, counterKey("Mount"), rootMountId + 1);
@@ -164,6 +168,11 @@ export function mount(context: Context, command: CommandOf<"mount">): CommandRes
     covered,
     sharedMode: isPrivate ? above.mode : undefined,
   });
+  if (command.rootRights !== undefined) {
+    const rights = pickRights(command.rootRights);
+    adoptRights(context, root.id, rights);
+    setBaseRights(context, root, { link: name, rights, index: context.index });
+  }
   return { ...statusResult(context, root.id), id } as CommandResult;
 }
 
@@ -233,7 +242,7 @@ function requireNoPendingWrites({ state }: Context, { id, pendingOps }: Mount): 
 
 /**
  * Makes a mount private, by restricting its root directory's mode to the owner, or shared, by
- * restoring the previous mode.
+ * restoring the previous mode with the owner and ACLs that the UFS has.
  */
 function share(context: Context, mount: Mount, isShared: boolean): void {
   const isPrivate = mount.sharedMode !== undefined;
@@ -243,6 +252,14 @@ function share(context: Context, mount: Mount, isShared: boolean): void {
   updateAclForMode(context, root, mode);
   patchInode(context, root.id, { mode, ctime: context.wallTime });
   patchMount(context, mount.id, { sharedMode: isShared ? undefined : root.mode });
+  const stored = root.baseRights?.rights;
+  if (!isShared || stored === undefined) return;
+  // With an ACL, the group bits are its mask, which may exceed what the UFS grants the group.
+  adoptRights(
+    context,
+    root.id,
+    withMode(stored, root.acl === undefined ? mode : mode & stored.mode),
+  );
 }
 
 /**

@@ -34,6 +34,12 @@ export function mayBeSameObject(
   return known.every((part, i) => part === now[i] || (hasNewTime && i === mtimePart));
 }
 
+/** Returns whether two fingerprints belong to one local file, which was changed in place. */
+export function isSameHostFile(before: string, after: string): boolean {
+  const identityOf = (fingerprint: string) => partsOf(fingerprint).toSpliced(1, mtimePart).join();
+  return isLocalFingerprint(before) && identityOf(before) === identityOf(after);
+}
+
 /**
  * Returns the union mount layer that an object is in. Its fingerprint starts with `<layer>:`
  * (ufs/union/union.ts).

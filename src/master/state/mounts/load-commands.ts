@@ -19,7 +19,7 @@ import {
   patchInternal,
   refuse,
 } from "../core/context.ts";
-import { mayBeSameObject } from "./fingerprints.ts";
+import { mayBeSameObject, isSameHostFile } from "./fingerprints.ts";
 import { currentLinkObjects, hasDiverged, failedLinkWrite } from "../writeback/hard-links.ts";
 import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import {
@@ -49,6 +49,16 @@ import { withoutHeaders } from "../writeback/properties.ts";
 import { noteMarker } from "../writeback/markers.ts";
 import { isObjectStore } from "./object-stores.ts";
 import { hasReservedEntries, isReserved } from "../writeback/reserved-entries.ts";
+import {
+  adoptRights,
+  mergeOutsideRights,
+  rightsOf,
+  setBaseRights,
+  showsOtherRights,
+  storedRightsOf,
+} from "./ufs-rights.ts";
+import { admitDirectory, requireKnownRights } from "./listed-directories.ts";
+import { areSameRights, pickRights, withMode } from "../../../rpc/inode-rules/rights.ts";
 
 /** Applies one page of a listing. `Stale` means that the directory must be listed again. */
 export function loadPage(context: Context, command: CommandOf<"loadPage">): CommandResult {
@@ -65,14 +75,17 @@ export function loadPage(context: Context, command: CommandOf<"loadPage">): Comm
       `the UFS listing is outdated: the directory was changed or moved after it was listed at log index ${command.listedAtIndex}`,
     );
   }
+  const { self, listedAtIndex } = command;
+  if (command.entries.length > 0) requireKnownRights(context, directory, self);
+  if (!admitDirectory(context, directory, self, listedAtIndex)) return { ok: true };
   const { hasMarker, listedAtIndex: seenAtIndex } = command;
   if (hasMarker !== undefined) noteMarker(context, directory, { hasMarker, seenAtIndex });
   if (command.entries.length > 0) markInUfs(context, directory);
   for (const entry of command.entries) {
-    if (isValidName(entry.name)) mergeEntry(context, { directory, mount }, entry);
+    if (isValidName(entry.name)) mergeEntry(context, { directory, mount, listedAtIndex }, entry);
   }
   for (const { name, inode } of command.missing ?? []) {
-    removeIfClean(context, { directory, mount }, name, { inode, isReplaced: false });
+    removeIfClean(context, { directory, mount, listedAtIndex }, name, { inode, isReplaced: false });
   }
   if (command.last) finishListing(context, directory, command.startedAtMs);
   return { ok: true };
@@ -95,6 +108,7 @@ function parentOf(reader: PointReader, { id }: Inode): Inode {
 interface ListedDirectory {
   readonly directory: Inode;
   readonly mount: Mount;
+  readonly listedAtIndex: number;
 }
 
 /** Returns whether a queued operation will remove the name from the UFS, or has reserved it. */
@@ -122,18 +136,53 @@ function mergeEntry(context: Context, at: ListedDirectory, entry: UfsEntry): voi
   if (isOffLimits(context, at, entry.name)) return;
   const existing = edgeOf(context.state, directory.id, entry.name);
   if (existing === undefined) {
-    addEntry(context, directory, entry);
+    addEntry(context, at, entry);
     return;
   }
   const inode = inodeOf(context.state, existing.child)!;
   if (hasArrival(context, at, entry.name)) return;
-  if (isSameKind(inode, entry) && !hasDiverged(context.state, inode, directory.id, entry)) {
-    const link: Link = { parent: directory.id, name: entry.name };
-    if (isPrimaryLink(context.state, inode, link)) refresh(context, inode, entry);
-    markInUfs(context, inode);
-  } else if (removeIfClean(context, at, entry.name, { inode: inode.id, isReplaced: true })) {
-    addEntry(context, directory, entry);
+  if (inode.mountPoint) return;
+  const { state } = context;
+  const link: Link = { parent: directory.id, name: entry.name };
+  if (
+    !isSameKind(inode, entry) ||
+    hasDiverged(state, inode, directory.id, entry) ||
+    isOthersFile(state, inode, entry)
+  ) {
+    if (removeIfClean(context, at, entry.name, { inode: inode.id, isReplaced: true }))
+      addEntry(context, at, entry);
+  } else if (inode.kind === "directory") {
+    if (admitDirectory(context, inode, entry, at.listedAtIndex)) markInUfs(context, inode);
+    else if (edgeOf(state, directory.id, entry.name) === undefined) addEntry(context, at, entry);
+  } else {
+    if (showsOtherRights(state, inode, link, entry)) {
+      mergeOutsideRights(context, inode, {
+        link,
+        rights: pickRights(entry),
+        index: at.listedAtIndex,
+      });
+    }
+    if (isPrimaryLink(state, inode, link)) refresh(context, inodeOf(state, inode.id)!, entry);
   }
+}
+
+/**
+ * Returns whether the entry has replaced the file's object and may deny access to a user who has
+ * the file open. Such an entry needs a new inode.
+ */
+function isOthersFile(reader: PointReader, file: Inode, entry: UfsEntry): boolean {
+  if (!isRefreshable(file) || file.nlink > 1 || file.attributesPending === true) return false;
+  const known = file.source!.fingerprint;
+  if (
+    mayBeSameObject(known, entry.fingerprint, { hasNewTime: true }) ||
+    isSameHostFile(known, entry.fingerprint)
+  )
+    return false;
+  const rights = storedRightsOf(entry);
+  return (
+    rights !== undefined &&
+    !areSameRights(withMode(rights, rights.mode & file.mode), rightsOf(reader, file))
+  );
 }
 
 /**
@@ -160,7 +209,11 @@ export function isSameKind(inode: Inode, entry: UfsEntry): boolean {
 }
 
 /** Creates the inode for a newly discovered UFS entry. */
-function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
+function addEntry(
+  context: Context,
+  { directory, listedAtIndex }: ListedDirectory,
+  entry: UfsEntry,
+): void {
   const { kind, mode, uid, gid, target, mtime, size, fingerprint } = entry;
   if (kind === "symlink" && (target === undefined || target.length > maxTargetBytes)) return;
   if (kind === "directory") requireDepthToLoad(context, { parent: directory.id, name: entry.name });
@@ -195,8 +248,12 @@ function addEntry(context: Context, directory: Inode, entry: UfsEntry): void {
     },
   );
   addEdge(context, created, link);
+  const rights = entry.attributesPending === true ? undefined : pickRights(entry);
+  adoptBase(context, link, entry, { inode: created.id, rights });
+  if (rights !== undefined) adoptRights(context, created.id, rights);
+  if (rights !== undefined && !isFile)
+    setBaseRights(context, created, { link, rights, index: listedAtIndex });
   settlePrefix(context, created.id, entry.hasMarker);
-  adoptBase(context, link, entry);
   // Adding the entry updated the directory's timestamps. Undo that during the first load, because
   // discovering an existing entry is not a modification.
   if (!directory.loaded) {
@@ -217,8 +274,21 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   // content; the update records the new fingerprint when it completes.
   const isChanging = inode.attributesOp !== undefined;
   if (isChanging && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: true })) return;
-  adoptBase(context, primaryLinkOf(context.state, inode.id)!, { ...entry, mode: inode.mode });
-  if (inode.nlink > 1 && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: false })) {
+  const link = primaryLinkOf(context.state, inode.id)!;
+  const stored = storedRightsOf(entry);
+  const base = baseOf(context.state, link).rights;
+  // After an edit in place, the inode keeps the rights that the UFS could not store.
+  const keepsRights =
+    stored === undefined ||
+    (base !== undefined &&
+      areSameRights(base, stored) &&
+      isSameHostFile(source.fingerprint, fingerprint));
+  const isNewContent = !mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: false });
+  if (!keepsRights && inode.attributesPending !== true) adoptRights(context, inode.id, stored);
+  else if (isNewContent)
+    patchInode(context, inode.id, { mode: inode.mode & ((stored?.mode ?? 0) | 0o1777) });
+  adoptBase(context, link, entry, { inode: inode.id, rights: stored ?? base });
+  if (inode.nlink > 1 && !isNewContent) {
     // Only the object's ctime changed, so just record the new fingerprint. Treating it as new
     // content would upload the file again for each of its other hard links.
     patchInternal(context, inode.id, { source: { ...source, fingerprint } });
@@ -226,7 +296,7 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   }
   adoptContent(context, inode, entry);
   const now = inodeOf(context.state, inode.id)!;
-  for (const link of linksOf(context.state, inode.id).slice(1)) queueHardLink(context, now, link);
+  for (const each of linksOf(context.state, inode.id).slice(1)) queueHardLink(context, now, each);
 }
 
 /** Makes the given UFS object the next version of a file that has no unpersisted changes. */
@@ -300,8 +370,7 @@ export function promoteHardLink(context: Context, file: Inode): boolean {
   const current = currentLinkObjects(state, file).find(
     ({ link }) => !isPrimaryLink(state, file, link),
   );
-  const successor =
-    current?.link ?? others.find((link) => baseOf(state, link).object !== undefined);
+  const successor = current?.link ?? others.find((link) => baseOf(state, link).inode === file.id);
   if (successor === undefined) return true;
   const object = baseOf(state, successor).object!;
   makePrimaryLink(context, file, successor);

@@ -18,6 +18,8 @@ import type { Inode } from "../core/model.ts";
 import { edgeOf, inodeOf } from "../core/queries.ts";
 import { inheritRights } from "../access/prefix-rights.ts";
 import { noteMarker } from "../writeback/markers.ts";
+import { adoptRights, setBaseRights } from "./ufs-rights.ts";
+import { pickRights } from "../../../rpc/inode-rules/rights.ts";
 
 /** Returns placeholder inode fields for a UFS entry whose attributes are not loaded yet. */
 export function placeholdersFor({ attributesPending, mode }: UfsEntry): Partial<Inode> {
@@ -32,14 +34,14 @@ export function loadAttributes(
   context: Context,
   { inodes }: CommandOf<"loadAttributes">,
 ): CommandResult {
-  for (const { inode: id, mode, uid, gid, mtime, hasMarker } of inodes) {
+  for (const { inode: id, mtime, hasMarker, ...entry } of inodes) {
     const inode = inodeOf(context.state, id);
     if (inode?.attributesPending !== true) continue;
     const ctime = inode.kind === "directory" ? laterOf(inode.ctime, mtime) : inode.ctime;
+    const rights = pickRights(entry);
+    adoptRights(context, id, rights);
+    setBaseRights(context, inode, { link: inode.link, rights, index: 0 });
     patchInode(context, id, {
-      mode: mode & 0o7777,
-      uid,
-      gid,
       mtime,
       ctime,
       attributesPending: undefined,

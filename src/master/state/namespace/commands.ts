@@ -512,7 +512,7 @@ export function setAttributes(
 
 /**
  * Returns whether a chmod or chown that changes nothing in Weir must still be sent to the UFS. The
- * UFS may differ, because Weir does not detect external changes to mode or owner. Returns false if
+ * UFS may differ, because Weir may not have seen an outside change to them yet. Returns false if
  * an upload or an identical update is already queued.
  */
 function mayDifferInUfs(

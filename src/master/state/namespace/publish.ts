@@ -102,7 +102,7 @@ function takeOver(context: Context, { file, old }: { file: Inode; old: Inode }, 
   const mustPersist = file.writeType === "MUST_CACHE" && ufsMayHold(old);
   patchInode(context, file.id, {
     writeType: mustPersist ? "ASYNC_THROUGH" : file.writeType,
-    oldObject: isOverwritten ? oldObjectOf(old) : undefined,
+    oldObject: isOverwritten ? oldObjectOf(context, old) : undefined,
   });
   if (isOverwritten) forgetFileLink(context, old, link);
   else dropFileLink(context, old, link);

@@ -21,6 +21,7 @@ import { type Context, refuse } from "../core/context.ts";
 import { baseKey, conflictKey, tombstoneKey } from "../core/keys.ts";
 import { conflict, type Link, type WritebackOp } from "../core/model.ts";
 import { edgeOf, writebackOpOf, inodeOf } from "../core/queries.ts";
+import type { Rights } from "../../../rpc/inode-rules/rights.ts";
 
 const absent: BaseVersion = { object: undefined, target: undefined, uploads: [] };
 /** Placeholder parent id for the unique temporary names that RENAME_EXCHANGE uses in the UFS. */
@@ -72,14 +73,29 @@ export function dropBase({ state }: Context, { parent, name }: Link): void {
  * Records an object from a UFS listing as the version that write-back expects to find at this name
  * (the base version).
  */
-export function adoptBase(context: Context, link: Link, entry: UfsEntry): void {
-  const { kind, fingerprint, size, mtime, mode, target } = entry;
+export function adoptBase(
+  context: Context,
+  link: Link,
+  entry: UfsEntry,
+  of: { readonly inode: InodeId; readonly rights: Rights | undefined },
+): void {
+  const { kind, fingerprint, size, mtime, target } = entry;
   if (kind === "directory") return;
   putBase(
     context,
     link,
-    kind === "symlink" ? { target } : { object: { fingerprint, size, mtime, mode } },
+    kind === "symlink" ? { target } : { object: { fingerprint, size, mtime }, ...of },
   );
+}
+
+/** Updates the record of a name's UFS object, if there is one. */
+export function patchBase(
+  context: Context,
+  link: Link,
+  patch: Pick<BaseVersion, "inode" | "rights">,
+): void {
+  const base = baseOf(context.state, link);
+  if (base.object !== undefined) putBase(context, link, { ...base, ...patch });
 }
 
 /**
@@ -103,13 +119,13 @@ export function releaseName(context: Context, link: Link): void {
  */
 export function ufsAttempt(
   context: Context,
-  { op: id, size, mtime, version }: CommandOf<"ufsAttempt">,
+  { op: id, size, mtime, version, uid }: CommandOf<"ufsAttempt">,
 ): CommandResult {
   const op = writebackOpOf(context.state, id);
   if (op?.action.kind !== "persist") refuse("NotFound", `no upload ${id} is queued`);
   const link = targetNameOf(op);
   const base = baseOf(context.state, link);
-  const uploads = [...base.uploads, { size, mtime, op: id, version }];
+  const uploads = [...base.uploads, { size, mtime, op: id, version, uid }];
   if (uploads.length > 2 * rememberedUploads) uploads.splice(rememberedUploads, 1);
   putBase(context, link, { ...base, uploads });
   return { ok: true };
@@ -122,7 +138,7 @@ export function ufsAttempt(
 export function advanceBase(
   context: Context,
   op: WritebackOp,
-  done: Pick<CommandOf<"ufsDone">, "fingerprint" | "stored" | "skipped">,
+  done: Pick<CommandOf<"ufsDone">, "fingerprint" | "stored" | "skipped" | "rights">,
 ): void {
   const { action } = op;
   const { fingerprint, stored, skipped = false } = done;
@@ -137,11 +153,12 @@ export function advanceBase(
     putBase(context, targetNameOf(op), { ...now, observed });
   let { copyOf } = base;
   if (action.kind === "persist") copyOf = action.primary ? undefined : action.version;
-  if (stored !== undefined)
-    put({ object: { ...stored, mode: stored.mode ?? base.object?.mode }, copyOf });
+  const inode = action.kind === "rename" ? base.inode : action.inode;
+  const { rights = base.rights } = done;
+  if (stored !== undefined) put({ object: stored, copyOf, inode, rights });
   else if (action.kind === "symlink") put({ target: action.target });
   else if (action.kind === "rename" && base !== absent) put(base);
   else if (action.kind === "migrate" && fingerprint !== undefined && base.object !== undefined) {
-    put({ object: { ...base.object, fingerprint } });
+    put({ object: { ...base.object, fingerprint }, inode, rights });
   }
 }

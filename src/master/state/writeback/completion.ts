@@ -36,6 +36,7 @@ import {
 import { isHardLinkWrite, requireDiscardable } from "./hard-links.ts";
 import { queueProperties, settleProperties } from "./properties.ts";
 import { endConditional } from "./conditional-writes.ts";
+import { setBaseRights, forgetChange } from "../mounts/ufs-rights.ts";
 
 function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"] }): WritebackOp {
   return writebackOpOf(context.state, id) ?? refuse("NotFound", `no operation ${id} is queued`);
@@ -61,6 +62,10 @@ function finish(
 ): void {
   const { object, target } = baseOf(context.state, sourceNameOf(op));
   if (done.error === undefined) advanceBase(context, op, done);
+  const node = op.action.inode && inodeOf(context.state, op.action.inode);
+  if (done.rights !== undefined && node !== undefined && node.kind !== "file") {
+    setBaseRights(context, node, { link: undefined, rights: done.rights, index: context.index });
+  }
   dequeueOp(context, op);
   // The target name may have been removed while the operation ran, as after a failed overwrite. If
   // so, delete the record of which UFS object to expect under that name.
@@ -211,6 +216,7 @@ export function discardWriteback(
   const op = requireFailed(context, command);
   const { action, failed } = op;
   requireDiscardable(context, op);
+  forgetChange(context, op);
   if (action.kind !== "rename") forgetOp(context, op);
   else if (refusedNameCodes.some((code) => code === failed?.code)) {
     putOp(context, { ...op, action: { ...action, maySubstitute: true }, failed: undefined });

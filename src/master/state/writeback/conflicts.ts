@@ -21,6 +21,7 @@ import {
   type Link,
   type WritebackOp,
   writebackOp,
+  type Inode,
 } from "../core/model.ts";
 import { enterName, leaveName } from "./pending-names.ts";
 import {
@@ -34,6 +35,9 @@ import {
 } from "../core/queries.ts";
 import { queueCreate, queuePersist, dequeueOp, queueHardLink } from "./queue.ts";
 import { isSuperseded } from "./superseded.ts";
+import { mergeOutsideRights } from "../mounts/ufs-rights.ts";
+import { pickRights, type Rights } from "../../../rpc/inode-rules/rights.ts";
+import { ufsPathOf } from "../mounts/ufs-paths.ts";
 
 /**
  * A path longer than this may be near the UFS's length limit, so its conflict suffix replaces the
@@ -115,7 +119,9 @@ export class NameTracker {
 /** Resolves a conflict that a worker reported. Fails with `Stale` if it is already resolved. */
 export function ufsConflict(context: Context, command: CommandOf<"ufsConflict">): CommandResult {
   const op = writebackOpOf(context.state, command.op);
-  const { reason, path } = command.obstacle;
+  const { reason, path, rights } = command.obstacle;
+  if (op !== undefined && rights !== undefined && takeRights(context, op, rights))
+    return { ok: true };
   if (op === undefined || path === "" || !isWithin(targetPathOf(op), path)) {
     refuse(
       "Stale",
@@ -131,6 +137,31 @@ export function ufsConflict(context: Context, command: CommandOf<"ufsConflict">)
   if (reason !== "baseLost") divertName(context, op, { ...command, path });
   else salvage(context, op, command);
   return { ok: true };
+}
+
+/** Handles rights that were changed outside Weir. Returns false if the upload `op` conflicts. */
+function takeRights(context: Context, op: WritebackOp, rights: Rights): boolean {
+  const inode = op.action.inode && inodeOf(context.state, op.action.inode);
+  // Without its inode, the operation does nothing when it is retried.
+  if (inode === undefined) return true;
+  const seen = { link: targetNameOf(op), rights: pickRights(rights), index: context.index };
+  if (mergeOutsideRights(context, inode, seen)) return true;
+  if (op.action.kind === "persist") return false;
+  dequeueOp(context, op);
+  return true;
+}
+
+/** Renames an inode that is not in the UFS to `NAME.conflict-N` or `NAME.partial-N`. */
+export function moveAside(context: Context, inode: Inode, kind: "copy" | "interrupted"): void {
+  const from = primaryLinkOf(context.state, inode.id)!;
+  const path = ufsPathOf(context.state, inode)!;
+  let serial: number = context.index;
+  let name: string;
+  do name = conflictName(path, serial++, kind === "copy" ? "conflict" : "partial");
+  while (edgeOf(context.state, from.parent, name) !== undefined);
+  const to = { parent: from.parent, name };
+  recordConflict(context, to, { kind, mountId: inode.mountId, path });
+  moveLink(context, inode, { from, to, isShown: true });
 }
 
 /**

@@ -111,7 +111,7 @@ export function prepareReplacement(context: Context, source: Inode, target: Inod
     if (!ufsMayHold(source) && source.nlink === 1 && target.nlink === 1) {
       patchInode(context, id, {
         draft: { ...draft, kind: "overwrite", previous: undefined },
-        oldObject: oldObjectOf(target),
+        oldObject: oldObjectOf(context, target),
       });
       return true;
     }

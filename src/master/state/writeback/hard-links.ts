@@ -20,6 +20,7 @@ import { mayBeSameObject } from "../mounts/fingerprints.ts";
 import { arrivalKey, writebackOpKey } from "../core/keys.ts";
 import { type Inode, type Link, storedId, type WritebackOp, writebackOp } from "../core/model.ts";
 import { edgeOf, inodeOf, linksOf, mountOf } from "../core/queries.ts";
+import { storedRightsOf } from "../mounts/ufs-rights.ts";
 
 /** Updates a mount's hard link count, unless the mount no longer exists. */
 export function countHardLink(context: Context, mountId: MountId, delta: 1 | -1): void {
@@ -47,12 +48,14 @@ export function hasDiverged(
   entry: UfsEntry,
 ): boolean {
   if (file.kind !== "file" || file.nlink < 2) return false;
-  const { object } = baseOf(reader, { parent, name: entry.name });
+  const { object, rights } = baseOf(reader, { parent, name: entry.name });
   if (object === undefined) return true;
   // Ignore a different mtime while the mount has queued write-back, because Weir's own attribute
   // update may have changed it.
   const hasNewTime = mountOf(reader, file.mountId)?.pendingOps !== 0;
   if (mayBeSameObject(object.fingerprint, entry.fingerprint, { hasNewTime })) return false;
+  const stored = storedRightsOf(entry);
+  if (stored !== undefined && stored.uid !== file.uid && stored.uid !== rights?.uid) return true;
   // A different fingerprint does not prove an external change, because Weir's own renames can
   // change the ETag or union layer. Renames preserve the size and the mtime (to 1 ms), so compare
   // those instead.

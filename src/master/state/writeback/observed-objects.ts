@@ -15,6 +15,7 @@ import { edgeOf, inodeOf, may, mountOf, writebackOpOf } from "../core/queries.ts
 import { baseOf, putBase } from "./base-versions.ts";
 import { ufsMayHold } from "./queue.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
+import { superuserOnly } from "../mounts/ufs-rights.ts";
 
 /** Concurrent requests may observe different objects, and be applied in any order. */
 const rememberedObjects = 8;
@@ -64,7 +65,9 @@ export function acceptObserved(
   const file = inodeOf(state, edgeOf(state, link.parent, link.name)!.child)!;
   // A file that has never left the cache would otherwise be removed without any write-back.
   if (!ufsMayHold(file))
-    patchInternal(context, file.id, { oldObject: { fingerprint, size, mtime } });
+    patchInternal(context, file.id, {
+      oldObject: { fingerprint, size, mtime, inode: undefined, rights: superuserOnly },
+    });
 }
 
 /** Sets `isObserved` on the delete of a name that was just removed, if one is queued. */

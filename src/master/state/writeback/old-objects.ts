@@ -1,22 +1,33 @@
 /** Remembers the UFS object of a file truncated to zero, and restores it if the overwrite fails. */
 import type { WriteId } from "../../../lib/ids.ts";
-import { baseOf, targetNameOf } from "./base-versions.ts";
+import { baseOf, targetNameOf, patchBase } from "./base-versions.ts";
 import { startClearing } from "../content/truncation.ts";
 import { withoutRunning } from "../content/compaction.ts";
-import { conflictName, putOp, recordConflict } from "./conflicts.ts";
+import { moveAside, putOp } from "./conflicts.ts";
 import { type Context, createInode, patchInode, patchInternal } from "../core/context.ts";
 import { tombstoneKey } from "../core/keys.ts";
-import { addEdge, addLink, moveLink, removeLink } from "../namespace/links.ts";
+import { addEdge, addLink, forgetFileLink, removeLink } from "../namespace/links.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
-import { aclOf, edgeOf, inodeOf, linksOf, writebackOpOf } from "../core/queries.ts";
+import { inodeOf, linksOf, writebackOpOf } from "../core/queries.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
 import { queueHardLink } from "./queue.ts";
-import { putNewRights } from "../access/xattrs.ts";
 import { withoutHeaders } from "./properties.ts";
+import { areSameRights, type Rights } from "../../../rpc/inode-rules/rights.ts";
+import {
+  adoptRights,
+  cancelQueuedRights,
+  queueRights,
+  rightsOf,
+  rightsOfOldObject,
+  superuserOnly,
+} from "../mounts/ufs-rights.ts";
 
 /** Returns the object that the UFS is known to hold for a file. */
-export function oldObjectOf({ source, mtime, oldObject }: Inode): Inode["oldObject"] {
-  return source ? { fingerprint: source.fingerprint, size: source.size, mtime } : oldObject;
+export function oldObjectOf({ state }: Context, file: Inode): Inode["oldObject"] {
+  const { id: inode, source, mtime, oldObject } = file;
+  if (source === undefined) return oldObject;
+  const { fingerprint, size } = source;
+  return { fingerprint, size, mtime, inode, rights: rightsOf(state, file) };
 }
 
 /**
@@ -27,12 +38,17 @@ export function objectToRestore(context: Context, file: Inode): Inode["oldObject
   const { state } = context;
   const [link] = linksOf(state, file.id);
   if (link === undefined || ufsPathOf(state, file) === undefined) return undefined;
-  return file.oldObject ?? objectStayingAt(context, link);
+  if (file.oldObject !== undefined) return file.oldObject;
+  const object = objectStayingAt(context, link);
+  // A partly changed file still exposes its object, so the file's current rights apply to it.
+  return object?.inode === file.id ? { ...object, rights: rightsOf(state, file) } : object;
 }
 
 function objectStayingAt({ state }: Context, link: Link): Inode["oldObject"] {
   const isLeaving = state.get(tombstoneKey(link.parent, link.name)) !== undefined;
-  return isLeaving ? undefined : baseOf(state, link).object;
+  const { object, inode, rights = superuserOnly } = baseOf(state, link);
+  if (isLeaving || object === undefined) return undefined;
+  return { fingerprint: object.fingerprint, size: object.size, mtime: object.mtime, inode, rights };
 }
 
 /**
@@ -72,8 +88,11 @@ export function restoreFromUfs(
   // There is no UFS object to restore, so the file keeps its name and partial content.
   if (now.oldObject === undefined) return;
   const keepsBytes = (options.keepsBytes && now.size > 0) || now.lease !== undefined;
-  if (keepsBytes) restoreBesidePartial(context, now);
-  else restoreInPlace(context, now);
+  const rights = rightsOfOldObject(context.state, now);
+  // Whoever has the inode open or linked may have no right to the old content.
+  const isAlike = now.oldObject.inode === id && areSameRights(rights, rightsOf(context.state, now));
+  if (isAlike && !keepsBytes) restoreInPlace(context, now);
+  else restoreAsNewInode(context, now, { rights, keepsBytes });
 }
 
 /** Discards the file's unpersisted content and points it back to its old object in the UFS. */
@@ -89,44 +108,59 @@ function restoreInPlace(context: Context, file: Inode): void {
     oldObject: undefined,
     ctime: context.wallTime,
   });
+  cancelQueuedRights(context, file);
+  if (file.attributesOp !== undefined) queueRights(context, file.id);
   writeMissingLinks(context, file.id);
 }
 
 /**
- * Renames the file to `NAME.partial-N` and restores the old UFS object as a new inode. The partial
- * content keeps the original inode, because block files are keyed by inode id.
+ * Restores the old UFS object as a new inode. With `keepsBytes`, the partial content becomes
+ * `NAME.partial-N`. It keeps the original inode, because block files are keyed by inode id.
  */
-function restoreBesidePartial(context: Context, file: Inode): void {
+function restoreAsNewInode(
+  context: Context,
+  file: Inode,
+  { rights, keepsBytes }: { readonly rights: Rights; readonly keepsBytes: boolean },
+): void {
   const { state } = context;
-  const { id, kind, mode, uid, gid, mountId, writeType, nlink } = file;
-  const [link, ...hardLinks] = linksOf(state, id) as [Link, ...Link[]];
+  const { id, kind, mountId, writeType } = file;
+  const [link, ...others] = linksOf(state, id) as [Link, ...Link[]];
+  const isOwn = file.oldObject!.inode === id;
+  // Links to a file that took over another file's name are no links to that other file.
+  const hardLinks = isOwn ? others : [];
   for (const each of hardLinks) removeLink(context, file, each, inodeOf(state, id)!.nlink - 1);
-  const path = ufsPathOf(state, file)!;
-  const to = partialName(context, link.parent, path);
-  recordConflict(context, to, { kind: "interrupted", mountId, path });
-  moveLink(context, inodeOf(state, id)!, { from: link, to, isShown: true });
+  cancelQueuedRights(context, file);
   patchInode(context, id, {
+    mode: file.mode & 0o1777,
     persistence: "none",
     persistedVersion: 0,
     persistOp: undefined,
     former: undefined,
     oldObject: undefined,
   });
+  if (keepsBytes) moveAside(context, inodeOf(state, id)!, "interrupted");
+  else forgetFileLink(context, inodeOf(state, id)!, link);
 
   const restored = createInode(
     context,
-    { kind, mode, uid, gid, mountId },
-    { ...oldContent(context, file, 1), writeType, link, nlink },
+    { kind, ...superuserOnly, mountId },
+    { ...oldContent(context, file, 1), writeType, link, nlink: 1 + hardLinks.length },
   );
+  adoptRights(context, restored.id, rights);
   addEdge(context, restored, link);
   for (const each of hardLinks) addLink(context, restored, each);
+  for (const each of [link, ...hardLinks]) {
+    if (baseOf(state, each).inode === file.oldObject!.inode)
+      patchBase(context, each, { inode: restored.id });
+  }
   writeMissingLinks(context, restored.id);
-  // Copy the ACL too. With an ACL, the mode's group bits hold the ACL mask; without the ACL, those
-  // bits would be read as permissions of the owning group and could grant too much.
-  const acl = aclOf(state, file);
-  if (acl === undefined) return;
-  const rights = { mode, access: acl, defaults: undefined };
-  patchInode(context, restored.id, putNewRights(context, restored.id, rights));
+  const stored = baseOf(state, link).rights;
+  const isStored =
+    stored === undefined
+      ? !isOwn || file.attributesOp === undefined
+      : areSameRights(stored, rights);
+  // An object that never had an inode has only stand-in rights.
+  if (!isStored && file.oldObject!.inode !== undefined) queueRights(context, restored.id);
 }
 
 function oldContent(context: Context, file: Inode, version: number): Partial<Inode> {
@@ -141,13 +175,6 @@ function oldContent(context: Context, file: Inode, version: number): Partial<Ino
     properties: withoutHeaders(file),
     persistence: "persisted",
   };
-}
-
-function partialName({ state, index }: Context, parent: Link["parent"], path: string): Link {
-  for (let serial: number = index; ; serial++) {
-    const name = conflictName(path, serial, "partial");
-    if (edgeOf(state, parent, name) === undefined) return { parent, name };
-  }
 }
 
 /** Queues writes for hard links created during the overwrite, which have no UFS object yet. */

@@ -407,7 +407,9 @@ export function queueAttributes(
   >,
 ): void {
   if ((attributes.hasMarker ?? attributes.properties) === undefined) ensureMarker(context, inode);
-  if (!ufsMayHold(inode) || !isWritable(context, inode.mountId)) return;
+  const changesRights = (attributes.mode ?? attributes.uid ?? attributes.gid) !== undefined;
+  const isStored = ufsMayHold(inode) || (changesRights && isRootWithUfsRights(context, inode));
+  if (!isStored || !isWritable(context, inode.mountId)) return;
   const [first, ...others] = linksOf(context.state, inode.id);
   requireEntryBudget(context, others.length + 1);
   const paths = [[ufsPathOf(context.state, inode), first] as const];
@@ -420,11 +422,20 @@ export function queueAttributes(
     const op = queue(context, {
       mountId: inode.mountId,
       action: { kind: "setAttributes", path, inode: inode.id, ...attributes, ...acls },
-      directories: link === undefined ? [] : [link.parent],
+      directories: link === undefined || inode.mountPoint ? [] : [link.parent],
     });
-    const isItsObject = link === first && (inode.source ?? inode.hasMarker) !== undefined;
-    if (isItsObject) patchInternal(context, inode.id, { attributesOp: op });
+    patchInternal(context, inode.id, { attributesOp: op });
   }
+}
+
+/** Returns whether the inode is the root of a shared mount whose UFS has shown rights for it. */
+function isRootWithUfsRights(
+  { state }: Context,
+  { mountPoint, mountId, baseRights }: Inode,
+): boolean {
+  return (
+    mountPoint && (baseRights?.index ?? 0) > 0 && mountOf(state, mountId)?.sharedMode === undefined
+  );
 }
 
 /**

@@ -83,6 +83,7 @@ export const attacks: Attack[] = [
     isAlwaysRefused: true,
     async run(scene) {
       const [directory, at] = [hostDirectory(scene), `/${scene.name}`];
+      fs.chmodSync(directory, 0o755);
       fs.mkdirSync(join(directory, "d"));
       await scene.admin.mounts.add(at, `file://${directory}`);
       await scene.admin.stat(`${at}/d`);

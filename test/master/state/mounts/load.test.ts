@@ -84,7 +84,10 @@ describe("a refresh listing", () => {
       return { mode, uid, gid, mtime: modified };
     };
     const reload = (fingerprint?: string) => {
-      const entry = entryOf("a", fingerprint === undefined ? {} : { fingerprint });
+      const entry = entryOf("a", {
+        hasDefaultRights: true,
+        ...(fingerprint !== undefined && { fingerprint }),
+      });
       machine.done(refreshOf(machine, root, [], { entries: [entry] }));
     };
     reload();

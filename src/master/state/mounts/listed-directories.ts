@@ -1,0 +1,64 @@
+/**
+ * Decides whether a directory inode may show the children of the UFS directory at its path, which
+ * may have been created, replaced or restricted outside Weir.
+ */
+import { areSameRights } from "../../../rpc/inode-rules/rights.ts";
+import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
+import { type Context, refuse } from "../core/context.ts";
+import type { Inode } from "../core/model.ts";
+import { moveAside } from "../writeback/conflicts.ts";
+import { ufsMayHold } from "../writeback/queue.ts";
+import {
+  adoptRights,
+  mergeOutsideRights,
+  rightsOf,
+  setBaseRights,
+  showsOtherRights,
+  storedRightsOf,
+} from "./ufs-rights.ts";
+
+/**
+ * Reconciles a directory with `entry`, its UFS status as of log index `index`. Returns false if the
+ * entry is another directory, whose children must stay out of this one.
+ */
+export function admitDirectory(
+  context: Context,
+  directory: Inode,
+  entry: UfsEntry | undefined,
+  index: number,
+): boolean {
+  const rights = storedRightsOf(entry);
+  if (rights === undefined) return true;
+  const seen = { link: directory.link, rights, index };
+  if (directory.mountPoint || directory.persistence === "persisted") {
+    if (showsOtherRights(context.state, directory, seen.link, entry!))
+      mergeOutsideRights(context, directory, seen);
+    return true;
+  }
+  const isAlike = areSameRights(rightsOf(context.state, directory), rights);
+  // Otherwise the queued mkdir will either find its own result or conflict.
+  if (ufsMayHold(directory)) return isAlike;
+  if (!isAlike && directory.childCount > 0) {
+    moveAside(context, directory, "copy");
+    return false;
+  }
+  adoptRights(context, directory.id, rights);
+  setBaseRights(context, directory, seen);
+  return true;
+}
+
+/**
+ * Fails with `Stale` if the UFS shows unknown rights while a change of the directory's attributes
+ * is queued. Only the worker can tell whether Weir has set them.
+ */
+export function requireKnownRights(
+  context: Context,
+  directory: Inode,
+  entry: UfsEntry | undefined,
+): void {
+  const [rights, base] = [storedRightsOf(entry), directory.baseRights?.rights];
+  if (directory.attributesOp === undefined || rights === undefined || base === undefined) return;
+  if (areSameRights(rights, base) || areSameRights(rights, rightsOf(context.state, directory)))
+    return;
+  refuse("Stale", "the directory's permissions are being changed");
+}

@@ -1,0 +1,251 @@
+/**
+ * The one place where an inode takes the rights (owner, group, mode and ACLs) of a UFS entry.
+ *
+ * A UFS cannot always store an inode's rights: the worker may not be root, or a layer may be
+ * read-only. Weir therefore remembers the rights that it last saw or left there, the base rights,
+ * and only a difference from those is an outside change. A file's base rights are part of its base
+ * version (writeback/base-versions.ts). Those of any other inode are in `Inode.baseRights`.
+ *
+ * Invariants
+ * 1. An inode that comes to expose existing UFS content or children takes their rights first.
+ * 2. A change of rights reaches only the inode's own UFS entry, and only while that entry has the
+ *    base rights. Changes queued before an adoption never reach it.
+ * 3. Unpersisted bytes never get another owner or set-id bits from the UFS. Their upload conflicts.
+ * 4. If both sides changed the permissions, the order is unknown, so only what both grant remains.
+ */
+import type { InodeId, WritebackOpId } from "../../../lib/ids.ts";
+import { accessAclName, defaultAclName } from "../../../rpc/inode-rules/acl.ts";
+import {
+  areSameRights,
+  haveSamePermissions,
+  limitedTo,
+  pickRights,
+  type Rights,
+  withMode,
+} from "../../../rpc/inode-rules/rights.ts";
+import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { putXattr } from "../access/xattrs.ts";
+import { type Context, patchInode, patchInternal, patchMount, Refusal } from "../core/context.ts";
+import type { Inode, Link, WritebackOp } from "../core/model.ts";
+import { inodeOf, mountOf, nextId, aclsFieldOf } from "../core/queries.ts";
+import { baseOf, patchBase, sourceNameOf } from "../writeback/base-versions.ts";
+import { queueAttributes } from "../writeback/queue.ts";
+import { isLocalFingerprint, mayBeSameObject } from "./fingerprints.ts";
+
+/** Stands in for rights that are unknown. */
+export const superuserOnly: Rights = { mode: 0o600, uid: 0, gid: 0 };
+
+export function rightsOf(reader: PointReader, inode: Inode): Rights {
+  return { mode: inode.mode, uid: inode.uid, gid: inode.gid, ...aclsFieldOf(reader, inode) };
+}
+
+/** Returns the rights that the UFS stores for an entry, or undefined if it shows placeholders. */
+export function storedRightsOf(entry: UfsEntry | undefined): Rights | undefined {
+  const isStored = entry?.attributesPending !== true && entry?.hasDefaultRights !== true;
+  return entry !== undefined && isStored ? pickRights(entry) : undefined;
+}
+
+/**
+ * Gives an inode the rights of the UFS entry that it exposes, and cancels its queued changes of
+ * rights. The root of a private mount gets them when the mount is shared.
+ */
+export function adoptRights(context: Context, id: InodeId, rights: Rights): void {
+  const inode = inodeOf(context.state, id)!;
+  cancelQueuedRights(context, inode);
+  if (isPrivateRoot(context.state, inode)) {
+    patchMount(context, inode.mountId, { sharedMode: rights.mode });
+    return;
+  }
+  if (areSameRights(rightsOf(context.state, inode), rights)) return;
+  const { mode, uid, gid, acls } = rights;
+  const put = (name: string, acl: Uint8Array | undefined) =>
+    patchInode(context, id, putXattr(context, inodeOf(context.state, id)!, name, acl));
+  patchInode(context, id, { mode: mode & 0o7777, uid, gid });
+  if (inode.acl !== undefined)
+    for (const name of [accessAclName, defaultAclName]) put(name, undefined);
+  try {
+    if (acls?.defaults !== undefined) put(defaultAclName, acls.defaults);
+    if (acls?.access !== undefined) put(accessAclName, acls.access);
+  } catch (thrown) {
+    if (!(thrown instanceof Refusal)) throw thrown;
+    // A user must not be able to fend off an ACL by filling the inode with extended attributes.
+    patchInode(context, id, { mode: mode & 0o7700 });
+  }
+}
+
+function isPrivateRoot(reader: PointReader, { mountPoint, mountId }: Inode): boolean {
+  return mountPoint && mountOf(reader, mountId)?.sharedMode !== undefined;
+}
+
+/** Makes the next sync undo a discarded change of rights, by treating it as if it was stored. */
+export function forgetChange(context: Context, op: WritebackOp): void {
+  const inode =
+    op.action.kind === "setAttributes" ? inodeOf(context.state, op.action.inode) : undefined;
+  const link = sourceNameOf(op);
+  if (
+    inode === undefined ||
+    (inode.kind === "file" && (inode.oldObject || !isObjectOf(context.state, inode, link)))
+  )
+    return;
+  setBaseRights(context, inode, {
+    link,
+    rights: rightsOf(context.state, inode),
+    index: context.index,
+  });
+}
+
+/** Keeps the chmod, chown and ACL changes that are queued for an inode from reaching the UFS. */
+export function cancelQueuedRights(context: Context, { id, attributesOp }: Inode): void {
+  if (attributesOp === undefined) return;
+  patchInternal(context, id, {
+    rightsFromOp: nextId(context.state, "WritebackOp") as WritebackOpId,
+  });
+}
+
+/** Queues the write-back of all of an inode's current rights. */
+export function queueRights(context: Context, id: InodeId): void {
+  const inode = inodeOf(context.state, id)!;
+  const { mode, uid, gid } = inode;
+  queueAttributes(context, inode, { mode, uid, gid, mtime: undefined });
+}
+
+export function baseRightsOf(
+  reader: PointReader,
+  inode: Inode,
+  link: Link | undefined,
+): Rights | undefined {
+  if (inode.kind !== "file") return inode.baseRights?.rights;
+  return link && baseOf(reader, link).rights;
+}
+
+/** The rights that an inode's UFS entry at `link` had at log index `index` or later. */
+export interface Sighting {
+  readonly link: Link | undefined;
+  readonly rights: Rights;
+  readonly index: number;
+}
+
+export function setBaseRights(
+  context: Context,
+  inode: Inode,
+  { link, rights, index }: Sighting,
+): void {
+  if (inode.kind !== "file") patchInternal(context, inode.id, { baseRights: { rights, index } });
+  else if (link !== undefined) patchBase(context, link, { rights });
+}
+
+/**
+ * Returns whether a listing shows that the rights of the inode's entry were changed outside Weir.
+ * While Weir's own change is queued, the listing cannot tell, and the worker checks instead.
+ */
+export function showsOtherRights(
+  reader: PointReader,
+  inode: Inode,
+  link: Link | undefined,
+  entry: UfsEntry,
+): boolean {
+  const rights = storedRightsOf(entry);
+  if (rights === undefined || inode.attributesPending === true) return false;
+  if (inode.attributesOp !== undefined) return false;
+  if (inode.kind === "file") {
+    const known = link && baseOf(reader, link).object?.fingerprint;
+    // An upload of the same bytes may be in flight. In a bucket, it keeps the fingerprint.
+    if (known === undefined || (inode.persistOp && !isLocalFingerprint(known))) return false;
+    if (!mayBeSameObject(known, entry.fingerprint, { hasNewTime: false })) return false;
+  } else if (!inode.mountPoint && inode.persistence !== "persisted") return false;
+  // The root mount's base rights are only assumed until they are first seen.
+  if (inode.mountPoint && inode.baseRights?.index === 0) return true;
+  return !areSameRights(baseRightsOf(reader, inode, link) ?? rightsOf(reader, inode), rights);
+}
+
+/**
+ * Applies an outside change of an entry's rights to its inode. Returns false if the entry has a new
+ * owner while the file has unpersisted bytes. The base rights then stay, so the upload conflicts.
+ */
+export function mergeOutsideRights(context: Context, inode: Inode, seen: Sighting): boolean {
+  const { state } = context;
+  const { id, oldObject } = inode;
+  if (seen.index < (inode.baseRights?.index ?? 0)) return true;
+  const [ours, theirs] = [rightsOf(state, inode), seen.rights];
+  const base = baseRightsOf(state, inode, seen.link) ?? ours;
+  if (areSameRights(base, theirs)) {
+    setBaseRights(context, inode, seen);
+    return true;
+  }
+  const isDirty = inode.kind === "file" && (inode.form !== "source" || inode.lease !== undefined);
+  const isPending = inode.attributesOp !== undefined || inode.persistOp !== undefined;
+  const isGivenAway = theirs.uid !== base.uid;
+  const isForeign = oldObject !== undefined && oldObject.inode !== id;
+  if (oldObject !== undefined)
+    patchInternal(context, id, { oldObject: { ...oldObject, rights: theirs } });
+
+  let merged = theirs;
+  if (isDirty && (isGivenAway || isForeign)) merged = limitedTo(ours, theirs);
+  else if (isDirty || isPending) {
+    const { uid, gid } = theirs;
+    if (!haveSamePermissions(ours, base)) merged = limitedTo(theirs, { ...ours, gid });
+    if (isDirty) merged = withMode(merged, merged.mode & 0o1777);
+    // A directory has no fingerprint, so it may be another one, which Weir's chown must not reach.
+    if (inode.kind === "file" && !isGivenAway && (ours.uid !== uid || ours.gid !== base.gid)) {
+      const owner = { uid: ours.uid, gid: gid === base.gid ? ours.gid : gid };
+      merged = withMode({ ...merged, ...owner }, merged.mode & 0o1777);
+    }
+  }
+  adoptRights(context, id, merged);
+  if (!areSameRights(ours, merged)) patchInode(context, id, { ctime: context.wallTime });
+  if (isDirty && isGivenAway) return false;
+  setBaseRights(context, inode, seen);
+  // An upload in flight and the objects of other hard links still have the earlier rights.
+  const hasCopies = inode.kind === "file" && (inode.nlink > 1 || inode.persistOp !== undefined);
+  if (hasCopies || !areSameRights(merged, theirs)) queueRights(context, id);
+  return true;
+}
+
+/**
+ * Returns the rights of the object that an unfinished overwrite leaves in the UFS. Rights that were
+ * granted after the truncation were meant for the new content, so only restrictions carry over.
+ */
+export function rightsOfOldObject(reader: PointReader, file: Inode): Rights {
+  const { inode, rights } = file.oldObject!;
+  if (inode !== file.id) return rights;
+  const limited = limitedTo(rights, rightsOf(reader, file));
+  return withMode(limited, limited.mode & (file.mode | 0o1777));
+}
+
+type AttributeChange = Extract<WritebackOp["action"], { kind: "setAttributes" }>;
+
+/**
+ * Returns the part of a queued attribute change that may reach the UFS now that its turn has come,
+ * or undefined if the entry at its path is not the inode's own.
+ */
+export function permittedChange(
+  reader: PointReader,
+  op: WritebackOp,
+  change: AttributeChange,
+): AttributeChange | undefined {
+  const inode = inodeOf(reader, change.inode);
+  // The deletion of a marker also outlives its directory.
+  if (inode === undefined) return change.hasMarker === false ? change : undefined;
+  if (inode.kind === "file" && !isObjectOf(reader, inode, sourceNameOf(op))) return undefined;
+  // The directory's mkdir has failed or was discarded, so one at its path is somebody else's.
+  if (inode.kind === "directory" && !inode.mountPoint && inode.persistence === "none")
+    return undefined;
+  if (op.id < (inode.rightsFromOp ?? 0)) {
+    return { ...change, mode: undefined, uid: undefined, gid: undefined, acls: undefined };
+  }
+  const changesRights = (change.mode ?? change.uid ?? change.gid) !== undefined;
+  if (inode.oldObject?.inode !== inode.id || !changesRights) return change;
+  return { ...change, acls: undefined, ...rightsOfOldObject(reader, inode) };
+}
+
+function isObjectOf(reader: PointReader, { id, source, nlink }: Inode, link: Link): boolean {
+  const { inode, object } = baseOf(reader, link);
+  if (inode === id || object === undefined) return true;
+  // The object was still being renamed when this inode was created to restore it.
+  return (
+    nlink > 0 &&
+    source !== undefined &&
+    mayBeSameObject(source.fingerprint, object.fingerprint, { hasNewTime: false })
+  );
+}

@@ -1,0 +1,22 @@
+/** The rights of a directory that several layers of a union contribute entries to. */
+import { limitedTo, type Rights, withMode, withoutAcls } from "../../rpc/inode-rules/rights.ts";
+import type { UfsStat } from "../types.ts";
+
+/**
+ * Returns the status `upper`, restricted so that it admits nobody who cannot enter `lower`. Write
+ * permission comes from `upper` alone, because a lower layer is often read-only.
+ */
+export function guardingLower<S extends UfsStat>(upper: S, lower: UfsStat): S {
+  if (lower.hasDefaultRights === true || isPublic(lower)) return upper;
+  const { mode, uid, gid, acls } = lower;
+  if (upper.hasDefaultRights === true)
+    return { ...upper, mode, uid, gid, acls, hasDefaultRights: undefined };
+  const limit = withMode(lower, mode | ((mode & 0o111) << 1));
+  // An owner can undo any restriction, so a directory with two owners goes to the superuser.
+  return { ...upper, ...limitedTo(upper, limit), uid: upper.uid === uid ? uid : 0 };
+}
+
+/** Returns whether everyone may list and search a directory. */
+export function isPublic(rights: Rights): boolean {
+  return (withoutAcls(rights).mode & 0o055) === 0o055;
+}

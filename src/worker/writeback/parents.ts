@@ -1,0 +1,43 @@
+/**
+ * Recreates the directories above a write-back operation's target that were removed outside Weir.
+ * Left to itself, a UFS would make them public and give them to the worker.
+ */
+import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import type { Rights } from "../../rpc/inode-rules/rights.ts";
+import type { UfsAction } from "../../rpc/protocol/tasks.ts";
+import { splitPath } from "../../ufs/paths.ts";
+import type { OperationControl, UnderFileSystem } from "../../ufs/types.ts";
+
+/**
+ * Returns the missing directories that the action would create, nearest first. Errors are left for
+ * the action itself to run into.
+ */
+export async function missingParents(ufs: UnderFileSystem, action: UfsAction): Promise<string[]> {
+  const { kind } = action;
+  if (kind !== "persist" && kind !== "rename" && kind !== "mkdir" && kind !== "symlink") return [];
+  if (isObjectStoreUri(ufs.uri)) return [];
+  const isMissing = async (path: string) => (await ufs.stat(path).catch(() => null)) === undefined;
+  const missing: string[] = [];
+  let { parent } = splitPath(kind === "rename" ? action.to : action.path);
+  for (; parent !== "" && (await isMissing(parent)); { parent } = splitPath(parent))
+    missing.push(parent);
+  return missing.length > 0 && kind === "rename" && (await isMissing(action.from)) ? [] : missing;
+}
+
+/** Creates the action's missing parents. `rights` are those of its ancestors, nearest first. */
+export async function restoreParents(
+  ufs: UnderFileSystem,
+  action: UfsAction,
+  rights: readonly Rights[],
+  control: OperationControl,
+): Promise<void> {
+  if (rights.length === 0) return;
+  const missing = await missingParents(ufs, action);
+  for (const [level, path] of [...missing.entries()].reverse()) {
+    await ufs.mkdir(
+      path,
+      { mode: 0o700, ...rights[level], acls: rights[level]?.acls ?? {} },
+      control,
+    );
+  }
+}

@@ -1,0 +1,70 @@
+/**
+ * Tells the rights that Weir left on a UFS entry from those set by other programs. A worker only
+ * reports a difference; master/state/mounts/ufs-rights.ts decides what follows from it.
+ */
+import {
+  haveSamePermissions,
+  pickRights,
+  type Rights,
+  withMode,
+  withoutAcls,
+} from "../../rpc/inode-rules/rights.ts";
+import { storedMode, unfinishedDirectoryMode } from "../../ufs/local/attributes.ts";
+import type { UfsAttributes, UfsStat } from "../../ufs/types.ts";
+
+/** The owner of what root creates on NFS with `root_squash`, and of what an unknown HDFS user does. */
+const nobody = 65_534;
+
+/** Returns whether the entry has the owner that it gets from a worker that may not call chown. */
+export function hasWorkersOwner({ uid }: Rights): boolean {
+  return uid === nobody || (uid !== 0 && uid === process.geteuid?.());
+}
+
+/** Returns whether a write for the user `uid` can have produced the entry. */
+export function mayBelongTo(seen: UfsStat, uid: number | undefined): boolean {
+  return (uid ?? seen.uid) === seen.uid || seen.hasDefaultRights === true || hasWorkersOwner(seen);
+}
+
+/** Returns whether the entry has the rights that the UFS stores for `wanted`. */
+export function isStoredForm(seen: UfsStat, wanted: Rights): boolean {
+  if (seen.hasDefaultRights === true) return true;
+  const isOwner = (seen.uid === wanted.uid && seen.gid === wanted.gid) || hasWorkersOwner(seen);
+  return isOwner && hasPermissions(seen, wanted);
+}
+
+function hasPermissions(seen: UfsStat, wanted: Rights): boolean {
+  if (seen.kind === "symlink") return true;
+  const storable = seen.acls === undefined ? withoutAcls(wanted) : wanted;
+  const local = storedMode(storable.mode, { isDirectory: seen.kind === "directory" });
+  return [storable.mode, local].some((mode) => haveSamePermissions(seen, withMode(storable, mode)));
+}
+
+/** Returns `rights` after a change of some of them. */
+export function afterChange(rights: Rights, change: UfsAttributes): Rights {
+  const { mode = rights.mode, uid = rights.uid, gid = rights.gid, acls = rights.acls } = change;
+  return withMode({ mode, uid, gid, acls }, mode);
+}
+
+/**
+ * Returns the entry's rights if they are neither the `base` rights nor the result of an earlier,
+ * possibly partial, attempt to make `change`.
+ */
+export function outsideRights(
+  seen: UfsStat,
+  base: Rights | undefined,
+  change: UfsAttributes,
+): Rights | undefined {
+  if (base === undefined || seen.hasDefaultRights === true) return undefined;
+  const known = [base, afterChange(base, change)];
+  const isKnown =
+    known.some(({ uid, gid }) => uid === seen.uid && gid === seen.gid) &&
+    known.some((rights) => hasPermissions(seen, rights));
+  return isKnown ? undefined : pickRights(seen);
+}
+
+/** Returns whether an attempt to create the directory for `wanted` can have stopped in this state. */
+export function mayBeUnfinished(seen: UfsStat, wanted: Rights): boolean {
+  const isMarked = (seen.mode & 0o1077) === (unfinishedDirectoryMode & 0o1077);
+  if (isMarked) return seen.uid === 0 || mayBelongTo(seen, wanted.uid);
+  return isStoredForm(seen, { ...wanted, mode: wanted.mode | 0o1000 });
+}

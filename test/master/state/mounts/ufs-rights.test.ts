@@ -1,0 +1,127 @@
+/** Tests the routes by which an inode comes to expose an existing UFS entry. */
+import assert from "node:assert/strict";
+import { rootInodeId } from "../../../../src/lib/ids.ts";
+import { workOf } from "../../../../src/master/writeback/task-builder.ts";
+import type { UfsEntry } from "../../../../src/rpc/protocol/leader-commands.ts";
+import { checkInvariants } from "../invariants.ts";
+import { createCommand, entryOf, Machine, pageOf } from "../machine-fixture.ts";
+
+describe("the rights of a UFS entry", () => {
+  let machine: Machine;
+  const secret = { mode: 0o600, uid: 7, gid: 8 };
+  const home = { kind: "directory", mode: 0o700, uid: 7, gid: 8 } as const;
+  const list = (...entries: UfsEntry[]) => machine.done(pageOf(rootInodeId, entries));
+  const shown = (path: string) => `${machine.at(path).uid} ${machine.at(path).mode.toString(8)}`;
+  const chmod = (path: string, mode: number) =>
+    machine.done({
+      kind: "setAttributes",
+      inode: machine.at(path).id,
+      mode,
+      uid: undefined,
+      gid: undefined,
+      atime: undefined,
+      mtime: undefined,
+    });
+  /** Returns the modes that the queued attribute changes would set in the UFS. */
+  const sentModes = async () => {
+    const context = { reader: machine.state, isNeeded: () => false };
+    const all = await Promise.all(
+      machine.pending().map((op) => workOf(context, op, () => Promise.resolve(undefined))),
+    );
+    return all.flatMap((work) =>
+      work?.action.kind === "setAttributes" ? (work.action.mode ?? []) : [],
+    );
+  };
+
+  beforeEach(() => {
+    machine = Machine.make();
+    list(entryOf("f", secret));
+  });
+  afterEach(() => checkInvariants(machine.state));
+
+  it("return with its content when a draft that was renamed over it is abandoned", async () => {
+    const session = machine.openSession();
+    const [parent, draft] = [rootInodeId, { lease: true, draft: true }];
+    const { inode } = machine.done(createCommand(parent, "mine", draft), session).status!;
+    machine.done({
+      kind: "rename",
+      sourceParent: parent,
+      sourceName: "mine",
+      targetParent: parent,
+      targetName: "f",
+      noReplace: false,
+    });
+    machine.done({ kind: "link", inode, parent, name: "link" });
+    chmod("/f", 0o666);
+    assert.deepEqual(await sentModes(), [0o666], "only for the link, which has no object");
+    machine.done({ kind: "closeSession", session });
+    assert.deepEqual([shown("/f"), machine.at("/f").size], ["7 600", 250]);
+    assert.deepEqual([shown("/link"), machine.at("/link").size], ["1000 666", 0]);
+    assert.deepEqual(await sentModes(), []);
+  });
+
+  it("are not widened by a chmod that was meant for the new content", async () => {
+    const session = machine.openSession();
+    machine.done({ kind: "truncate", inode: machine.at("/f").id, size: 0, draft: true }, session);
+    chmod("/f", 0o644);
+    assert.deepEqual(await sentModes(), [0o600]);
+    machine.done({ kind: "closeSession", session });
+    assert.equal(shown("/f"), "7 600");
+  });
+
+  it("come with a replacement, out of reach of open handles and a queued chmod", async () => {
+    const { id } = machine.at("/f");
+    chmod("/f", 0o4777);
+    list(entryOf("f", { mode: 0o600, uid: 0, fingerprint: "another" }));
+    assert.equal(shown("/f"), "0 600");
+    assert.notEqual(machine.at("/f").id, id);
+    assert.deepEqual(await sentModes(), []);
+  });
+
+  it("give unpersisted bytes neither another owner nor set-id bits", () => {
+    const session = machine.openSession();
+    machine.done({ kind: "truncate", inode: machine.at("/f").id, size: 0, draft: true }, session);
+    list(entryOf("f", { mode: 0o4750 }));
+    assert.equal(shown("/f"), "7 750");
+    list(entryOf("f", { mode: 0o4700, uid: 0 }));
+    assert.equal(shown("/f"), "7 700");
+  });
+
+  it("replace Weir's only once they differ from what write-back could store", () => {
+    chmod("/f", 0o400);
+    const op = machine.pending()[0]!.id;
+    machine.done({ kind: "ufsDone", op, fingerprint: undefined, error: undefined, rights: secret });
+    list(entryOf("f", secret));
+    assert.equal(shown("/f"), "7 400");
+    list(entryOf("f", { ...secret, uid: 9 }));
+    assert.equal(shown("/f"), "9 600");
+  });
+
+  it("return after a failed chmod is discarded", () => {
+    chmod("/f", 0o666);
+    const op = machine.pending()[0]!.id;
+    machine.done({ kind: "ufsFailed", op, error: "refused", attempts: 5 });
+    machine.done({ kind: "discardWriteback", op });
+    list(entryOf("f", secret));
+    assert.equal(shown("/f"), "7 600");
+  });
+
+  it("reach the root mount with its children", () => {
+    machine.done(pageOf(rootInodeId, [], { self: entryOf("", home) }));
+    assert.equal(shown("/"), "7 700");
+  });
+
+  it("keep its children out of a directory that awaits write-back", () => {
+    const { inode } = machine.mkdir("/d");
+    machine.done(pageOf(inode, [entryOf("theirs")], { self: entryOf("", home) }));
+    assert.equal(machine.exists("/d/theirs"), false);
+  });
+
+  it("displace a directory that exists only in Weir", () => {
+    const { inode } = machine.mkdir("/d", { writeType: "MUST_CACHE" });
+    machine.create("/d/ours", { writeType: "MUST_CACHE" });
+    list(entryOf("d", home));
+    assert.equal(shown("/d"), "7 700");
+    assert.match(machine.inode(inode).link!.name, /^d\.conflict-/);
+  });
+});

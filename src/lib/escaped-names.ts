@@ -13,9 +13,9 @@ export function isEscaped(name: string): boolean {
 
 /**
  * Matches the names (latin1) that Azure would reject or alter: those with a backslash, a control
- * character or a trailing dot.
+ * character, U+FFFE, U+FFFF or a trailing dot.
  */
-export const unsafeInAzure = /[^ -~\x80-\xff]|\xc2[\x80-\x9f]|\\|\.$/;
+export const unsafeInAzure = /[^ -~\x80-\xff]|\xc2[\x80-\x9f]|\xef\xbf[\xbe\xbf]|\\|\.$/;
 
 /**
  * Returns whether a UFS may list a name out of order. That applies to escaped names, and to names

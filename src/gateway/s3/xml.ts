@@ -2,6 +2,7 @@
 import { isUtf8 } from "node:buffer";
 import { XMLParser } from "fast-xml-parser";
 import type { ZodType } from "zod";
+import { decodeXmlText, entities } from "../../lib/xml-text.ts";
 import { S3Error } from "./errors.ts";
 
 /** An array repeats its element, and `undefined` omits it. Dates are written in ISO 8601. */
@@ -32,15 +33,10 @@ const maxTags = 200_000;
 const overlongTag = /<(?!(?:[^<>"']|"[^<"]{0,256}"|'[^<']{0,256}'){0,256}>)/;
 /** Matches CDATA, which it captures, a comment, or a processing instruction. */
 const section = /<!\[CDATA\[([^]*?)(?:\]\]>|$)|<!--[^]*?(?:-->|$)|<\?[^]*?(?:\?>|$)/g;
-const entities = new Map([
-  ["&amp;", "&"],
-  ["&lt;", "<"],
-  ["&gt;", ">"],
-  ["&quot;", '"'],
-  ["&apos;", "'"],
-]);
 const entityOf = new Map([...entities].map(([entity, character]) => [character, entity]));
 const special = /[&<>"]|[^ -\ufffd]/g;
+/** Matches the characters that strict parsers reject even as references (XML 1.0, section 2.2). */
+export const forbiddenInXml = /[^\t\n\r -\ufffd]/g;
 
 /** Serializes a document, without the XML declaration. */
 export function formatXml(document: XmlDocument): string {
@@ -116,7 +112,7 @@ export function parseXml(bytes: Buffer, arrays: readonly string[] = []): unknown
     // Building the path of each element as a string takes quadratic time.
     jPath: false,
     isArray: (name) => arrays.includes(name),
-    tagValueProcessor: (_name, value) => value.replace(/&[^&;]*;/g, decodeReference),
+    tagValueProcessor: (_name, value) => decodeXmlText(value),
   });
   try {
     // Without validation, the parser accepts a truncated document.
@@ -125,15 +121,6 @@ export function parseXml(bytes: Buffer, arrays: readonly string[] = []): unknown
   } catch (error) {
     throw malformed((error as Error).message.slice(0, 200));
   }
-}
-
-/** Decodes a character reference or one of the five predefined entities (XML 1.0, section 4). */
-function decodeReference(reference: string): string {
-  const known = entities.get(reference);
-  if (known !== undefined) return known;
-  const code = Number(`0${/^&#(\d+|x[\da-fA-F]+);$/.exec(reference)?.[1] ?? ""}`);
-  if (code === 0 || (code >= 0xd800 && code < 0xe000)) throw new Error(`"${reference}" is invalid`);
-  return String.fromCodePoint(code);
 }
 
 function malformed(reason: string): S3Error {

@@ -7,6 +7,7 @@
  */
 import type { BlobItem, BlobPrefix, ContainerClient } from "@azure/storage-blob";
 import { LRUCache } from "lru-cache";
+import { decodeXmlText } from "../../lib/xml-text.ts";
 import { compareKeys } from "../object-store/keys.ts";
 import type { ListedObject, ListedPage } from "../object-store/responses.ts";
 import { type KeyRange, pageLimit } from "../object-store/store.ts";
@@ -20,7 +21,8 @@ interface Bookmark {
 
 interface Segment {
   readonly segment: { readonly blobItems: BlobItem[]; readonly blobPrefixes?: BlobPrefix[] };
-  readonly continuationToken?: string;
+  readonly continuationToken?: string | undefined;
+  readonly _response: { readonly bodyAsText: string };
 }
 
 const bookmarksPerPrefix = 16;
@@ -95,9 +97,30 @@ export class BlobLister {
         delimiter === undefined
           ? this.#client.listBlobsFlat({ ...options, prefix })
           : this.#client.listBlobsByHierarchy(delimiter, { ...options, prefix });
-      return (await listing.byPage(page).next()).value as Segment;
+      return withExactNames((await listing.byPage(page).next()).value as Segment);
     });
   }
+}
+
+/**
+ * Reads the names again from the response's text. The SDK's parser leaves character references such
+ * as `&#xD;` undecoded and turns a literal CR into LF, so it reports blobs that do not exist.
+ */
+function withExactNames(page: Segment): Segment {
+  const xml = page._response.bodyAsText;
+  if (!/&#|\r/.test(xml)) return page;
+  const renamed = <T extends { name: string }>(element: string, items: T[] = []) => {
+    const names = [...xml.matchAll(new RegExp(`<${element}>\\s*<Name([^>]*)>([^<]*)`, "g"))];
+    return items.map((item, i) => {
+      const [, attributes, text] = names[i]!;
+      // The SDK does decode a name that the service has percent-encoded.
+      return attributes!.includes("true") ? item : { ...item, name: decodeXmlText(text!) };
+    });
+  };
+  const blobItems = renamed("Blob", page.segment.blobItems);
+  const blobPrefixes = renamed("BlobPrefix", page.segment.blobPrefixes);
+  const continuationToken = decodeXmlText(/<NextMarker>([^<]*)/.exec(xml)?.[1] ?? "");
+  return { ...page, segment: { blobItems, blobPrefixes }, continuationToken };
 }
 
 function objectOf({ name, properties }: BlobItem): ListedObject {

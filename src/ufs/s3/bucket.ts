@@ -42,6 +42,9 @@ import { upload } from "./upload.ts";
 
 /** Maximum source size for CopyObject. */
 const maxCopyBytes = 5 * 1024 ** 3;
+/** Matches the keys that XML 1.0 cannot carry, or that a server's parser may normalize or trim. */
+const unsafeInXml = /[\p{Cc}\u2028\ufffe\uffff]|^\s|\s$/u;
+
 export class Bucket extends ObjectStore {
   readonly hasBatchDelete = true;
   readonly toError = s3Error;
@@ -297,6 +300,13 @@ export class Bucket extends ObjectStore {
     operation: string,
   ): Promise<readonly { readonly key: string; readonly error: WeirError }[]> {
     if (objects.length === 0) return [];
+    // In a batch, such a key would fail the whole request or delete another object.
+    const unsafe = objects.filter(({ key }) => unsafeInXml.test(key));
+    if (unsafe.length > 0) {
+      const safe = objects.filter(({ key }) => !unsafeInXml.test(key));
+      const failures = await super.deleteMany(unsafe, control, operation);
+      return [...failures, ...(await this.deleteMany(safe, control, operation))];
+    }
     requirePermit(control, operation);
     const Objects = objects.map((each) => ({ Key: each.key, ETag: conditionOf(each.fingerprint) }));
     const request = { Bucket: this.#name, Delete: { Objects, Quiet: true } };

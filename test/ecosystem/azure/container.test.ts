@@ -8,7 +8,9 @@ import { openUfs } from "../../../src/ufs/open.ts";
 import { latin1Of } from "../../../src/ufs/paths.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { describeMountContract } from "../../contract/mounted-ufs.ts";
+import { describeControlKeys } from "../../contract/control-keys.ts";
 import { chunksOf, describeUfsContract, put, readWhole } from "../../contract/ufs.ts";
+import { controlNames } from "../../support/control-names.ts";
 import { Azurite } from "../../support/servers/azurite.ts";
 import { isChange, S3Tap } from "../../support/servers/s3-tap.ts";
 
@@ -56,6 +58,14 @@ describe("An Azure container as UFS", function () {
   });
 
   describeMountContract(target);
+  describeControlKeys(
+    async () => ({
+      ufs: await openUfs({ ...target(), readOnly: false }),
+      putOutside: (key, content) => blob(key).upload(content, Buffer.byteLength(content)),
+    }),
+    // Azurite answers 500 to a listing with a character that XML 1.0 forbids.
+    controlNames.filter((name) => !/[^\t\n\r -\ufffd]/.test(name)),
+  );
 
   it("uploads in blocks despite throttling and disconnects, and resumes a download", async () => {
     const content = randomBytes(17 * 1024 ** 2);

@@ -22,6 +22,7 @@ import { openUfs, validateUri } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { putProvenance } from "../../../src/ufs/union/whiteouts.ts";
 import { UnionFileSystem } from "../../../src/ufs/union/union.ts";
+import { describeControlKeys } from "../../contract/control-keys.ts";
 import { chunksOf, describeUfsContract, put, readWhole, removeTree } from "../../contract/ufs.ts";
 import { type S3Server, s3Server } from "../../support/servers/s3-server.ts";
 import { S3Tap, type TappedRequest } from "../../support/servers/s3-tap.ts";
@@ -59,6 +60,15 @@ describe("a bucket as UFS [needs: s3]", function () {
 
   describe("UFS contract", () => {
     describeUfsContract({ open: () => open() });
+  });
+
+  describeControlKeys(async () => {
+    const root = `control-${opened++}`;
+    return {
+      ufs: await open(`s3://${bucket}/${root}`),
+      putOutside: (key, Body) =>
+        direct.send(new PutObjectCommand({ Bucket: bucket, Key: `${root}/${key}`, Body })),
+    };
   });
 
   /** Repeats a random mebibyte, each time with another first byte. */

@@ -4,7 +4,7 @@ import { S3Error } from "../errors.ts";
 import { etagOf } from "../objects/record.ts";
 import { requireBucket } from "../paths.ts";
 import type { S3Operation, S3Reply, S3Request } from "../request.ts";
-import type { XmlDocument } from "../xml.ts";
+import { forbiddenInXml, type XmlDocument } from "../xml.ts";
 import { bucketTree } from "./bucket-tree.ts";
 import { listKeys } from "./key-walk.ts";
 import {
@@ -51,8 +51,8 @@ async function listObjects(request: S3Request): Promise<S3Reply> {
   const ListBucketResult = {
     ...summary,
     // boto3 does not URL-decode this element, but other clients do. As a compromise, encode only
-    // "%" and "+", the characters that decoding would alter.
-    Prefix: (query.get("prefix") ?? "").replace(/[%+]/g, encode),
+    // "%" and "+", which decoding would alter, and the characters that XML cannot carry.
+    Prefix: (query.get("prefix") ?? "").replace(/[%+]/g, encode).replace(forbiddenInXml, encode),
     Marker: encode(marker ?? ""),
     NextMarker: next && encode(next),
     Contents: objects,

@@ -5,19 +5,23 @@ import {
   CopyObjectCommand,
   type CopyObjectCommandInput,
   CreateMultipartUploadCommand,
+  DeleteObjectsCommand,
   DeleteObjectTaggingCommand,
   GetObjectAttributesCommand,
   GetObjectCommand,
   type GetObjectCommandInput,
   GetObjectTaggingCommand,
   HeadObjectCommand,
+  ListObjectsCommand,
   ListObjectsV2Command,
+  paginateListObjectsV2,
   PutObjectCommand,
   type PutObjectCommandInput,
   PutObjectTaggingCommand,
   UploadPartCommand,
 } from "@aws-sdk/client-s3";
 import { digestXattr } from "../../../../src/gateway/s3/objects/record.ts";
+import { controlNames } from "../../../support/control-names.ts";
 import { assertS3Error, s3ClientOf, s3KeyOf } from "../../../support/s3-api.ts";
 import { useS3Cluster } from "./s3-cluster.ts";
 
@@ -43,6 +47,33 @@ describe("S3 objects", () => {
     (await s3.send(new ListObjectsV2Command({ Bucket, Prefix }))).Contents![0]!.ETag;
 
   before(() => parts.admin.mkdir("/objects"));
+
+  it("stores, copies, lists and deletes keys with control characters", async () => {
+    const list = async (Prefix: string) => {
+      const keys: string[] = [];
+      const request = { Bucket, Prefix, EncodingType: "url" } as const;
+      for await (const page of paginateListObjectsV2({ client: parts.s3, pageSize: 1 }, request)) {
+        keys.push(...(page.Contents ?? []).map(({ Key }) => decodeURIComponent(Key!)));
+      }
+      return keys;
+    };
+    for (const name of controlNames) {
+      const keys = [`control/${name}`, `control/${name}2/${name}`] as const;
+      await put(keys[0], name);
+      await copy(...keys);
+      assert.equal((await get(keys[1])).text, name);
+      assert.deepEqual(await list(keys[0]), keys);
+      const Objects = keys.map((Key) => ({ Key }));
+      await parts.s3.send(new DeleteObjectsCommand({ Bucket, Delete: { Objects } }));
+    }
+    assert.deepEqual(await list("control"), []);
+  });
+
+  it("keeps characters that XML 1.0 forbids out of encoded listings and errors", async () => {
+    const request = { Bucket, Prefix: "a\x01\uffff", EncodingType: "url" } as const;
+    assert.equal((await parts.s3.send(new ListObjectsCommand(request))).Prefix, "a%01%EF%BF%BF");
+    await assert.rejects(get("a\x01"), { name: "NoSuchKey", message: /a\ufffd/ });
+  });
 
   it("keeps the ETag, checksum and metadata through write-back, eviction and sync", async () => {
     const data = randomBytes(3_000_000);

@@ -215,6 +215,17 @@ export function isUnreachable(thrown: unknown): boolean {
   return hasCode(thrown, "Unavailable", "DeadlineExceeded");
 }
 
+const partialCause = new Error("the rest of the UFS is available");
+
+/** Returns an `Unavailable` error for a part of a UFS. It does not trip the circuit breaker. */
+export function partialOutage(message: string): WeirError {
+  return new WeirError("Unavailable", message, { cause: partialCause });
+}
+
+export function isPartialOutage({ cause }: WeirError): boolean {
+  return cause === partialCause;
+}
+
 /** Returns a rejection handler that turns WeirErrors with these codes into undefined. */
 export function ignoreCodes(...codes: ErrorCode[]): (thrown: unknown) => undefined {
   return (thrown) => {

@@ -6,7 +6,7 @@ import { openHttp } from "./http/http.ts";
 import { LocalFileSystem } from "./local/local.ts";
 import { readOnlyView } from "./read-only.ts";
 import { openS3 } from "./s3/s3.ts";
-import type { UnderFileSystem, Warn } from "./types.ts";
+import type { LocalDisk, UnderFileSystem, Warn } from "./types.ts";
 import { parseUfsUri, type UfsAddress } from "./uri.ts";
 import { openWebHdfs } from "./webhdfs/webhdfs.ts";
 import { mountRefusal } from "./errors.ts";
@@ -57,6 +57,8 @@ interface OpenOptions {
   readonly warn?: Warn;
   /** Restricts which host directories a `file://` UFS may use. Default: no restriction. */
   readonly boundary?: HostBoundary | undefined;
+  /** The disks on which a `file://` UFS must be. Those of other URIs are ignored. */
+  readonly disks?: readonly LocalDisk[] | undefined;
 }
 
 /**
@@ -86,7 +88,12 @@ function openAt(address: UfsAddress, target: OpenOptions): Promise<UnderFileSyst
   const { uri, options } = target;
   switch (address.scheme) {
     case "file":
-      return LocalFileSystem.open(uri, address.directory, target.boundary);
+      return LocalFileSystem.open(
+        uri,
+        address.directory,
+        target.boundary,
+        target.disks?.filter((disk) => disk.uri === uri),
+      );
     case "s3":
       return openS3(address, options, Date.now, target.warn);
     case "az":

@@ -13,6 +13,7 @@ export function readOnlyView(
     | "clientPropertiesOf"
     | "previousFingerprints"
     | "read"
+    | "newDisks"
     | "close"
   >,
   reason = "the mount is read-only",
@@ -37,6 +38,7 @@ export function readOnlyView(
     mkdir: refuse("make directory"),
     symlink: refuse("make symbolic link"),
     setAttributes: refuse("change attributes of"),
+    newDisks: async (listed) => (await ufs.newDisks?.(listed)) ?? [],
     close: () => ufs.close(),
   };
 }

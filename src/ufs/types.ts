@@ -273,6 +273,26 @@ export interface FoundProperties {
 
 export type PropertyTarget = Pick<Move, "of"> & OperationControl;
 
+/** An inode number and, if known, a birth time in nanoseconds since the epoch, both in decimal. */
+export interface DirectoryIdentity {
+  readonly inode: string;
+  readonly birthNs: string | undefined;
+}
+
+/** The file system on which a worker saw a directory of a local UFS (local/disks.ts). */
+export interface LocalDisk {
+  /** The UFS, which may be a layer of a union. */
+  readonly uri: string;
+  /** The directory: "" for the root, or the UFS path of a mount point below it. */
+  readonly path: string;
+  readonly directory: DirectoryIdentity;
+  /** The file system's type, such as "ext4". */
+  readonly type: string;
+  /** The host path of the file system's mount point, and the directory mounted there. */
+  readonly mountPoint: string;
+  readonly mounted: DirectoryIdentity;
+}
+
 export interface UnderFileSystem {
   /** The URI for display, without credentials. */
   readonly uri: string;
@@ -349,5 +369,11 @@ export interface UnderFileSystem {
    * @throws WeirError as `write`
    */
   checkWritable?(): Promise<void>;
+  /**
+   * Returns the local disks on the way to the directory `listed` that the UFS was not opened with.
+   * Without `listed`, looks at the whole UFS, and checks the disks that it was opened with.
+   * @throws WeirError `Unavailable` if one of those is absent
+   */
+  newDisks?(listed?: string): Promise<readonly LocalDisk[]>;
   close(): Promise<void>;
 }

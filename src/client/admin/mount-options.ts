@@ -37,6 +37,11 @@ export interface MountChanges {
   readonly readOnly?: boolean | undefined;
   readonly shared?: boolean | undefined;
   readonly overlap?: boolean | undefined;
+  /**
+   * Accepts the disks that a local UFS is on now, after one was replaced or removed on purpose.
+   * Queued changes are written there, and a sync drops the files that they lack.
+   */
+  readonly acceptDisks?: boolean | undefined;
   /** UFS options to set; `unset` names those to remove. */
   readonly set?: Readonly<Record<string, string>>;
   readonly unset?: readonly string[];
@@ -78,8 +83,15 @@ export function unionFields({ layers, writeLayer, ...mountOptions }: UnionOption
 export function changeFields(
   changes: MountChanges,
 ): Omit<CommandOf<"updateMount">, "kind" | "mount"> {
-  const { readOnly, shared, overlap, set = {}, unset = [], layers } = changes;
-  const fields = { readOnly, shared, overlap, set, unset };
+  const { readOnly, shared, overlap, acceptDisks, set = {}, unset = [], layers } = changes;
+  const fields = {
+    readOnly,
+    shared,
+    overlap,
+    set,
+    unset,
+    ...(acceptDisks === true && { acceptDisks }),
+  };
   if (layers === undefined) return fields;
   return {
     ...fields,

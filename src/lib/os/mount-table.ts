@@ -24,6 +24,13 @@ export function mountAt(path: string): Mounted | undefined {
   return mountTable().findLast((each) => each.mountPoint === path);
 }
 
+/** Returns the mount that an open file is on, or undefined if it has been detached. */
+export function mountOfDescriptor(fd: number): Mounted | undefined {
+  const id = /^mnt_id:\s*(\d+)/m.exec(readFileSync(`/proc/self/fdinfo/${fd}`, "latin1"))?.[1];
+  const lines = readFileSync("/proc/self/mountinfo", "latin1").split("\n");
+  return parseMountInfo(lines.find((line) => line.startsWith(`${id} `)) ?? "")[0];
+}
+
 export function isWeirMount(mounted: Pick<Mounted, "type"> | undefined): boolean {
   return mounted?.type === "fuse.weir";
 }

@@ -197,7 +197,9 @@ function findUnreachableUfs(sources: ProblemSources): Problem[] {
       kind: "unreachableUfs",
       mountId: mount.id,
       message: `${ufs} of ${mountLabel(reader, mount)} ${state}: ${failure.reason}`,
-      hint: "Check the storage and the network, or correct the options: weir fs update-mount",
+      hint: mount.uri.startsWith("file:")
+        ? "Check that the directory exists and that its disk is mounted on every worker"
+        : "Check the storage and the network, or correct the options: weir fs update-mount",
     });
   });
 }

@@ -301,8 +301,13 @@ async function checkAgainstUfs(
     try {
       await checkDescendantKeys({ reader: parts.metastore, loader }, moved);
       if (ufs === undefined) continue;
-      const rootRights = await checkUfs({ reader: parts.metastore, dispatcher }, ufs, signal);
-      if (command.kind === "mount") commands[place] = { ...command, rootRights };
+      const { rootRights, disks } = await checkUfs(
+        { reader: parts.metastore, dispatcher },
+        ufs,
+        signal,
+      );
+      if (command.kind === "mount") commands[place] = { ...command, rootRights, disks };
+      if (command.kind === "updateMount") commands[place] = { ...command, disks };
     } catch (thrown) {
       if (signal.aborted || hasCode(thrown, "NotLeader")) throw thrown;
       const { code, message: detail } = toWeirError(thrown, "Cannot check the UFS");

@@ -108,7 +108,14 @@ export class UfsChecks {
     const { run, leaderTerm, clock } = this.#options;
     const { worker } = test;
     test.startedMs = clock.monotonicMs();
-    const task = { kind: "listDirectory", mount, path: "", after: undefined, limit: 0 } as const;
+    const task = {
+      kind: "listDirectory",
+      mount,
+      path: "",
+      after: undefined,
+      limit: 0,
+      findsDisks: "all",
+    } as const;
     // If the worker is lost or busy, keep its previous result, since the UFS was not tested.
     const result = await run(task, { only: worker, urgent }, leaderTerm.signal).catch(
       () => undefined,

@@ -70,6 +70,7 @@ import { loadPage } from "./mounts/load-commands.ts";
 import { abortUpload, putPart, reapUpload, startUpload } from "./multipart/commands.ts";
 import { type StateClock, stateClock } from "./core/model.ts";
 import { bootstrap, mount, refuseCommand, unmount, updateMount } from "./mounts/commands.ts";
+import { recordDisks } from "./mounts/disks.ts";
 import { create, link, rename, setAttributes } from "./namespace/commands.ts";
 import { putMarker, rmdirAndPrune, unlinkAndPrune } from "./namespace/implicit-directories.ts";
 import { loadAttributes } from "./mounts/pending-attributes.ts";
@@ -447,6 +448,7 @@ const leaderHandlers = {
   loadPage,
   loadAttributes,
   ufsDone,
+  recordDisks,
   ufsAttempt,
   ufsConflict,
   ufsFailed,

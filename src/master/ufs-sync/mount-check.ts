@@ -17,6 +17,8 @@ import {
   ufsSpecOfCommand,
 } from "../state/mounts/layers.ts";
 import type { StateReader } from "../metastore/types.ts";
+import type { LocalDisks } from "../../rpc/protocol/disks.ts";
+import { runListing } from "./disk-workers.ts";
 import { failureOf } from "./ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { storedRightsOf } from "../state/mounts/ufs-rights.ts";
@@ -25,8 +27,11 @@ import type { Rights } from "../../rpc/inode-rules/rights.ts";
 /** Timeout of the whole check. Without it, the S3 client would keep retrying a dead endpoint. */
 const checkTimeoutMs = 8000;
 
+/** UFS settings, with the local disks that must be present. */
+type CheckedUfs = UfsSpec & { readonly disks?: LocalDisks | undefined };
+
 /** Returns the UFS settings that a command adds or changes, or undefined if none need checking. */
-export function ufsToCheck(reader: StateReader, command: Command): UfsSpec | undefined {
+export function ufsToCheck(reader: StateReader, command: Command): CheckedUfs | undefined {
   if (command.kind === "mount") {
     const existing = edgeOf(reader, command.parent, command.name);
     // Skip the check if the path is already a mount point. This may be a retry of a request that
@@ -41,21 +46,22 @@ export function ufsToCheck(reader: StateReader, command: Command): UfsSpec | und
   const after = ufsSpecAfter(mount, command);
   const isSame = isDeepStrictEqual({ ...after, readOnly: mount.readOnly }, ufsSpecOf(mount));
   const becomesWritable = mount.readOnly && !after.readOnly;
-  return (isSame && !becomesWritable) || validateLayers(after) !== undefined ? undefined : after;
+  if (validateLayers(after) !== undefined) return undefined;
+  if (command.acceptDisks === true) return after;
+  return isSame && !becomesWritable ? undefined : { ...after, disks: mount.disks };
 }
 
 /**
  * Checks that a worker can list the UFS, and write to it unless it is read-only. Returns the
- * rights of its root, if it stores any.
+ * rights of its root, if it stores any, and the local disks to record.
  * @throws WeirError the UFS's error; `Unavailable` if no worker is live or the check times out
  */
 export async function checkUfs(
   leader: { readonly reader: StateReader; readonly dispatcher: TaskDispatcher },
-  ufs: UfsSpec,
+  ufs: CheckedUfs,
   signal: AbortSignal,
-): Promise<Rights | undefined> {
-  const { reader, dispatcher } = leader;
-  if (!workersOf(reader).some((worker) => worker.state === "live")) {
+): Promise<{ rootRights: Rights | undefined; disks: LocalDisks | undefined }> {
+  if (!workersOf(leader.reader).some((worker) => worker.state === "live")) {
     throw new WeirError(
       "Unavailable",
       "no worker is registered to check the UFS; start one with: weir worker",
@@ -70,17 +76,19 @@ export async function checkUfs(
     after: undefined,
     limit: 0,
     withSelf: true,
+    findsDisks: "all" as const,
   };
-  const result = await dispatcher
-    .run(task, { urgent: true }, AbortSignal.any([signal, timeout]))
-    .catch((thrown: unknown) => {
+  const result = await runListing(leader, task, AbortSignal.any([signal, timeout])).catch(
+    (thrown: unknown) => {
       if (!timeout.aborted || signal.aborted) throw thrown;
       throw new WeirError(
         "Unavailable",
         `no worker could list the UFS within ${checkTimeoutMs / 1000} s`,
       );
-    });
-  if (result.kind === "listed") return storedRightsOf(result.self);
+    },
+  );
+  if (result.kind === "listed")
+    return { rootRights: storedRightsOf(result.self), disks: result.disks };
   const { code, message } = failureOf(result, "Cannot list the UFS");
   throw new WeirError(code, result.kind === "failed" ? partsOf(result.message).reason : message);
 }

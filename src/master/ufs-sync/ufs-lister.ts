@@ -8,6 +8,9 @@ import type { Mount, WritebackOp } from "../state/core/model.ts";
 import { inodeOf, mountOf, mountTargetOf, workersOf } from "../state/core/queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
+import type { Propose } from "../runtime/leader-loop.ts";
+import { disksWith } from "../state/mounts/disks.ts";
+import { runListing } from "./disk-workers.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 
@@ -45,6 +48,7 @@ export interface UfsListerOptions {
   readonly reader: StateReader;
   readonly appliedIndex: () => number;
   readonly dispatcher: TaskDispatcher;
+  readonly propose: Propose;
   readonly clock: Clock;
   /**
    * Returns a pending rename or deletion of the directory or an ancestor, which a listing must wait
@@ -76,7 +80,7 @@ export class UfsLister {
     request: { readonly after?: string | undefined; readonly only?: string | undefined },
     signal: AbortSignal,
   ): Promise<Listing | undefined> {
-    const { appliedIndex, dispatcher, clock, moveOf } = this.#options;
+    const { appliedIndex, propose, clock, moveOf } = this.#options;
     let location = this.#locationOf(directory);
     if (location !== undefined) this.#checkWorkers();
     const untilMs = clock.monotonicMs() + moveTimeoutMs;
@@ -91,7 +95,8 @@ export class UfsLister {
     if (location === undefined) return undefined;
     const { mount, path } = location;
     const listedAtIndex = appliedIndex();
-    const result = await dispatcher.run(
+    const result = await runListing(
+      this.#options,
       {
         kind: "listDirectory",
         mount: mountTargetOf(mount),
@@ -100,11 +105,14 @@ export class UfsLister {
         limit: pageLength,
         only: request.only,
         withSelf: this.#needsSelf(directory, mount, request.only),
+        findsDisks: "onPath",
       },
-      // Treat every listing as urgent, even a prefetch, because a client may start waiting for it.
-      { urgent: true },
       AbortSignal.any([signal, timeoutSignal(pageTimeoutMs)]),
     );
+    const disks = result.kind === "listed" ? result.disks : undefined;
+    if (disks !== undefined && disksWith(mount, disks)?.length !== mount.disks?.length) {
+      await propose([{ kind: "recordDisks", mount: mount.id, disks }], signal);
+    }
     const isPresent = this.#locationOf(directory)?.path === path;
     const isSteady = isPresent && moveOf(mount.id, path) === undefined;
     if (result.kind === "listed") {
@@ -157,11 +165,7 @@ export class UfsLister {
   async #checkRoot(mount: Mount, signal: AbortSignal): Promise<void> {
     const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path: "" };
     const limit = AbortSignal.any([signal, timeoutSignal(pageTimeoutMs)]);
-    const result = await this.#options.dispatcher.run(
-      { ...task, after: undefined, limit: 0 },
-      { urgent: true },
-      limit,
-    );
+    const result = await runListing(this.#options, { ...task, after: undefined, limit: 0 }, limit);
     if (result.kind !== "listed") throw noRoot(mount, result);
   }
 

@@ -345,9 +345,9 @@ export class TaskDispatcher {
   }
 
   /** Returns the workers that can reach the task's UFS, or all workers if none can. */
-  #reaching({ task }: Queued, loads: readonly Load[]): readonly Load[] {
+  #reaching({ task, placement }: Queued, loads: readonly Load[]): readonly Load[] {
     const mount = mountOfTask(task);
-    if (mount === undefined) return loads;
+    if (mount === undefined || placement.only !== undefined) return loads;
     const reaching = loads.filter(({ poll }) => this.#registry.reaches(poll.worker, mount));
     return reaching.length > 0 ? reaching : loads;
   }

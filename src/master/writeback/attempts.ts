@@ -17,7 +17,7 @@ import {
   writebackOp,
 } from "../state/core/model.ts";
 import { isSuperseded, takesLaterVersion } from "../state/writeback/superseded.ts";
-import { inodeOf, mountOf, mountTargetOf } from "../state/core/queries.ts";
+import { inodeOf, mountOf, mountTargetOf, workersOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { conflictCommand } from "./conflicts.ts";
 import {
@@ -184,6 +184,10 @@ export class WritebackAttempts {
       }
       const attempt = attemptOf(op, work);
       if (attempt.length > 0) await this.#options.propose(attempt, leaderTerm.signal);
+      // The best placed worker may lack the disk, so retries go to each worker in turn.
+      const rotates = pending.attempts > 0 && mount.disks !== undefined;
+      const live = rotates ? workersOf(reader).filter(({ state }) => state === "live") : [];
+      const prefer = live.length === 0 ? work.prefer : [live[pending.attempts % live.length]!.id];
       const result = await dispatcher.run(
         {
           kind: "writebackOp",
@@ -192,7 +196,7 @@ export class WritebackAttempts {
           action: work.action,
           parents: parentRightsOf(reader, op),
         },
-        { prefer: work.prefer, urgent: false, cancel: cancel.signal },
+        { prefer, urgent: false, cancel: cancel.signal },
         leaderTerm.signal,
       );
       if (result.kind !== "ufsDone") {

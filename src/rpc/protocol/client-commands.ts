@@ -18,6 +18,7 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
+import { localDisks } from "./disks.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
 import { leaseMode, leaseRelease } from "./directory-leases.ts";
 import { lockRange, requestedLock } from "../inode-rules/locks.ts";
@@ -378,6 +379,8 @@ export const clientCommands = {
     writeLayer: appended(text),
     /** Set by the leader: the rights of the UFS's root, if it stores any. */
     rootRights: appended(rights),
+    /** The new local disks that the check of the UFS found. Set by the leader. */
+    disks: appended(localDisks),
   },
   /**
    * Removes a mount. Fails if it has unpersisted data, unless `force` lists the write-back
@@ -393,6 +396,10 @@ export const clientCommands = {
     readOnly: optional(boolean),
     shared: optional(boolean),
     overlap: optional(boolean),
+    /** Forgets the recorded local disks, in favor of those that are there now. */
+    acceptDisks: appended(boolean),
+    /** The new local disks that the check of the UFS found. Set by the leader. */
+    disks: appended(localDisks),
     /** All layers in their new order. An existing layer keeps the fields that are omitted. */
     layers: appended(
       list(

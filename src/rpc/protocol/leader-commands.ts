@@ -15,8 +15,9 @@ import {
   word,
 } from "../../lib/codec/schema.ts";
 import { encodedAcls, rights } from "./acls.ts";
+import { localDisks } from "./disks.ts";
 import { objectVersion, ufsObstacle } from "./conflicts.ts";
-import { inodeId as inode, lineageId, workerId, writeId } from "./ids.ts";
+import { inodeId as inode, lineageId, workerId, writeId, mountId } from "./ids.ts";
 import { extent, fileKind, medium, timestamp } from "./namespace.ts";
 import { inputFile } from "./lineage/inputs.ts";
 import { storedToken } from "./users.ts";
@@ -234,6 +235,8 @@ export const leaderCommands = {
     /** The rights that the operation left on the entry, if it set any. */
     rights: appended(rights),
   },
+  /** Adds local disks to those on which a mount must stay. */
+  recordDisks: { mount: mountId, disks: localDisks },
   /**
    * Records the size and mtime of an upload before it starts, so that a retry can recognize the
    * object as Weir's own rather than as an external change.

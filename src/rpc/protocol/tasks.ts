@@ -19,6 +19,7 @@ import {
   word,
 } from "../../lib/codec/schema.ts";
 import { encodedAcls, rights } from "./acls.ts";
+import { localDisks } from "./disks.ts";
 import { baseVersion, objectVersion, ufsObstacle } from "./conflicts.ts";
 import { attemptOutput, ufsEntry } from "./leader-commands.ts";
 import {
@@ -54,6 +55,7 @@ export const mountTarget = struct({
   /** Layers of a union mount, in priority order. */
   layers: appended(list(mountLayer)),
   writeLayer: appended(text),
+  disks: appended(localDisks),
 });
 export type MountTarget = Infer<typeof mountTarget>;
 
@@ -206,6 +208,8 @@ export const task = union({
     path: name,
     after: optional(name),
     limit: unsigned(),
+    /** Also reports new local disks: those on the way to `path`, or all (`newDisks` of a UFS). */
+    findsDisks: appended(word("onPath", "all")),
     /** Looks up only this name. */
     only: appended(name),
     /** Looks up these mount-relative paths instead of listing. Each result's name is its path. */
@@ -347,6 +351,8 @@ export const taskResult = union({
     last: boolean,
     /** Cursor for the next page, if it is not the last entry's name. */
     after: appended(name),
+    /** The result of `findsDisks`. */
+    disks: appended(localDisks),
     /** In the first page from an object store: whether the directory has a marker. */
     hasMarker: appended(boolean),
     self: appended(ufsEntry),

@@ -23,6 +23,8 @@ export interface Anchor {
   child(name: string): Buffer;
   /** The host path of the directory itself; valid until `close`. */
   readonly self: Buffer;
+  /** Set where `hasDescriptorPaths`. */
+  readonly fd?: number;
   close(): Promise<void>;
 }
 
@@ -37,9 +39,18 @@ export function hostPath(root: string, path: string): Buffer {
  */
 export async function openAnchor(root: string, path: string, operation: string): Promise<Anchor> {
   if (!hasDescriptorPaths) return checkedAnchor(root, path, operation);
-  const fd = await openDirectory(hostPath(root, path), operation);
+  return anchorOf(await openDirectory(undefined, hostPath(root, path), operation));
+}
+
+/** Like `openAnchor`, for a nonempty path below an open directory. Needs `hasDescriptorPaths`. */
+export async function openBelow(top: Anchor, path: string, operation: string): Promise<Anchor> {
+  return anchorOf(await openDirectory(top.fd, Buffer.from(path, "latin1"), operation));
+}
+
+function anchorOf(fd: number): Anchor {
   const self = `/proc/self/fd/${fd}`;
   return {
+    fd,
     self: Buffer.from(self),
     child: (name) => Buffer.from(`${self}/${name}`, "latin1"),
     // Closing an O_PATH descriptor does no I/O, so it needs no thread.
@@ -47,34 +58,39 @@ export async function openAnchor(root: string, path: string, operation: string):
   };
 }
 
-let openat2: Promise<(path: Buffer) => Promise<number>> | undefined;
+let openat2: Promise<(top: number | undefined, path: Buffer) => Promise<number>> | undefined;
 
 /**
  * Opens a directory with one openat2(2) call that rejects symbolic links. Returns -1 on any error,
  * or if the call is unsupported.
  */
-function openAtOnce(path: Buffer): Promise<number> {
+function openAtOnce(top: number | undefined, path: Buffer): Promise<number> {
   openat2 ??= import("koffi").then(({ default: koffi }) => {
     const [SYS_openat2, AT_FDCWD, O_CLOEXEC, RESOLVE_NO_SYMLINKS] = [437, -100, 0o2000000, 4];
     const how = BigUint64Array.from([directoryFlags | O_CLOEXEC, 0, RESOLVE_NO_SYMLINKS], BigInt);
     const declared = koffi.load(null).func("long syscall(long, long, void *, void *, size_t)");
     const call = promisify(declared.async) as (...args: unknown[]) => Promise<number>;
-    return (name) => call(SYS_openat2, AT_FDCWD, name, how, how.byteLength);
+    return (fd, name) => call(SYS_openat2, fd ?? AT_FDCWD, name, how, how.byteLength);
   });
-  return openat2.then((call) => call(Buffer.concat([path, Buffer.of(0)]))).catch(() => -1);
+  return openat2.then((call) => call(top, Buffer.concat([path, Buffer.of(0)]))).catch(() => -1);
 }
 
 /**
  * Opens a directory without following any symbolic link. Opening first and checking the resolved
  * path afterwards would be unsafe: a link through /proc/PID/root leads into another mount
- * namespace, where an attacker can give any directory the expected path.
+ * namespace, where an attacker can give any directory the expected path. `path` is relative to the
+ * descriptor `top`, or absolute without one.
  */
-async function openDirectory(path: Buffer, operation: string): Promise<number> {
-  let fd = await openAtOnce(path);
+async function openDirectory(
+  top: number | undefined,
+  path: Buffer,
+  operation: string,
+): Promise<number> {
+  let fd = await openAtOnce(top, path);
   if (fd >= 0) return fd;
   // Fall back to opening one component at a time. This reports the exact error, and also handles
   // paths that exceed PATH_MAX.
-  fd = await openDescriptor("/", directoryFlags);
+  fd = await openDescriptor(top === undefined ? "/" : `/proc/self/fd/${top}/.`, directoryFlags);
   for (const name of path.toString("latin1").match(/[^/]+/g) ?? []) {
     const parent = fd;
     const child = hostPath(`/proc/self/fd/${parent}`, name);

@@ -5,7 +5,8 @@
 import { lstat, mkdir } from "node:fs/promises";
 import { syncPath } from "../../lib/os/file-io.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
-import { type Anchor, openAnchor } from "./anchor.ts";
+import type { Anchor } from "./anchor.ts";
+import type { LocalDisks } from "./disks.ts";
 import { BatchThreads } from "./batch-threads.ts";
 import { requirePermit } from "../errors.ts";
 import type { LocalChanges } from "./removal.ts";
@@ -16,15 +17,14 @@ import { stagingDirectory } from "../../lib/reserved-names.ts";
 import { isWithin } from "./boundary.ts";
 
 export class LocalDirectories {
-  /** Absolute latin1 path that contains no symbolic links. */
-  readonly #root: string;
+  readonly disks: LocalDisks;
   readonly #owned = new OwnedDirectories();
   readonly #threads = new BatchThreads();
   /** Paths below the root that must be neither shown nor changed. */
   readonly #hidden: readonly string[];
 
-  constructor({ root, hidden }: { readonly root: string; readonly hidden: readonly string[] }) {
-    this.#root = root;
+  constructor(disks: LocalDisks, hidden: readonly string[]) {
+    this.disks = disks;
     this.#hidden = hidden;
   }
 
@@ -52,7 +52,7 @@ export class LocalDirectories {
     internalComponentsOf(path, operation);
     this.requireVisible(path, operation);
     try {
-      const anchor = await openAnchor(this.#root, path, operation);
+      const anchor = await this.disks.open(path, operation);
       try {
         return await use(anchor);
       } finally {
@@ -72,17 +72,17 @@ export class LocalDirectories {
 
   /**
    * Opens the parent directory of `path`, and calls `use` with the entry's host path, that
-   * directory and the entry's name. For the root, the directory is the root itself and the name is
-   * empty.
+   * directory and the entry's name. For the root and the mount point of a disk, the directory is
+   * the entry itself and the name is empty.
    */
   async at<T>(
     path: string,
     operation: string,
     use: (host: Buffer, anchor: Anchor, name: string) => Promise<T>,
   ): Promise<T> {
-    if (path === "") {
+    if (path === "" || this.disks.startsAt(path)) {
       const dot = Buffer.from("/.");
-      return this.within("", operation, (anchor) =>
+      return this.within(path, operation, (anchor) =>
         use(Buffer.concat([anchor.self, dot]), anchor, ""),
       );
     }

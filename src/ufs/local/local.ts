@@ -5,6 +5,7 @@
  * 1. Nothing outside the root is accessed: ".." is rejected and symbolic links are never followed.
  * 2. Writes are atomic and durable: write a temporary file, fsync, rename, fsync the directory.
  * 3. `read` verifies the file's fingerprint after reading each chunk and before yielding it.
+ * 4. An operation on a disk that is absent fails with `Unavailable` (disks.ts).
  *
  * Ownership is set only if the process has permission. Times are set with the precision of a
  * double, about a quarter of a microsecond.
@@ -14,7 +15,7 @@ import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
 import type { Anchor } from "./anchor.ts";
 import { requireExpected } from "../conditions.ts";
-import { requirePermit, refuseIfAborted } from "../errors.ts";
+import { ignoreCodes, requirePermit, refuseIfAborted } from "../errors.ts";
 import { applyToEntry, unfinishedDirectoryMode } from "./attributes.ts";
 import { type HostBoundary, resolveRoot } from "./boundary.ts";
 import {
@@ -26,6 +27,7 @@ import {
   temporaryName,
 } from "./content.ts";
 import { LocalDirectories } from "./directories.ts";
+import { absentDisk, LocalDisks } from "./disks.ts";
 import { createFiles } from "./batch-create.ts";
 import { removeFiles } from "./batch-delete.ts";
 import { readProperties } from "./xattrs.ts";
@@ -53,6 +55,7 @@ import type {
   OperationControl,
   LinkOptions,
   ListOptions,
+  LocalDisk,
   Move,
   PortableProperties,
   ReadOptions,
@@ -64,12 +67,18 @@ import type {
   UnderFileSystem,
   WriteOptions,
 } from "../types.ts";
+import { defaultDirectory } from "../types.ts";
 import { syncPath } from "../../lib/os/file-io.ts";
 
 /** Number of concurrent stat calls per listing. */
 const listingConcurrency = 32;
 /** A page ends early once its ACLs reach this size, so that it fits in a message. */
 const maxPageAclBytes = 256 * 1024;
+
+interface OpenDirectory {
+  readonly path: string;
+  readonly anchor: Anchor;
+}
 
 export class LocalFileSystem implements UnderFileSystem {
   readonly uri: string;
@@ -84,21 +93,27 @@ export class LocalFileSystem implements UnderFileSystem {
 
   /**
    * Opens the UFS at the absolute path `directory`.
-   * @throws WeirError `NotFound`, `NotDirectory` or `PermissionDenied`
+   * @throws WeirError `NotFound`, `NotDirectory` or `PermissionDenied`; `Unavailable` if the
+   *   directory is no longer on the disk that `disks` has for it
    */
   static async open(
     uri: string,
     directory: Buffer,
     boundary?: HostBoundary,
+    disks: readonly LocalDisk[] = [],
   ): Promise<LocalFileSystem> {
     const operation = `Cannot use ${uri}`;
     try {
-      const root = await resolveRoot(directory, boundary, operation);
-      const ufs = new LocalFileSystem(uri, new LocalDirectories(root));
+      const { root, hidden } = await resolveRoot(directory, boundary, operation);
+      const directories = new LocalDirectories(new LocalDisks({ uri, root }, disks), hidden);
+      const ufs = new LocalFileSystem(uri, directories);
       await ufs.#directories.within("", operation, () => Promise.resolve());
       return ufs;
     } catch (thrown) {
       if (isMissing(thrown)) {
+        const disk = disks.find(({ path }) => path === "");
+        if (disk !== undefined)
+          throw absentDisk(disk, operation, `there is no directory "${directory.toString()}"`);
         const missing = (thrown as NodeJS.ErrnoException).code === "ENOENT";
         throw new WeirError(
           missing ? "NotFound" : "NotDirectory",
@@ -124,7 +139,7 @@ export class LocalFileSystem implements UnderFileSystem {
           operation,
         });
         const visible = names.filter((name) => !this.#directories.isHidden(joinPath(path, name)));
-        const page = await this.#pageOf(anchor, visible, options.signal, operation);
+        const page = await this.#pageOf({ path, anchor }, visible, options.signal, operation);
         if (page.entries.length > 0 || last) return { ...page, last: last && page.last };
         // All entries of this page are hidden or were deleted after the scan, so try the next page.
         after = names.at(-1)!;
@@ -133,7 +148,7 @@ export class LocalFileSystem implements UnderFileSystem {
   }
 
   async #pageOf(
-    anchor: Anchor,
+    directory: OpenDirectory,
     names: readonly string[],
     signal: AbortSignal | undefined,
     operation: string,
@@ -144,13 +159,29 @@ export class LocalFileSystem implements UnderFileSystem {
       if (aclBytes >= maxPageAclBytes) return { entries, last: false };
       refuseIfAborted(signal, operation);
       const batch = names.slice(at, at + listingConcurrency);
-      const stats = await Promise.all(batch.map((name) => entryOf(anchor, name)));
+      const stats = await Promise.all(batch.map((name) => this.#listed(directory, name)));
       for (const [index, stat] of stats.entries()) {
         if (stat !== undefined) entries.push({ name: batch[index]!, ...stat });
         aclBytes += (stat?.acls?.access?.length ?? 0) + (stat?.acls?.defaults?.length ?? 0);
       }
     }
     return { entries, last: true };
+  }
+
+  /** Returns an entry's status. The bare mount point of an absent disk says nothing about rights. */
+  async #listed(
+    { path, anchor }: OpenDirectory,
+    name: string,
+  ): Promise<Omit<UfsListEntry, "name"> | undefined> {
+    const child = joinPath(path, name);
+    if (!this.#directories.disks.startsAt(child)) return entryOf(anchor, name);
+    const stat = await this.stat(child).catch(ignoreCodes("Unavailable", "PermissionDenied"));
+    return stat ?? { ...defaultDirectory, mode: 0o700 };
+  }
+
+  async newDisks(listed?: string): Promise<readonly LocalDisk[]> {
+    const found = await this.#directories.disks.findNew(listed, `Cannot use ${this.uri}`);
+    return found.filter(({ path }) => !this.#directories.isHidden(path));
   }
 
   async stat(path: string): Promise<UfsStat | undefined> {

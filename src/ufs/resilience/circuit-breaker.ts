@@ -8,7 +8,7 @@
 import { backoffMs } from "../../lib/backoff.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { isUnreachable } from "../errors.ts";
+import { isPartialOutage, isUnreachable } from "../errors.ts";
 
 /** Number of consecutive failures that mark a UFS as unhealthy. */
 const failureThreshold = 3;
@@ -68,7 +68,7 @@ export class CircuitBreaker {
   }
 
   recordFailure(error: WeirError): void {
-    if (!isUnreachable(error)) {
+    if (!isUnreachable(error) || isPartialOutage(error)) {
       this.recordResponse();
       return;
     }

@@ -22,6 +22,7 @@ import type {
   OperationControl,
   LinkOptions,
   ListOptions,
+  LocalDisk,
   Move,
   FoundProperties,
   PropertyTarget,
@@ -297,6 +298,16 @@ export class GuardedUfs implements UnderFileSystem {
     return this.#lookup(`Cannot write to ${this.uri}`, undefined, async (ufs) => {
       if (!ufs.readOnly) await ufs.checkWritable?.();
     });
+  }
+
+  async newDisks(listed?: string): Promise<readonly LocalDisk[]> {
+    // A call that never reaches the server must not count as its response.
+    if (!this.uri.startsWith("file:")) return [];
+    return this.#lookup(
+      cannot(this, "list", listed ?? ""),
+      undefined,
+      async (ufs) => (await ufs.newDisks?.(listed)) ?? [],
+    );
   }
 
   /** Closes the UFS once it is idle. Existing users may finish their calls and start new ones. */

@@ -32,6 +32,7 @@ import type {
   OperationControl,
   LinkOptions,
   ListOptions,
+  LocalDisk,
   Move,
   FoundProperties,
   PropertyTarget,
@@ -339,6 +340,13 @@ export class UnionFileSystem implements UnderFileSystem {
       withLayerName(layer, layer.ufs.checkWritable?.() ?? Promise.resolve()),
     );
     await Promise.all(checks);
+  }
+
+  async newDisks(listed?: string): Promise<readonly LocalDisk[]> {
+    const found = this.#layers.all.map((layer) =>
+      withLayerName(layer, layer.ufs.newDisks?.(listed) ?? Promise.resolve([])),
+    );
+    return (await Promise.all(found)).flat();
   }
 
   async close(): Promise<void> {

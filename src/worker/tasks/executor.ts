@@ -73,7 +73,11 @@ export class TaskExecutor {
       case "listDirectory": {
         const { mounts } = this.#options;
         const list = async (ufs: UnderFileSystem) => {
-          const page = await listIn(ufs, task, signal);
+          // Look first, so that a disk is recorded if the listing can have seen its files.
+          const disks =
+            task.findsDisks &&
+            (await ufs.newDisks?.(task.findsDisks === "all" ? undefined : task.path));
+          const page = { ...(await listIn(ufs, task, signal)), ...(disks?.length && { disks }) };
           // In a bucket, the status is worth its requests only if there is something to protect.
           const isFutile =
             isObjectStoreUri(ufs.uri) && (task.only ?? "") !== "" && page.entries.length === 0;

@@ -12,7 +12,7 @@ import type { UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 
 /** The settings needed to open one UFS. */
-export type UfsTarget = Pick<MountTarget, "uri" | "readOnly" | "options">;
+export type UfsTarget = Pick<MountTarget, "uri" | "readOnly" | "options" | "disks">;
 
 export interface UfsMountsOptions {
   /** Fetches all mounts from a master. */
@@ -94,6 +94,9 @@ export class UfsMounts {
     const root = (await this.#options.targets()).find(({ id }) => id === rootMountId);
     if (root === undefined) return;
     try {
+      // Only a missing directory stops the worker. A bare mount point recovers by itself.
+      if (root.disks !== undefined)
+        await this.useOnce({ ...root, disks: undefined }, (ufs) => ufs.stat(""));
       await this.useOnce(root, async (ufs) => ufs.checkWritable?.());
     } catch (cause) {
       if (!root.uri.startsWith("file:") || !hasCode(cause, "NotFound", "NotDirectory")) throw cause;
@@ -124,14 +127,14 @@ export class UfsMounts {
   }
 
   #build(target: MountTarget, limits: Partial<GuardLimits> | undefined): Omit<Mounted, "key"> {
-    const { uri, readOnly, layers, writeLayer } = target;
+    const { uri, readOnly, layers, writeLayer, disks } = target;
     if (layers === undefined) {
       const guard = this.#guard(target, limits);
       return { ufs: guard, guards: [{ layer: undefined, guard }] };
     }
     const guards = layers.map((layer) => ({
       layer: layer.name,
-      guard: this.#guard({ ...layer, readOnly: readOnly || layer.readOnly }, limits),
+      guard: this.#guard({ ...layer, disks, readOnly: readOnly || layer.readOnly }, limits),
     }));
     const ufs = new UnionFileSystem({
       uri,
@@ -187,9 +190,9 @@ function retire({ guards }: Mounted): void {
   for (const { guard } of guards) guard.retire();
 }
 
-function keyOf({ uri, readOnly, options, layers, writeLayer }: MountTarget): string {
+function keyOf({ uri, readOnly, options, layers, writeLayer, disks }: MountTarget): string {
   const sorted = (record: Readonly<Record<string, string>>) =>
     Object.entries(record).sort(([a], [b]) => (a < b ? -1 : 1));
   const shownLayers = layers?.map((layer) => ({ ...layer, options: sorted(layer.options) }));
-  return JSON.stringify([uri, readOnly, sorted(options), shownLayers, writeLayer]);
+  return JSON.stringify([uri, readOnly, sorted(options), shownLayers, writeLayer, disks]);
 }

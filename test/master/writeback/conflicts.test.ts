@@ -346,6 +346,7 @@ for (const [title, open] of Object.entries(stores)) {
           dispatcher: leader.dispatcher,
           appliedIndex: () => machine.index,
           moveOf: () => undefined,
+          propose: (commands) => world.propose(leader, commands),
         }),
         changed: new ChangedNames(reader),
         propose: (commands) => world.propose(leader, commands),

@@ -31,6 +31,7 @@ interface MountFlags extends CommonOptions, UfsFlags {
 interface UpdateFlags extends CommonOptions, UfsFlags, LayerChangeFlags {
   readonly readOnly?: true;
   readonly readWrite?: true;
+  readonly acceptDisks?: true;
   readonly shared?: true;
   readonly private?: true;
   readonly overlap?: true;
@@ -120,6 +121,10 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
     )
     .option("--private", "Allow access only to the mount's owner and the superuser")
     .option("--overlap", "Allow this mount to cover storage that another mount also covers")
+    .option(
+      "--accept-disks",
+      "Use the disks that a local UFS is on now, after replacing or removing one",
+    )
     .option("--add-layer <name=uri>", "Add a layer with the lowest priority", collectPairs)
     .option("--remove-layer <name>", "Remove a layer; its files stay in the UFS", collectNames)
     .option("--order <names>", "Comma-separated layers, highest priority first", (text: string) =>
@@ -140,20 +145,25 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         const readOnly = options.readWrite ? false : options.readOnly;
         const shared = options.private ? false : options.shared;
         const count = Object.keys(set).length + unset.length;
-        if ((readOnly ?? shared ?? layers) === undefined && count === 0) {
+        const { acceptDisks } = options;
+        if ((readOnly ?? shared ?? layers ?? acceptDisks) === undefined && count === 0) {
           throw new WeirError(
             "InvalidArgument",
             "nothing to change, expected an option such as --read-only",
           );
         }
         await client.mounts.update(at, {
-          ...{ readOnly, shared, layers },
+          readOnly,
+          shared,
+          layers,
+          ...(acceptDisks && { acceptDisks }),
           ...(options.overlap === true ? { overlap: true } : {}),
           ...(mount?.layers === undefined ? { set, unset } : ownOf(set, unset)),
         });
         const changed = {
           readOnly,
           shared,
+          acceptDisks,
           layers: layers?.map(({ name }) => name),
           // Print only option names, because values may be secrets.
           ...(count === 0 ? {} : { set: Object.keys(set), unset }),

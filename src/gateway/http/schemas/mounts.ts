@@ -65,6 +65,7 @@ export const mountChanges = z.strictObject({
   ...ufsChanges,
   shared: mount.shape.shared.optional(),
   overlap: overlap.optional(),
+  acceptDisks: z.boolean().describe("Accept the disks that a local UFS is on now").optional(),
   layers: z
     .array(z.strictObject({ name: z.string(), uri: uri.optional(), ...ufsChanges }))
     .optional()

@@ -31,6 +31,7 @@ import {
   word,
 } from "../../../lib/codec/schema.ts";
 import { encodedAcls, rights } from "../../../rpc/protocol/acls.ts";
+import { localDisks } from "../../../rpc/protocol/disks.ts";
 import {
   caller,
   dataPolicyRun,
@@ -604,6 +605,8 @@ export const mount = struct({
   layers: appended(list(mountLayer)),
   /** Name of the layer that receives writes. */
   writeLayer: appended(text),
+  /** The disks on which its local directories were first seen (mounts/disks.ts). */
+  disks: appended(localDisks),
   /** Number of hard links in the mount, not counting each file's first name. */
   hardLinks: unsigned(),
   /**

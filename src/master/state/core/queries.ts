@@ -412,8 +412,9 @@ export function mountInfoOf(reader: PointReader, mount: Mount): MountInfo {
 
 /** Describes a mount for workers, with credentials. */
 export function mountTargetOf(mount: Mount): MountTarget {
-  const { id, uri, readOnly, options, layers, writeLayer } = mount;
-  return { id, uri, readOnly, options, ...(layers === undefined ? {} : { layers, writeLayer }) };
+  const { id, uri, readOnly, options, layers, writeLayer, disks } = mount;
+  const union = layers && { layers, writeLayer };
+  return { id, uri, readOnly, options, ...union, ...(disks && { disks }) };
 }
 
 export function sessionOf(reader: PointReader, id: SessionId): Session | undefined {

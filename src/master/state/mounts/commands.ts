@@ -78,6 +78,7 @@ import {
   ufsSpecAfter,
   ufsSpecOfCommand,
 } from "./layers.ts";
+import { disksWith } from "./disks.ts";
 import { privateMode } from "./private-mounts.ts";
 import { moveToTrash } from "../tree-ops/removal.ts";
 import { forgetOp } from "../writeback/completion.ts";
@@ -162,6 +163,7 @@ export function mount(context: Context, command: CommandOf<"mount">): CommandRes
   putMount(context, {
     id,
     ...spec,
+    disks: disksWith(spec, command.disks),
     root: root.id,
     pendingOps: 0,
     hardLinks: 0,
@@ -206,7 +208,11 @@ export function updateMount(context: Context, command: CommandOf<"updateMount">)
   if (command.overlap !== true && widensAccess(spec, mount)) {
     requireNoOverlap(context, spec, mount.id);
   }
-  patchMount(context, mount.id, spec);
+  const kept = command.acceptDisks === true ? undefined : mount.disks;
+  patchMount(context, mount.id, {
+    ...spec,
+    disks: disksWith({ ...spec, disks: kept }, command.disks),
+  });
   noteSyncOption(context, spec);
   if (command.shared !== undefined) share(context, mount, command.shared);
   context.notes.events.push({ kind: "mountUpdated", mount: mount.id });

@@ -171,6 +171,13 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     const ops = [...present.some(removals, 4).map(({ id }) => id), present.writebackEntry(false)];
     return { kind: "filesRemoved", files: ops.map((op) => ({ op, aside: present.once(3) })) };
   },
+  recordDisks: (present) => {
+    const mounts = present.records("mount/", model.mount);
+    const directory = { inode: String(present.below(3)), birthNs: undefined };
+    const disk = { path: "", type: "ext4", mountPoint: "/", directory, mounted: directory };
+    const disks = mounts.map(({ uri }) => ({ ...disk, uri }));
+    return { kind: "recordDisks", mount: present.id(mounts.map(({ id }) => id)), disks };
+  },
   ufsAttempt: (present) => ({
     kind: "ufsAttempt",
     op: present.writebackEntry(false),

@@ -1,0 +1,72 @@
+/** Lists a UFS through a worker that has its disks, when some workers may lack them. */
+import { timeoutSignal } from "../../lib/clock.ts";
+import type { WorkerId } from "../../lib/ids.ts";
+import type { LocalDisks } from "../../rpc/protocol/disks.ts";
+import { type Task, type TaskResult, unmountedId } from "../../rpc/protocol/tasks.ts";
+import type { StateReader } from "../metastore/types.ts";
+import { workersOf } from "../state/core/queries.ts";
+import { disksWith } from "../state/mounts/disks.ts";
+import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+
+type ListTask = Omit<Extract<Task, { kind: "listDirectory" }>, "taskId">;
+type Leader = { readonly reader: StateReader; readonly dispatcher: TaskDispatcher };
+
+/** How long to wait for a worker to say which disks it has. It may be down. */
+const surveyTimeoutMs = 3000;
+const maxSurveyed = 16;
+
+/**
+ * Runs a listing. It is urgent even for a prefetch, because a client may start waiting for it.
+ * The caller must record the `disks` of the result.
+ * @throws as `TaskDispatcher.run`
+ */
+export async function runListing(
+  leader: Leader,
+  task: ListTask,
+  signal: AbortSignal,
+): Promise<TaskResult> {
+  const first = await runWithFailover(leader, task, signal);
+  if (first.kind !== "listed" || !first.disks?.some(({ path }) => path === "")) return first;
+  // This is the first look at the UFS. A worker that lacks the disk sees the bare directory, on a
+  // file system that is mounted further up, so the deepest mount point is the one to believe.
+  const answers = await Promise.allSettled(survey(leader, task, signal));
+  const disks = answers
+    .flatMap((answer) => (answer.status === "fulfilled" ? answer.value.disks : []))
+    .concat(first.disks)
+    .sort((a, b) => b.mountPoint.length - a.mountPoint.length);
+  const mount = { ...task.mount, disks: disksWith(task.mount, disks) };
+  const result = await runWithFailover(leader, { ...task, mount }, signal);
+  return result.kind === "listed" ? { ...result, disks: mount.disks } : result;
+}
+
+async function runWithFailover(
+  leader: Leader,
+  task: ListTask,
+  signal: AbortSignal,
+): Promise<TaskResult> {
+  const result = await leader.dispatcher.run(task, { urgent: true }, signal);
+  const isUnavailable = result.kind === "failed" && result.code === "Unavailable";
+  if (!isUnavailable || task.mount.disks === undefined) return result;
+  const able = await Promise.any(survey(leader, task, signal)).catch(() => undefined);
+  if (able === undefined) return result;
+  return leader.dispatcher.run(task, { urgent: true, only: able.worker }, signal);
+}
+
+/** Asks workers to open the task's directory. The promise of a worker that cannot is rejected. */
+function survey(
+  { reader, dispatcher }: Leader,
+  { kind, mount, path, findsDisks }: ListTask,
+  signal: AbortSignal,
+): Promise<{ worker: WorkerId; disks: LocalDisks }>[] {
+  // Leave out the test write of a new mount.
+  const target = mount.id === unmountedId ? { ...mount, readOnly: true } : mount;
+  const probe = { kind, mount: target, path, after: undefined, limit: 0, findsDisks };
+  const limit = AbortSignal.any([signal, timeoutSignal(surveyTimeoutMs)]);
+  const live = workersOf(reader).filter(({ state }) => state === "live");
+  return (live.length < 2 ? [] : live.slice(0, maxSurveyed)).map(async ({ id: worker }) => {
+    const result = await dispatcher.run(probe, { urgent: true, only: worker }, limit);
+    if (result.kind === "listed") return { worker, disks: result.disks ?? [] };
+    if (result.kind === "failed" && result.code === "NotFound") return { worker, disks: [] };
+    throw new Error(`Worker ${worker} cannot list the directory`);
+  });
+}

@@ -317,11 +317,11 @@ export class InodeClient implements FileSystem {
   }
 
   /** Waits until the UFS has at least `version` (default: current). See `untilPersisted`. */
-  waitPersisted(inode: InodeId, version?: number, conflictCount?: number): Promise<void> {
+  waitPersisted(inode: InodeId, version?: number, conflictIndex?: number): Promise<void> {
     const { clock, config } = this.#options;
     const { operationTimeoutMs: attemptTimeoutMs } = config.client;
     const progress = (inode: InodeId) => this.#metadata.persistProgress(inode);
-    return untilPersisted(inode, { clock, version, conflictCount, attemptTimeoutMs, progress });
+    return untilPersisted(inode, { clock, version, conflictIndex, attemptTimeoutMs, progress });
   }
 
   /** Returns `status` adjusted for this client's uncommitted writes and access times. */

@@ -64,7 +64,7 @@ export async function appendAt(
     await handle.close().catch(() => undefined);
   }
   // Earlier requests belong to the same stream, so their conflicts count too.
-  return durability === "flush" ? status : writeThrough({ inodes }, status, 0);
+  return durability === "flush" ? status : writeThrough({ inodes }, status);
 }
 
 /**

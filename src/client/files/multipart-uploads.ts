@@ -114,11 +114,12 @@ export class MultipartUploads {
   }
 
   /** Waits until the file of a completed upload is as durable as its write type requires. */
-  async untilDurable({ path }: UploadTarget): Promise<void> {
+  async untilDurable(inode: InodeId): Promise<void> {
+    // A file that has been replaced or deleted since may be gone, or hidden from the caller.
     const found = await this.#paths
-      .resolve(path, { noSymlinks: true })
-      .catch(undefinedOn("NotFound", "NotDirectory"));
-    if (found?.status.kind === "file") await writeThrough(this.#paths, found.status);
+      .read(masterApi.getStatus, { inode, consistency: "linearizable" })
+      .catch(undefinedOn("NotFound", "PermissionDenied"));
+    if (found !== undefined) await writeThrough(this.#paths, found.status);
   }
 
   async abort(upload: number): Promise<void> {

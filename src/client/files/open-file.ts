@@ -41,7 +41,7 @@ export interface FileHost {
   currentStatus(inode: InodeId): Promise<FileStatus>;
   truncate(inode: InodeId, size: number, holder: object): Promise<FileStatus>;
   /** Waits until the UFS has this version or a later one. See `untilPersisted`. */
-  waitPersisted(inode: InodeId, version: number, conflictCount?: number): Promise<void>;
+  waitPersisted(inode: InodeId, version: number, conflictIndex?: number): Promise<void>;
   /** Syncs the file's committed dirty data to disk and returns the synced version. */
   syncDirtyData(inode: InodeId, options: { readonly isUnnamed: boolean }): Promise<number>;
   /** Evicts the cached replicas of a persisted file. */
@@ -110,7 +110,7 @@ export class SharedFile {
 
   committed(status: FileStatus): void {
     // A file that was persisted as a conflict copy still has a failure to report.
-    const isDone = status.persistence === "persisted" && status.conflictCount === undefined;
+    const isDone = status.persistence === "persisted" && status.conflictIndex === undefined;
     this.unpersistedVersion = isDone ? 0 : status.version;
     this.follow(status);
   }
@@ -144,7 +144,7 @@ export class OpenFile implements FileHandle {
   /** With the option `snapshot`, the only version that this handle may read. */
   readonly #snapshot: FileStatus | undefined;
   /** Conflicts from before the open do not concern this handle, which may edit a conflict copy. */
-  readonly #conflictCount: number;
+  readonly #conflictIndex: number;
   #failure: WeirError | undefined;
   #closed = false;
   #wrote = false;
@@ -162,7 +162,7 @@ export class OpenFile implements FileHandle {
     this.#host = host;
     this.#file = file;
     this.#options = options;
-    this.#conflictCount = status.conflictCount ?? 0;
+    this.#conflictIndex = status.conflictIndex ?? 0;
     const mayBePrevious = options.snapshot === true && status.draft !== undefined;
     const reads = mayBePrevious
       ? { ...host.reads, layouts: host.reads.layouts.ofPrevious(status.version) }
@@ -517,7 +517,7 @@ export class OpenFile implements FileHandle {
     // Report a write-back failure only once.
     this.#awaitedVersion = unpersistedVersion;
     try {
-      await this.#host.waitPersisted(this.#file.inode, unpersistedVersion, this.#conflictCount);
+      await this.#host.waitPersisted(this.#file.inode, unpersistedVersion, this.#conflictIndex);
       if (this.#file.unpersistedVersion === unpersistedVersion) this.#file.unpersistedVersion = 0;
       if (this.#writeType === "THROUGH") await this.#host.free(this.#file.inode);
     } catch (error) {

@@ -43,7 +43,7 @@ export interface ReplaceOptions {
   /** S3 headers and tags. By default, an object in a bucket keeps those that it has. */
   readonly properties?: ClientProperties | undefined;
   /** A multipart upload that must still be open, and that ends when the file is published. */
-  readonly completes?: UploadCompletion | undefined;
+  readonly completes?: ((file: FileStatus) => UploadCompletion) | undefined;
 }
 
 /** Implements `WeirClient.replaceFile`. */
@@ -96,7 +96,7 @@ export async function replaceFile(
             observed,
             isConditional,
             xattrs: xattrs?.(file),
-            completes,
+            completes: completes?.(file),
           }),
         );
         return { ...published, status: await writeThrough(paths, published.status) };
@@ -181,16 +181,18 @@ async function maxSizeAt(paths: Paths, target: Target): Promise<number> {
   return freeQuotaBytes + ((await target.current())?.size ?? 0);
 }
 
-/** Waits until the file is persisted if its write type is CACHE_THROUGH or THROUGH. */
+/**
+ * Waits until the file is persisted if its write type is CACHE_THROUGH or THROUGH.
+ * @throws WeirError `Conflict` if it is or becomes a conflict copy
+ */
 export async function writeThrough(
   { inodes }: Pick<Paths, "inodes">,
   status: FileStatus,
-  conflictCount = status.conflictCount ?? 0,
 ): Promise<FileStatus> {
   const { inode, version, writeType } = status;
   if (writeType !== "CACHE_THROUGH" && writeType !== "THROUGH") return status;
   try {
-    await inodes.waitPersisted(inode, version, conflictCount);
+    await inodes.waitPersisted(inode, version, 0);
     if (writeType === "THROUGH") await inodes.freeIfPersisted(inode);
     return { ...status, persistence: "persisted" };
   } catch (error) {

@@ -29,8 +29,8 @@ export async function untilPersisted(
   options: {
     readonly clock: Clock;
     readonly version?: number | undefined;
-    /** The file's `conflictCount` before it was written. Without it, conflicts are ignored. */
-    readonly conflictCount?: number | undefined;
+    /** The file's `conflictIndex` before it was written. Without it, conflicts are ignored. */
+    readonly conflictIndex?: number | undefined;
     readonly attemptTimeoutMs: number;
     progress(inode: InodeId): Promise<PersistProgress>;
   },
@@ -46,7 +46,7 @@ export async function untilPersisted(
     const { status, storedVersion, error, quietMs } = now;
     target ??= status.version;
     const operation = `Cannot persist inode ${inode}`;
-    if ((status.conflictCount ?? 0) > (options.conflictCount ?? Infinity)) {
+    if ((status.conflictIndex ?? 0) > (options.conflictIndex ?? Infinity)) {
       const reason = "it was also changed in the UFS, so this version is kept as a conflict copy";
       throw new WeirError("Conflict", `${operation}: ${reason}. Hint: weir fs conflicts`);
     }

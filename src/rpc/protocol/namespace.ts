@@ -271,8 +271,8 @@ export const fileStatus = struct({
    * hold its entries.
    */
   prefix: appended(word("marked", "implicit")),
-  /** Grows whenever write-back turns the file into a conflict copy. Absent means 0. */
-  conflictCount: appended(unsigned()),
+  /** Log index at which write-back made the file a conflict copy. A rename clears it. */
+  conflictIndex: appended(unsigned()),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 

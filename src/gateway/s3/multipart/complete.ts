@@ -22,7 +22,6 @@ import {
   type Part,
   requireOpenUpload,
   resultOf,
-  targetOf,
 } from "./upload.ts";
 
 const minPartBytes = 5 * 1024 * 1024;
@@ -45,7 +44,7 @@ export async function completeUpload(request: S3Request): Promise<S3Reply> {
     const result = await resultOf(request);
     if (result === undefined) throw error;
     if (result.etag !== etag) throw noSuchUpload();
-    await request.client.multipart.untilDurable(targetOf(request));
+    await request.client.multipart.untilDurable(result.inode);
     return result;
   });
   const xml = completed.then(({ checksum }) => ({
@@ -83,7 +82,10 @@ async function assemble(request: S3Request, listed: ListedPart[], etag: string):
   await storeObject(request, contentOf(request, parts), {
     metadata: upload.metadata,
     digest: () => ({ etag, checksum, parts: objectParts }),
-    completes: { upload: upload.id, result: JSON.stringify({ etag, checksum }) },
+    completes: ({ inode }) => ({
+      upload: upload.id,
+      result: JSON.stringify({ etag, checksum, inode }),
+    }),
   });
   return { etag, checksum };
 }

@@ -8,6 +8,7 @@ import { checksumAlgorithms } from "../checksums.ts";
 import { S3Error } from "../errors.ts";
 import { bucketPath, objectPath, requireBucket } from "../paths.ts";
 import type { S3Request } from "../request.ts";
+import type { InodeId } from "../../../lib/ids.ts";
 
 const algorithm = z.enum(checksumAlgorithms);
 const textMap = z.record(z.string(), z.string());
@@ -28,6 +29,7 @@ const digest = z.object({
   checksum: z.object({ algorithm, value: z.string() }).optional(),
 });
 export type Digest = z.infer<typeof digest>;
+const completion = digest.extend({ inode: z.number().transform((id) => id as InodeId) });
 
 export type Part = UploadPart & Digest;
 export type OpenUpload = Awaited<ReturnType<typeof requireOpenUpload>>;
@@ -66,9 +68,11 @@ export async function requireOpenUpload(request: S3Request, page?: PartPage) {
  * Returns the result of a completed upload, or undefined if it is open. Throws like
  * `requireOpenUpload`.
  */
-export async function resultOf(request: S3Request): Promise<Digest | undefined> {
+export async function resultOf(
+  request: S3Request,
+): Promise<z.infer<typeof completion> | undefined> {
   const { result } = await requireUpload(request);
-  return result === undefined ? undefined : digest.parse(JSON.parse(result));
+  return result === undefined ? undefined : completion.parse(JSON.parse(result));
 }
 
 /**

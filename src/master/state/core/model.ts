@@ -418,8 +418,8 @@ export const inode = struct({
   unpublished: appended(struct({ session: sessionId, parent: unsigned<InodeId>() })),
   /** Set if the file was submitted with a conditional write (writeback/conditional-writes.ts). */
   conditional: appended(conditionalOutcome),
-  /** Grows whenever write-back turns the file into a conflict copy. Absent means 0. */
-  conflictCount: appended(unsigned()),
+  /** Log index at which write-back made the file a conflict copy. A rename clears it. */
+  conflictIndex: appended(unsigned()),
   /**
    * Set if the inode belongs to a directory that a job produced. `root` is that directory. `index`
    * is the inode's position in the directory's manifest, and is absent for the root itself.

@@ -200,7 +200,7 @@ export function statusOf(inode: Inode): FileStatus {
     prefix:
       inode.isImplicit === true ? "implicit" : inode.hasMarker === true ? "marked" : undefined,
     draft: inode.pendingRestore === undefined ? inode.draft?.kind : "overwrite",
-    conflictCount: inode.conflictCount,
+    conflictIndex: inode.conflictIndex,
   };
 }
 

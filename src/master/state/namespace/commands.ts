@@ -396,6 +396,8 @@ export function rename(context: Context, command: CommandOf<"rename">): CommandR
   }
   requireMovable(context, { sourceParent, source, targetParent, target });
   if (target !== undefined) requireReplaceable(context, source, target, to.name);
+  if (source.conflictIndex !== undefined)
+    patchInode(context, source.id, { conflictIndex: undefined });
   const replacedProperties = passOnProperties(context, source, target);
   source = inodeOf(context.state, source.id)!;
   if (target !== undefined && prepareReplacement(context, source, target)) {

@@ -234,7 +234,7 @@ function divertName(
     substitute(context, each.isConditional ? { ...each, isOutdated: true } : each, { path, name });
     const { action } = each;
     if (action.kind === "persist" && isWithin(action.path, path))
-      countConflict(context, action.inode);
+      markConflict(context, action.inode);
   }
   const edge = from && edgeOf(state, from.parent, from.name);
   const ours = edge && inodeOf(state, edge.child);
@@ -242,14 +242,13 @@ function divertName(
   const to = { parent: from.parent, name };
   moveLink(context, ours, { from, to, isShown: true });
   recordConflict(context, to, { kind: isRefused ? "refused" : "copy", mountId, path: scan.path });
-  countConflict(context, ours.id);
+  markConflict(context, ours.id);
 }
 
 /** Lets a writer that waits for write-back notice that its data has not reached its name. */
-function countConflict(context: Context, id: InodeId): void {
+function markConflict(context: Context, id: InodeId): void {
   const file = inodeOf(context.state, id);
-  if (file?.kind === "file")
-    patchInode(context, id, { conflictCount: (file.conflictCount ?? 0) + 1 });
+  if (file?.kind === "file") patchInode(context, id, { conflictIndex: context.index });
 }
 
 /**

@@ -389,6 +389,27 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       put: (key) => assertS3Error(put(weir, key, "inside"), 409),
       close: (key) =>
         assert.rejects(parts.admin.writeFile(pathOf(key), [data]), { code: "Conflict" }),
+      async completion(Key) {
+        const { UploadId } = await weir.createMultipartUpload({ Bucket, Key });
+        const { ETag } = await weir.uploadPart({
+          Bucket,
+          Key,
+          UploadId,
+          PartNumber: 1,
+          Body: data,
+        });
+        const request = {
+          Bucket,
+          Key,
+          UploadId,
+          MultipartUpload: { Parts: [{ ETag, PartNumber: 1 }] },
+        };
+        for (let attempt = 0; attempt < 2; attempt++) {
+          await assert.rejects(weir.completeMultipartUpload(request), {
+            name: "ConditionalRequestConflict",
+          });
+        }
+      },
       async fsync(key) {
         await put(direct, key, "old");
         await assertS3Error(put(weir, key, "", exclusive), 412);

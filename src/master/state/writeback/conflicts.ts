@@ -162,6 +162,7 @@ export function moveAside(context: Context, inode: Inode, kind: "copy" | "interr
   const to = { parent: from.parent, name };
   recordConflict(context, to, { kind, mountId: inode.mountId, path });
   moveLink(context, inode, { from, to, isShown: true });
+  if (kind === "copy") markConflict(context, inode.id);
 }
 
 /**

@@ -48,7 +48,8 @@ export function ufsToCheck(reader: StateReader, command: Command): CheckedUfs | 
   const becomesWritable = mount.readOnly && !after.readOnly;
   if (validateLayers(after) !== undefined) return undefined;
   if (command.acceptDisks === true) return after;
-  return isSame && !becomesWritable ? undefined : { ...after, disks: mount.disks };
+  if (isSame && !becomesWritable) return undefined;
+  return mount.disks === undefined ? after : { ...after, disks: mount.disks };
 }
 
 /**

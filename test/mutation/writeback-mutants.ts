@@ -17,8 +17,8 @@ export const writebackMutants: readonly Mutant[] = [
   {
     name: "unloads a name that is waiting for write-back",
     file: "src/master/state/mounts/load-commands.ts",
-    find: "if (hasTombstone(context, at, name) || hasArrival(context, at, name)) return false;",
-    replace: "if (hasTombstone(context, at, name)) return false;",
+    find: "if (isOffLimits(context, at, name) || hasArrival(context, at, name)) return false;",
+    replace: "if (isOffLimits(context, at, name)) return false;",
     suites: ["test/master/state/mounts/load.test.ts"],
   },
   {

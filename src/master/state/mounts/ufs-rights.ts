@@ -198,7 +198,9 @@ export function mergeOutsideRights(context: Context, inode: Inode, seen: Sightin
   setBaseRights(context, inode, seen);
   // An upload in flight and the objects of other hard links still have the earlier rights.
   const hasCopies = inode.kind === "file" && (inode.nlink > 1 || inode.persistOp !== undefined);
-  if (hasCopies || !areSameRights(merged, theirs)) queueRights(context, id);
+  const isStored =
+    merged.uid === theirs.uid && merged.gid === theirs.gid && haveSamePermissions(merged, theirs);
+  if (hasCopies || !isStored) queueRights(context, id);
   return true;
 }
 

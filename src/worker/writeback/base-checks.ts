@@ -73,7 +73,7 @@ export class BaseChecks {
     return /^s?webhdfs:/.test(this.#ufs.uri);
   }
 
-  /** Returns whether `path` is another program's directory, which must not get the `wanted` rights. */
+  /** Returns whether `path` is another program's directory, which must not get `wanted`. */
   async isOthersDirectory(path: string, wanted: Rights): Promise<boolean> {
     const seen = await this.#ufs.stat(path);
     if (seen?.kind !== "directory" || isStoredForm(seen, wanted)) return false;

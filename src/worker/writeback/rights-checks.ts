@@ -12,7 +12,7 @@ import {
 import { storedMode, unfinishedDirectoryMode } from "../../ufs/local/attributes.ts";
 import type { UfsAttributes, UfsStat } from "../../ufs/types.ts";
 
-/** The owner of what root creates on NFS with `root_squash`, and of what an unknown HDFS user does. */
+/** The owner of what root creates on NFS with `root_squash`, and an unknown HDFS user. */
 const nobody = 65_534;
 
 /** Returns whether the entry has the owner that it gets from a worker that may not call chown. */
@@ -62,7 +62,7 @@ export function outsideRights(
   return isKnown ? undefined : pickRights(seen);
 }
 
-/** Returns whether an attempt to create the directory for `wanted` can have stopped in this state. */
+/** Returns whether an attempted mkdir for `wanted` can have stopped in this state. */
 export function mayBeUnfinished(seen: UfsStat, wanted: Rights): boolean {
   const isMarked = (seen.mode & 0o1077) === (unfinishedDirectoryMode & 0o1077);
   if (isMarked) return seen.uid === 0 || mayBelongTo(seen, wanted.uid);

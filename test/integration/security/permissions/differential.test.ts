@@ -4,8 +4,8 @@
  * 1. Nobody can do more with any data or directory on the host than in a twin.
  * 2. Everybody can do the same through Weir as on the host.
  *
- * Write-back is asynchronous, so there is a twin for each order of the round's steps and its outside
- * change. Set WEIR_TEST_SEED and WEIR_TEST_RUNS to try other histories.
+ * Write-back is asynchronous, so there is a twin for each order of the round's steps and its
+ * outside change. Set WEIR_TEST_SEED and WEIR_TEST_RUNS to try other histories.
  */
 import assert from "node:assert/strict";
 import { chmod, chown, mkdtemp, rm } from "node:fs/promises";
@@ -141,13 +141,13 @@ describe("Permissions through Weir and in a direct twin [needs: root]", function
       for (const round of rounds) {
         await host.copy(ufs, join(directory, "before"));
         const played = await play(root, round);
-        await compare(root, played).catch((cause: Error) => {
-          throw new Error(`${cause.message}\nafter ${JSON.stringify(played)}`, { cause });
+        await compare(root, played).catch((cause: unknown) => {
+          throw new Error(`${String(cause)}\nafter ${JSON.stringify(played)}`, { cause });
         });
       }
     });
     // Races make shrinking unreliable, and the error already names the one round at fault.
-    await fc.assert(property, { seed, numRuns, endOnFailure: true, unbiased: true });
+    await fc.assert(property, { seed, numRuns, endOnFailure: true, plugins: [fc.unbiased()] });
     assert.ok(acceptedSteps >= numRuns, `only ${acceptedSteps} steps were accepted`);
   });
 });

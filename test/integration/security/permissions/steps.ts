@@ -45,7 +45,7 @@ export interface Round {
   /** Calls made directly on the host, before the step with index `outsideAt` or after the last. */
   readonly outside: readonly Step[];
   readonly outsideAt: number;
-  /** `killed`: open files are never closed. `cached`: new entries reach the host only at the end. */
+  /** `killed`: open files are never closed. `cached`: new entries reach the host last. */
   readonly manner: "plain" | "killed" | "cached";
 }
 

@@ -160,6 +160,17 @@ export class UnionFileSystem implements UnderFileSystem {
     return found && inUnion(found.layer, found.stat);
   }
 
+  /**
+   * Stats a path only in the layer that `fingerprint` names, or else in the write layer, so that no
+   * unreachable layer delays it.
+   */
+  async statInLayer(path: string, fingerprint = ""): Promise<UfsStat | undefined> {
+    const named = parseUnionFingerprint(fingerprint).layer;
+    const layer = this.#layers.all.find(({ name }) => name === named) ?? this.#layers.write;
+    const stat = await this.#layers.statIn(layer, path);
+    return stat && inUnion(layer, stat);
+  }
+
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
     const operation = cannot(this, "read", path);
     checkPath(path, operation);

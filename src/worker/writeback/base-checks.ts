@@ -68,6 +68,12 @@ export class BaseChecks {
     return object !== undefined && (await this.#isVersion(seen, object.fingerprint));
   }
 
+  /** Stats a file where it was just seen with `fingerprint`. */
+  lookAgain(path: string, fingerprint: string): Promise<UfsStat | undefined> {
+    const ufs = this.#ufs;
+    return ufs instanceof UnionFileSystem ? ufs.statInLayer(path, fingerprint) : ufs.stat(path);
+  }
+
   /** HDFS gives new entries to the mount's user, unless that user is its superuser. */
   get #isHdfs(): boolean {
     return /^s?webhdfs:/.test(this.#ufs.uri);
@@ -89,7 +95,9 @@ export class BaseChecks {
   async storedRights(path: string, wanted: Rights, fingerprint?: string): Promise<Rights> {
     if (isObjectStoreUri(this.#ufs.uri))
       return withoutAcls({ ...wanted, mode: wanted.mode & 0o1777 });
-    const seen = await this.lookAtTarget(path);
+    const seen = await (fingerprint === undefined
+      ? this.lookAtTarget(path)
+      : this.lookAgain(path, fingerprint));
     const isUnchanged =
       seen !== undefined && (fingerprint ?? seen.fingerprint) === seen.fingerprint;
     return pickRights(isUnchanged && seen.hasDefaultRights !== true ? seen : wanted);

@@ -304,7 +304,7 @@ export class WritebackExecutor {
     const isBase =
       typeof found === "string" && contentPart(found) === contentPart(object?.fingerprint ?? "");
     if (!isBase || isObjectStoreUri(this.#ufs.uri)) return undefined;
-    const seen = await this.#checks.lookAtTarget(action.path);
+    const seen = await this.#checks.lookAgain(action.path, found);
     return seen && outsideRights(seen, rights, action);
   }
 

@@ -7,6 +7,7 @@ import type { Rights } from "../../rpc/inode-rules/rights.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";
 import { splitPath } from "../../ufs/paths.ts";
 import type { OperationControl, UnderFileSystem } from "../../ufs/types.ts";
+import { UnionFileSystem } from "../../ufs/union/union.ts";
 
 /**
  * Returns the missing directories that the action would create, nearest first. Errors are left for
@@ -16,7 +17,9 @@ export async function missingParents(ufs: UnderFileSystem, action: UfsAction): P
   const { kind } = action;
   if (kind !== "persist" && kind !== "rename" && kind !== "mkdir" && kind !== "symlink") return [];
   if (isObjectStoreUri(ufs.uri)) return [];
-  const isMissing = async (path: string) => (await ufs.stat(path).catch(() => null)) === undefined;
+  const stat = async (path: string) =>
+    (ufs instanceof UnionFileSystem ? await ufs.statInLayer(path) : undefined) ?? ufs.stat(path);
+  const isMissing = async (path: string) => (await stat(path).catch(() => null)) === undefined;
   const missing: string[] = [];
   let { parent } = splitPath(kind === "rename" ? action.to : action.path);
   for (; parent !== "" && (await isMissing(parent)); { parent } = splitPath(parent))

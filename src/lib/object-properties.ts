@@ -51,6 +51,12 @@ export function isStoredHeader(name: string, value: string): boolean {
   return isKnown && /^[\t -~\x80-\xff]*$/.test(value);
 }
 
+/** Returns whether S3 servers and the SDK agree on the signature of a header value (latin1). */
+export function isSignable(value: string): boolean {
+  const bytes = Buffer.from(value, "latin1");
+  return isUtf8(bytes) && !/[^\S ]|^ | $/.test(bytes.toString());
+}
+
 /** Returns the user metadata among `headers`, under the names that it has in a bucket. */
 export function storedMetadataOf(headers: ClientProperties["headers"] = {}): [string, string][] {
   return Object.entries(headers)
@@ -102,9 +108,7 @@ function bucketFault({ headers = {}, tags }: ClientProperties): PropertyFault | 
     if (name === metadataPrefix || /[^\w.-]/.test(name)) {
       return invalidHeader(name, 'needs a name of letters, digits, ".", "_" and "-" in a bucket');
     }
-    // Servers and SDKs disagree on the signature of any other value.
-    const bytes = Buffer.from(value, "latin1");
-    if (!isUtf8(bytes) || /[^\S ]|^ | $/.test(bytes.toString())) {
+    if (!isSignable(value)) {
       return invalidHeader(name, "must be UTF-8, with no white space other than inner spaces");
     }
     if (name === "content-encoding" && /aws-chunked/i.test(value)) {

@@ -206,12 +206,12 @@ export function describePropertiesContract(open: () => Promise<TestStore>) {
         [await shown("moved"), await shown("g")],
         [blue, { ...blue, tags: red.tags }],
       );
-      early = (await s3.headObject(at("moved"))).ETag;
+      early = (await s3.headObject(at("g"))).ETag;
     });
     await assertBoth("moved", blue);
     await assertBoth("g", { ...blue, tags: red.tags });
     await assertBoth("fresh", { ...plain, tags: red.tags });
-    assert.equal((await s3.headObject({ ...at("moved"), IfMatch: early })).ETag, early);
+    assert.equal((await s3.headObject({ ...at("g"), IfMatch: early })).ETag, early);
   });
 
   it("lets an upload inherit nothing, whatever follows it before write-back", async () => {

@@ -25,11 +25,11 @@ import {
   userMetadataOf,
 } from "../object-store/properties.ts";
 import type { Head, ObjectHead } from "../object-store/responses.ts";
-import { percentEncoded, textOf, validTextOf } from "../paths.ts";
+import { percentEncoded, textOf } from "../paths.ts";
 import type { Warn } from "../types.ts";
 import { createsObject, type Sdk } from "./middleware.ts";
 import { archiveClasses } from "./options.ts";
-import { encodeTags } from "../../lib/object-properties.ts";
+import { encodeTags, isSignable } from "../../lib/object-properties.ts";
 
 /** Returns the CopyObject metadata and tagging directives that give the copy `properties`. */
 export function copyDirectives(head: Head, properties: ObjectProperties) {
@@ -188,8 +188,9 @@ function headersOf(head: Head): ObjectProperties {
   const properties = encryptionOf(head);
   for (const field of headerFields) {
     if (head[field] === undefined) continue;
-    // Only UTF-8 can be signed, so percent-encode other bytes. Browsers decode the escapes.
-    properties[field] = validTextOf(head[field]) ?? percentEncoded(head[field], /[\x80-\xff]/g);
+    // Percent-encode a value that cannot be signed. Browsers decode the escapes.
+    const value = head[field];
+    properties[field] = isSignable(value) ? textOf(value) : percentEncoded(value, /[\x80-\xff]/g);
   }
   // Do not carry over an archive storage class, because the new object would be unreadable.
   if (StorageClass !== undefined && !archiveClasses.includes(StorageClass)) {

@@ -7,6 +7,7 @@ import { inodeOf } from "../state/core/queries.ts";
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import { knownProperties } from "../ufs-sync/property-loader.ts";
 import type { MasterParts } from "./context.ts";
+import { beforeOverwrite } from "../state/content/previous-content.ts";
 
 const maxAttempts = 10;
 
@@ -23,8 +24,9 @@ export async function withProperties<T extends { status: FileStatus; parent: Ino
   const { metastore, config, leadership } = parts;
   for (let attempt = 1; attempt <= maxAttempts; attempt++) {
     const found = await resolve();
-    const inode = inodeOf(metastore, found.status.inode);
-    if (inode === undefined) continue;
+    const current = inodeOf(metastore, found.status.inode);
+    if (current === undefined) continue;
+    const inode = beforeOverwrite(current);
     const directory = inodeOf(metastore, found.parent ?? inode.id) ?? inode;
     const nowMs = leadership.clusterTimeMs();
     const dueMs = freshSinceMs(metastore, directory, config.master.syncIntervalMs, nowMs);

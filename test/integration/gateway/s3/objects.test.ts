@@ -108,6 +108,14 @@ describe("S3 objects", () => {
     await put("edited", "x", { IfMatch: ETag });
   });
 
+  it("shows the old metadata with the old content during an overwrite", async () => {
+    await put("rewritten", "old", { Metadata: { a: "1" } });
+    const { inode } = await parts.admin.stat("/objects/rewritten");
+    const file = await parts.admin.inodes.open(inode, { read: false, write: true, truncate: true });
+    const { text, Metadata } = await get("rewritten").finally(() => file.close());
+    assert.deepEqual([text, Metadata], ["old", { a: "1" }]);
+  });
+
   it("ignores forged attributes", async () => {
     await put("forged", "data");
     for (const headers of [{ "x-amz-version-id": "7" }, { "x-amz-meta-a": "\r\nb: c" }]) {

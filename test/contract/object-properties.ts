@@ -65,7 +65,7 @@ export async function propertiesOf(
   };
 }
 
-/** Registers the tests, and returns helpers for further ones. Each test has a directory of its own. */
+/** Registers the tests, each with its own directory, and returns a helper for further ones. */
 export function describePropertiesContract(open: () => Promise<TestStore>) {
   const parts = useS3Cluster();
   let store: TestStore;
@@ -244,6 +244,7 @@ export function describePropertiesContract(open: () => Promise<TestStore>) {
       "weir-user-a": "1",
       "s3cmd-attrs": "uid:7",
       mode: "35309",
+      "1.a": "two  spaces",
     };
     await put("f", { Metadata });
     await put("g", { Metadata: { weir_symlink: "/etc" } });
@@ -303,5 +304,5 @@ export function describePropertiesContract(open: () => Promise<TestStore>) {
     await assertBoth("g", red);
   });
 
-  return { parts, at, put, edit, move, settle };
+  return { put };
 }

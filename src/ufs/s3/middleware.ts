@@ -2,6 +2,7 @@
  * AWS SDK middleware that applies to every S3 request. The fast read path (quick-get.ts) bypasses
  * the SDK, but retries through it after any error.
  */
+import { Readable } from "node:stream";
 import type { PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
 import { httpStatusOf } from "../errors.ts";
 import type { BucketOptions } from "./options.ts";
@@ -17,6 +18,7 @@ export type Sdk = typeof import("@aws-sdk/client-s3");
 
 interface HttpRequest {
   readonly headers: Record<string, string>;
+  body?: unknown;
 }
 
 /** Whether a command sets the headers of a new object. */
@@ -126,22 +128,23 @@ export function sendExpiresAsText(client: S3Client): void {
   );
 }
 
-/** Sends non-ASCII metadata as UTF-8, as the SDK signed it. Node would otherwise send latin1. */
+/** Sends non-ASCII headers as UTF-8, as the SDK signed them. Node would otherwise send latin1. */
 export function sendMetadataAsUtf8(client: S3Client): void {
   client.middlewareStack.add(
     (next) => (args) => {
-      const { headers } = args.request as HttpRequest;
-      for (const [name, value] of Object.entries(headers)) {
-        if (!/[^ -~]/.test(value)) continue;
-        headers[name] = Buffer.from(value).toString("latin1");
-        // Remove the Expect header. With it, Node would encode these UTF-8 bytes as UTF-8 a second
-        // time.
-        delete headers["Expect"];
-        // Node also re-encodes a Content-Disposition that follows Content-Length.
-        const length = headers["content-length"];
-        delete headers["content-length"];
-        if (length !== undefined) headers["content-length"] = length;
-      }
+      const request = args.request as HttpRequest;
+      const { headers, body } = request;
+      const texts = Object.entries(headers).filter(([, value]) => /[^ -~]/.test(value));
+      if (texts.length === 0) return next(args);
+      for (const [name, value] of texts) headers[name] = Buffer.from(value).toString("latin1");
+      // With an Expect header, Node would encode these bytes as UTF-8 a second time.
+      delete headers["Expect"];
+      // Node decodes Content-Disposition if it already knows the length of the body, either from an
+      // earlier header or because the body is a buffer.
+      const length = headers["content-length"];
+      delete headers["content-length"];
+      if (length !== undefined) headers["content-length"] = length;
+      if (Buffer.isBuffer(body)) request.body = Readable.from([body]);
       return next(args);
     },
     { step: "deserialize", name: "sendMetadataAsUtf8" },

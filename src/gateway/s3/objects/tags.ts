@@ -4,7 +4,6 @@ import type { S3Operation, S3Reply, S3Request } from "../request.ts";
 import { readXml } from "../xml.ts";
 import { requireObject } from "./describe.ts";
 import { requireStorable, tagsOf, type TextMap } from "./metadata.ts";
-import { writeThrough } from "../../../client/files/whole-files.ts";
 
 const tagList = z.object({ Tag: z.array(z.object({ Key: z.string(), Value: z.string() })) });
 const tagging = z.object({
@@ -37,9 +36,8 @@ async function deleteTags(request: S3Request): Promise<S3Reply> {
 }
 
 async function setTags(request: S3Request, tags: TextMap): Promise<void> {
-  const { client } = request;
   const change = { headers: undefined, tags };
   const { status } = await requireObject(request);
   await requireStorable(request, change);
-  await writeThrough(client, await client.inodes.setProperties(status.inode, change));
+  await request.client.inodes.setProperties(status.inode, change);
 }

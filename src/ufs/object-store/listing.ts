@@ -41,7 +41,7 @@ export async function listBelow(
     entriesOf(page, found, store),
     async ({ entry, object }) => {
       const listed = store.options.attributes ? { ...entry, attributesPending: true } : entry;
-      return object === undefined ? listed : withTarget(store, listed, object, operation);
+      return object === undefined ? listed : completed(store, listed, object, operation);
     },
     requestConcurrency,
   );
@@ -138,16 +138,16 @@ function entriesOf(
 }
 
 /**
- * Fills in the entry's target if the object represents a symbolic link. Such objects have a fixed
- * size, so only objects of that size need a HEAD request.
+ * Completes an entry with a HEAD request in two cases: the object has the fixed size of a symbolic
+ * link, or it was listed with an empty ETag, as Ceph does after DeleteObjectTagging.
  */
-async function withTarget(
+async function completed(
   store: ObjectStore,
   entry: UfsListEntry,
-  { key, size }: ListedObject,
+  { key, size, etag }: ListedObject,
   operation: string,
 ): Promise<UfsListEntry> {
-  if (size !== linkBytes) return entry;
+  if (size !== linkBytes && etag !== '""') return entry;
   const head = await store.head(key, operation);
   return head === undefined ? entry : { name: entry.name, ...statOf(head, store.options) };
 }

@@ -108,10 +108,8 @@ export class BucketProperties {
     const { sdk, client, bucket } = this.#options;
     const object = { Bucket: bucket, Key: key };
     const TagSet = Object.entries(tags).map(([Key, Value]) => ({ Key, Value }));
-    const sent =
-      TagSet.length === 0
-        ? client.send(new sdk.DeleteObjectTaggingCommand(object))
-        : client.send(new sdk.PutObjectTaggingCommand({ ...object, Tagging: { TagSet } }));
+    // An empty set also deletes the tags. After DeleteObjectTagging, Ceph would list no ETag.
+    const sent = client.send(new sdk.PutObjectTaggingCommand({ ...object, Tagging: { TagSet } }));
     await sent.catch(this.#warnIfRejected("Cannot write the tags", key, operation));
   }
 

@@ -92,7 +92,7 @@ export function likeAws(send: Send): Send {
     if (namesUpload && (await listParts(input)).status === 404) return noSuchUpload;
     const outcome = await (corrections[name] ?? send)(name, input);
     if (outcome["TagCount"] === 0) delete outcome["TagCount"];
-    // After an object is copied onto itself, listings lack its ETag.
+    // After DeleteObjectTagging, listings lack the object's ETag.
     for (const object of (outcome["Contents"] ?? outcome["Versions"] ?? []) as Outcome[]) {
       if (object["ETag"] === '""') object["ETag"] = (await head({ ...input, ...object }))["ETag"];
     }

@@ -75,6 +75,15 @@ describe("S3 API over a mounted bucket [needs: s3]", () => {
     assert.deepEqual(Object.keys(inputs).sort(), operations.map(({ name }) => name).sort());
   });
 
+  it("lists the ETag of an object whose tags were deleted in the bucket", async () => {
+    const { admin, direct, weir, server } = parts;
+    const Bucket = await parts.newBucket();
+    const { ETag } = await direct.putObject({ Bucket, Key: "a", Body: "a", Tagging: "k=v" });
+    await direct.deleteObjectTagging({ Bucket, Key: "a" });
+    await admin.mounts.add(`/${Bucket}`, `s3://${Bucket}`, { options: { ...server } });
+    assert.equal((await weir.listObjectsV2({ Bucket })).Contents![0]!.ETag, ETag);
+  });
+
   it("gives the responses and leaves the objects that the bucket itself would", async () => {
     const sequences = fc.array(steps, { maxLength: 120, size: "max" });
     await fc.assert(fc.asyncProperty(populations, sequences, compare), {

@@ -39,7 +39,7 @@ export async function restoreParents(
   for (const [level, path] of [...missing.entries()].reverse()) {
     await ufs.mkdir(
       path,
-      { mode: 0o700, ...rights[level], acls: rights[level]?.acls ?? {} },
+      { mode: 0o700, ...rights[level], acls: rights[level]?.acls ?? {}, hasMarker: false },
       control,
     );
   }

@@ -256,6 +256,8 @@ export const fileStatus = struct({
   isImmutable: appended(boolean),
   /** Only in listings with `namesOnly`: mode, owner and mtime are placeholders until a stat. */
   attributesPending: appended(boolean),
+  /** The bucket's own time for the object, if listings showed it before `mtime` was loaded. */
+  listedMtime: appended(timestamp),
   /**
    * Set while a writer that created (`new`) or truncated (`overwrite`) the file has not finished
    * writing. Write-back waits until then, so that the UFS does not get a partial file.

@@ -46,6 +46,7 @@ export function ownerElement({ user }: S3Request, uid = user.uid): XmlDocument {
 }
 
 /** Returns the time of the `Last-Modified` header: whole seconds, between 1970 and now. */
-export function modifiedAt({ mtime }: FileStatus): Date {
+export function modifiedAt(status: FileStatus): Date {
+  const mtime = status.listedMtime ?? status.mtime;
   return new Date(Math.min(Math.max(mtime.sec, 0), Math.floor(Date.now() / 1000)) * 1000);
 }

@@ -16,7 +16,7 @@ interface Version {
 }
 
 export function validatorsOf({ status, etag }: Version): Validators {
-  return { etag: `"${etag}"`, mtime: status.mtime };
+  return { etag: `"${etag}"`, mtime: status.listedMtime ?? status.mtime };
 }
 
 /**

@@ -358,6 +358,11 @@ export const inode = struct({
    */
   attributesPending: appended(boolean),
   /**
+   * Set if loading the attributes replaced the time from the bucket's listing with an mtime from
+   * the object's metadata. Applies while the file keeps that mtime and version.
+   */
+  listedTime: appended(struct({ listed: timestamp, mtime: timestamp, version: unsigned() })),
+  /**
    * Set while a session is creating or overwriting the file. Write-back waits until the session has
    * finished (master/state/writeback/drafts.ts).
    */

@@ -163,6 +163,12 @@ export function holesOf({ holes, source }: Inode): number | undefined {
   return source?.holes === undefined ? holes : source.holes + (holes ?? 0);
 }
 
+function listedMtimeOf({ listedTime, mtime, version }: Inode): FileStatus["listedMtime"] {
+  return listedTime?.version === version && listedTime.mtime.sec === mtime.sec
+    ? listedTime.listed
+    : undefined;
+}
+
 /** Returns the inode's attributes as `stat` reports them. */
 export function statusOf(inode: Inode): FileStatus {
   return {
@@ -197,6 +203,7 @@ export function statusOf(inode: Inode): FileStatus {
     parent: inode.kind === "directory" ? inode.link?.parent : undefined,
     isImmutable: undefined,
     attributesPending: inode.attributesPending,
+    listedMtime: listedMtimeOf(inode),
     prefix:
       inode.isImplicit === true ? "implicit" : inode.hasMarker === true ? "marked" : undefined,
     draft: inode.pendingRestore === undefined ? inode.draft?.kind : "overwrite",

@@ -41,7 +41,9 @@ export function loadAttributes(
     const rights = pickRights(entry);
     adoptRights(context, id, rights);
     setBaseRights(context, inode, { link: inode.link, rights, index: 0 });
+    const isRetimed = inode.kind === "file" && inode.mtime.sec !== mtime.sec;
     patchInode(context, id, {
+      listedTime: isRetimed ? { listed: inode.mtime, mtime, version: inode.version } : undefined,
       mtime,
       ctime,
       attributesPending: undefined,

@@ -4,6 +4,8 @@ import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 import { syncIntervalOf } from "../../../../src/master/state/mounts/sync-interval.ts";
+import { modifiedAt } from "../../../../src/gateway/s3/listing/parameters.ts";
+import { statusOf } from "../../../../src/master/state/core/queries.ts";
 import { createCommand, entryOf, Machine, pageOf } from "../machine-fixture.ts";
 
 /**
@@ -60,6 +62,22 @@ describe("a refresh listing", () => {
     machine = Machine.make();
     root = mountAt(machine);
     machine.done(pageOf(root, [entryOf("a"), entryOf("b"), entryOf("d", { kind: "directory" })]));
+  });
+
+  it("gives the S3 API a time that loading the attributes does not change", () => {
+    const entries = [entryOf("c", { attributesPending: true, mtime: { sec: 9, nsec: 0 } })];
+    machine.done(refreshOf(machine, root, [], { entries }));
+    const shownMs = () => modifiedAt(statusOf(machine.at("/m/c"))).getTime();
+    const rights = { inode: machine.at("/m/c").id, mode: 0o644, uid: 0, gid: 0 };
+    machine.done({ kind: "loadAttributes", inodes: [{ ...rights, mtime: { sec: 5, nsec: 0 } }] });
+    assert.equal(shownMs(), 9000);
+    machine.done({
+      kind: "setAttributes",
+      ...rights,
+      atime: undefined,
+      mtime: { sec: 7, nsec: 0 },
+    });
+    assert.equal(shownMs(), 7000);
   });
 
   it("removes vanished entries and records the sync time", () => {

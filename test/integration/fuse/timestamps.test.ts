@@ -16,8 +16,13 @@ const scripts = {
   create: "echo x >f; see . f",
   "open-file": "exec 3>f; echo x >&3; see . f",
   "large-file": "head -c 600000 /dev/zero >f; see . f",
-  "closes-out-of-order": `perl -e 'open A, ">a"; select $x, $x, $x, 0.02; open B, ">b"; print A 1;
-    print B 1; system "stat", "-c", $ENV{FORMAT}, "."; close B; close A'`,
+  // One process does it all, because a child would close its copies of the descriptors.
+  "closes-out-of-order": `node -e '
+    const files = ["a", "b", "c"].map((name) => fs.openSync(name, "w"));
+    for (const file of files) fs.writeSync(file, "x");
+    const { atimeNs, mtimeNs, ctimeNs } = fs.statSync(".", { bigint: true });
+    console.log(".", ...[atimeNs, mtimeNs, ctimeNs].map((ns) => String(ns).replace(/.{9}$/, ".$&")));
+    for (const file of files.reverse()) fs.closeSync(file);'`,
   append: "echo x >f; sync f; exec 3>>f; echo y >&3; see . f",
   overwrite: "echo x >f; sync f; echo y >f; see . f",
   mkdir: "mkdir d d/e; see . d d/e",

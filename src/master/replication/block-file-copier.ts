@@ -28,6 +28,11 @@ const initialBackoffMs = 1000;
 const maxBackoffMs = 60_000;
 /** Stop trying to repair a damaged replica once the retry delay has grown to this value. */
 const lastRepairPauseMs = 4 * initialBackoffMs;
+/**
+ * The same limit while a replica that is reported complete cannot be reached. Giving up discards the
+ * damaged replica, so it must outlast a restart of that worker, whose replica may be damaged too.
+ */
+const lastUnreachablePauseMs = 32 * initialBackoffMs;
 /** A copy's timeout is this minimum plus its transfer time at `slowBytesPerMs`. */
 const minTimeoutMs = 120_000;
 const slowBytesPerMs = 1024;
@@ -86,6 +91,7 @@ interface Failure {
   readonly reason: string;
   /** The targets of the most recent failed attempts. */
   readonly targets: readonly WorkerId[];
+  readonly isUnavailable: boolean;
   readonly pauseMs: number;
   readonly untilMs: number;
 }
@@ -203,14 +209,17 @@ export class BlockFileCopier {
    * data, or earlier repairs kept failing.
    */
   repair(worker: WorkerId, blockFile: SizedBlockFile): boolean {
-    const { clock, targets } = this.#options;
+    const { clock, targets, reader, locations } = this.#options;
     const { inode, writeId, size } = blockFile;
     if (this.isBeingCopied(worker, inode, writeId)) return true;
     const name = nameOf(inode, writeId);
     const failure = this.#failures.get(name);
     const holders = this.#holdersOf(blockFile);
+    const awaitsSource =
+      failure?.isUnavailable === true && wholeReplicas(reader, locations, blockFile).length > 0;
+    const lastPauseMs = awaitsSource ? lastUnreachablePauseMs : lastRepairPauseMs;
     const isHopeless =
-      (failure !== undefined && failure.pauseMs >= lastRepairPauseMs) ||
+      (failure !== undefined && failure.pauseMs >= lastPauseMs) ||
       this.#isExcluded(worker) ||
       !holders.includes(worker) ||
       holders.length === 1 ||
@@ -286,14 +295,20 @@ export class BlockFileCopier {
       .then(() => this.#failures.delete(name))
       .catch((thrown: unknown) => {
         if (leaderTerm.signal.aborted) return;
-        const { message: reason } = toWeirError(thrown, "Cannot copy a block file");
+        const { code, message: reason } = toWeirError(thrown, "Cannot copy a block file");
         logger.info({ blockFile: name, worker: target, error: reason }, "replication postponed");
         const last = this.#failures.get(name);
         const pauseMs = last ? backoffMs(1, last.pauseMs, maxBackoffMs) : initialBackoffMs;
         const targets = [...(last?.targets ?? []).slice(-7), target];
         if (this.#failures.size >= maxFailures) this.#failures.clear();
         const untilMs = clock.monotonicMs() + pauseMs;
-        this.#failures.set(name, { reason, targets, pauseMs, untilMs });
+        this.#failures.set(name, {
+          reason,
+          isUnavailable: code === "Unavailable",
+          targets,
+          pauseMs,
+          untilMs,
+        });
       });
   }
 

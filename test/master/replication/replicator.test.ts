@@ -389,7 +389,7 @@ describe("replication policies", () => {
     answer = ({ taskId }) => ({ kind: "failed", taskId, code: "Unavailable", message: "no" });
     let asked = 0;
     for (; replicas.copier.repair(damaged, of) && asked < 100; asked++) await pass(1);
-    assert.ok(tasks.length > 2 && asked < 100, `${String(tasks.length)} attempts`);
+    assert.ok(tasks.length > 6 && asked < 100, `${String(tasks.length)} attempts`);
     locations.remove(other, inode, writeId);
     assert.equal(replicas.copier.repair(damaged, of), false, "nobody else has it");
   });

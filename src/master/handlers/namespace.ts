@@ -35,6 +35,7 @@ import {
   mountOf,
   workersOf,
 } from "../state/core/queries.ts";
+import { recordRootDisks } from "../ufs-sync/disk-workers.ts";
 import { type PathOptions, pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
 import { tightestQuotas } from "../state/quotas/quotas.ts";
@@ -383,6 +384,13 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.mountTargets, async (_request, { signal }) => {
     await readBarrier(parts, "linearizable", { signal });
+    // Each worker asks before it reports that it is ready.
+    const dispatcher = parts.leading()?.dispatcher;
+    if (dispatcher !== undefined) {
+      await recordRootDisks({ reader: metastore, dispatcher }, (commands, limit) =>
+        parts.proposer.propose(commands, limit),
+      );
+    }
     return { mounts: mountsOf(metastore).map(mountTargetOf) };
   });
 

@@ -1,10 +1,11 @@
 /** Lists a UFS through a worker that has its disks, when some workers may lack them. */
-import { timeoutSignal } from "../../lib/clock.ts";
-import type { WorkerId } from "../../lib/ids.ts";
+import { timeoutSignal, waitAtMost } from "../../lib/clock.ts";
+import { rootMountId, type WorkerId } from "../../lib/ids.ts";
 import type { LocalDisks } from "../../rpc/protocol/disks.ts";
 import { type Task, type TaskResult, unmountedId } from "../../rpc/protocol/tasks.ts";
 import type { StateReader } from "../metastore/types.ts";
-import { workersOf } from "../state/core/queries.ts";
+import type { Propose } from "../runtime/leader-loop.ts";
+import { mountOf, mountTargetOf, workersOf } from "../state/core/queries.ts";
 import { disksWith } from "../state/mounts/disks.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
@@ -13,6 +14,7 @@ type Leader = { readonly reader: StateReader; readonly dispatcher: TaskDispatche
 
 /** How long to wait for a worker to say which disks it has. It may be down. */
 const surveyTimeoutMs = 3000;
+const rootWaitMs = 2000;
 const maxSurveyed = 16;
 
 /**
@@ -37,6 +39,31 @@ export async function runListing(
   const mount = { ...task.mount, disks: disksWith(task.mount, disks) };
   const result = await runWithFailover(leader, { ...task, mount }, signal);
   return result.kind === "listed" ? { ...result, disks: mount.disks } : result;
+}
+
+/**
+ * Records the disks of a local root UFS that has not been listed yet. Unlike other mounts, the root
+ * is not checked when it is created, because no worker exists then.
+ * Waits only briefly and never rejects: the first listing records the disks too.
+ */
+export async function recordRootDisks(leader: Leader, propose: Propose): Promise<void> {
+  await waitAtMost(
+    rootWaitMs,
+    findAndRecordRootDisks(leader, propose).catch(() => undefined),
+  );
+}
+
+async function findAndRecordRootDisks(leader: Leader, propose: Propose): Promise<void> {
+  const root = mountOf(leader.reader, rootMountId);
+  if (root?.uri.startsWith("file:") !== true || root.disks !== undefined) return;
+  const signal = timeoutSignal(10 * surveyTimeoutMs);
+  const mount = mountTargetOf(root);
+  const task = { kind: "listDirectory", mount, path: "", after: undefined, limit: 0 } as const;
+  const result = await runListing(leader, { ...task, findsDisks: "all" }, signal);
+  const disks = (result.kind === "listed" && result.disks) || [];
+  // "/" cannot be unmounted, and a worker that starts later may have the real disk.
+  if (disks.every(({ mountPoint }) => mountPoint === "/")) return;
+  await propose([{ kind: "recordDisks", mount: root.id, disks }], signal);
 }
 
 async function runWithFailover(

@@ -1,4 +1,5 @@
 /** RPC handlers that let a co-located client verify the block files that it reads directly. */
+import { buffer } from "node:stream/consumers";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
 import type { BlockFileId } from "../../blocks/types.ts";
 import { undefinedOn } from "../../lib/errors.ts";
@@ -35,10 +36,9 @@ export function serveChecksums(
     if (find(request, connection.id) === undefined) return {};
     const { blockFile, blockIndex, offset } = request;
     // The read itself verifies the whole unit and records any corruption.
-    const read = async () => {
-      for await (const _ of blockStore.read(blockFile, blockIndex, { offset, length: 1 }));
-    };
-    await read().catch(undefinedOn("Corrupt", "NotFound"));
+    await buffer(blockStore.read(blockFile, blockIndex, { offset, length: 1 })).catch(
+      undefinedOn("Corrupt", "NotFound"),
+    );
     return {};
   });
 }

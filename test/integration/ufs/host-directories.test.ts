@@ -84,7 +84,9 @@ describe("A mounted host directory [needs: root]", function () {
       const readable = async () => {
         const eve = await WeirClient.connect({ config, logger, name: "eve" });
         const read = (path: string) =>
-          text(eve.readFile(`/read/${path}`)).catch((error: { code: string }) => error.code);
+          text(eve.readFile(`/read/${path}`)).catch(
+            (error: unknown) => (error as { code: string }).code,
+          );
         return Promise.all(["f", "d/f"].map(read)).finally(() => eve.close());
       };
       assert.deepEqual(await readable(), ["PermissionDenied", "x"]);

@@ -72,7 +72,7 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
   const get = (s3: S3, Key: string) =>
     s3.getObject({ Bucket, Key }).then(
       ({ Body }) => Body!.transformToString(),
-      ({ name }: S3ServiceException) => name,
+      (error: unknown) => (error as S3ServiceException).name,
     );
   const keys = async (s3: S3, Prefix: string) =>
     ((await s3.listObjectsV2({ Bucket, Prefix })).Contents ?? []).map(({ Key }) => Key!);
@@ -114,7 +114,7 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
         Array.from({ length: 8 }, (_, n) =>
           put(weir, "race/0", `${n}`, exclusive).then(
             async () => assert.equal(await get(direct, "race/0"), `${n}`),
-            ({ name }: Error) => name,
+            (error: unknown) => (error as Error).name,
           ),
         ),
       );

@@ -218,13 +218,11 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
   }),
   touchAtimes: (present) => ({
     kind: "touchAtimes",
-    reads: present
-      .some(present.inodes(), 5)
-      .map((inode) => ({
-        inode,
-        at: { sec: present.machine.wallSeconds + 1 - present.below(3), nsec: 0 },
-        previous: { sec: 0, nsec: 0 },
-      })),
+    reads: present.some(present.inodes(), 5).map((inode) => ({
+      inode,
+      at: { sec: present.machine.wallSeconds + 1 - present.below(3), nsec: 0 },
+      previous: { sec: 0, nsec: 0 },
+    })),
   }),
   startTreeOp: (present) => ({
     kind: "startTreeOp",

@@ -89,7 +89,7 @@ describe("S3 API over a mounted bucket [needs: s3]", () => {
     await fc.assert(fc.asyncProperty(populations, sequences, compare), {
       seed,
       numRuns,
-      unbiased: true,
+      plugins: [fc.unbiased()],
       // Shrinking takes minutes, because every attempt needs new buckets.
       endOnFailure: process.env["WEIR_S3_SHRINK"] === undefined,
     });

@@ -167,6 +167,14 @@ describe("large, locally cached files on a mount [needs: fuse] [needs: root]", f
     await rm(scratch, { recursive: true, force: true });
   });
 
+  it("can be reopened through /proc when they are not verified again", async () => {
+    // A file that was locked is no longer offered for passthrough.
+    const script = "head -c 300000 /dev/zero >held; exec <held; flock -s 0; cat /dev/stdin | wc -c";
+    const options = { cwd: join(scratch, "mnt"), timeout: 30_000 };
+    const { stdout, stderr } = await promisify(execFile)("sh", ["-euc", script], options);
+    assert.equal(stdout.trim(), "300000", stderr);
+  });
+
   it("are read by passthrough as of their open, despite concurrent changes", async () => {
     const script = `
     head -c 300000 /dev/zero | tr '\\0' a > big

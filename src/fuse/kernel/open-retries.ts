@@ -49,6 +49,13 @@ export class OpenRetries {
     return this.#tries.get(thread)?.found === inode;
   }
 
+  /** Returns whether the thread retries without a lookup, as for /proc/PID/fd/N or a bind mount. */
+  isReopen(thread: number): boolean {
+    this.#forgetOld();
+    const known = this.#tries.get(thread);
+    return known !== undefined && known.found === undefined;
+  }
+
   /** Returns whether another thread is about to retry opening the file. */
   isAwaited(inode: InodeId, { by }: { readonly by: number }): boolean {
     for (const [thread, { found }] of this.#tries)

@@ -125,14 +125,18 @@ export class Passthrough {
       readonly isReader: boolean;
       /** Whether another handle uses this FUSE node through the page cache, or is about to. */
       readonly isCached: boolean;
+      /** Whether the open cannot reach another node, so that ESTALE would reach the program. */
+      readonly isReopen?: boolean;
       readonly local: LocalFile | undefined;
     },
   ): number | "cached" | "direct" {
-    const { node, version, isReader, isCached, local } = options;
+    const { node, version, isReader, isCached, isReopen, local } = options;
     const key = keyOf(node);
     const existing = this.#backings.get(key);
     const isFormer = node.generation !== this.generationOf(node.inode);
     if (existing !== undefined || isFormer) local?.release();
+    if (isReopen && isReader && existing?.local.version === version)
+      return this.#join(existing, handle);
     if (isFormer) {
       // The open uses an outdated node id. If the id changed recently, the kernel may have cached
       // the old one, so force a new lookup with ESTALE. Otherwise the file is being reopened

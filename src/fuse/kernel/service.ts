@@ -463,6 +463,7 @@ export class Service {
         version: this.#own.opened(handle).version,
         isReader,
         isCached,
+        isReopen: this.#openRetries.isReopen(pid),
         local,
       }) ?? "cached";
     if (typeof backing !== "number") {

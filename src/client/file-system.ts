@@ -105,10 +105,11 @@ export interface OpenOptions {
   /** Never waits for the UFS on flush or close. The caller does that when necessary. */
   readonly skipsWriteThrough?: boolean | undefined;
   /**
-   * Puts written data on a disk tier, if one has space, before each commit. A power loss during the
-   * write then leaves the file readable. Only `sync` guarantees durability.
+   * Puts written data on a disk tier, or else in the UFS, before each commit. A power loss during
+   * the write then leaves the file readable. `diskOnly` never waits for the UFS. Only `sync`
+   * guarantees the durability of the whole file.
    */
-  readonly durable?: boolean | undefined;
+  readonly durable?: boolean | "diskOnly" | undefined;
   /** The file was created with `CreateOptions.unnamed`. */
   readonly unnamed?: boolean | undefined;
 }

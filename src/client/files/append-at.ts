@@ -47,7 +47,7 @@ export async function appendAt(
     access: permission.write,
     append: true,
     named: true,
-    durable: true,
+    durable: durability === "flush" ? "diskOnly" : true,
     skipsWriteThrough: true,
   });
   const range = { family: "flock", owner: randomUUID(), from: 0, to: endless } as const;

@@ -118,6 +118,11 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
         { end, holders: new Set(holders), token },
         { workers, operationTimeoutMs },
       ),
+    stageSealed: (inode, size) => {
+      const within = { deadlineMs: operationTimeoutMs, idempotent: true };
+      const stage = () => masters.call(masterApi.stageSealed, { inode }, within);
+      return untilStaged({ inode, size }, stage, { clock, timeoutMs: operationTimeoutMs });
+    },
     blockSizeBytes: (inode) => layouts.blockSizeBytes(inode),
     getStatus: (inode) => metadata.freshStatus(inode),
     recoverIfLost: async (inode) => {

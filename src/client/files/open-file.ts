@@ -295,7 +295,8 @@ export class OpenFile implements FileHandle {
     this.#check(this.#options.write, "written");
     this.#wrote = true;
     const writer = this.#writer();
-    if (this.#options.durable === true) writer.syncEveryCommit();
+    const { durable } = this.#options;
+    if (durable) writer.syncEveryCommit({ spills: durable !== "diskOnly" });
     try {
       await writer.write(this.#options.append === true ? undefined : offset, data, loan);
       this.#host.onWritten?.(data.length);

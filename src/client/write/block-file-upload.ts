@@ -50,6 +50,8 @@ interface BlockFile {
   named: boolean;
   /** Whether some of the block file's committed data may not be on disk yet. */
   unsynced: boolean;
+  /** Set once it has a copy in the UFS. It may then no longer grow. */
+  isSpilled?: true;
   /**
    * Workers that have confirmed that the block file is on a disk tier. It stays there until it is
    * persisted.
@@ -155,11 +157,16 @@ export class BlockFileUpload {
   /**
    * Sends and flushes buffered data up to log position `to`, then commits the ranges in `pieces`.
    * If the masters reject the workers that stored it (`Stale`), retries with other workers.
+   * With `spills`, data that no disk tier accepts goes to the UFS before it is committed.
    */
   async publish<T>(
     pieces: readonly Piece[],
-    { to, ...flush }: { readonly to: number } & Flush,
-    commit: (extents: readonly Extent[], holders: readonly WorkerId[]) => Promise<T>,
+    { to, spills, ...flush }: { readonly to: number; readonly spills: boolean } & Flush,
+    commit: (
+      extents: readonly Extent[],
+      holders: readonly WorkerId[],
+      sealOnly?: true,
+    ) => Promise<T>,
   ): Promise<T> {
     const { clock, operationTimeoutMs } = this.#targets;
     let endMs = clock.monotonicMs() + operationTimeoutMs;
@@ -170,8 +177,13 @@ export class BlockFileUpload {
         const blockFile = this.#blockFile!;
         // Put the data on disk before committing: it may replace bytes that were already fsynced.
         const isDurable = flush.sync && (await this.#makeDurable(blockFile));
+        if (spills && !isDurable) {
+          await commit(extents, blockFile.writer.workers, true);
+          await this.#targets.stageSealed(this.#inode, to - blockFile.base);
+          blockFile.isSpilled = true;
+        }
         const result = await this.#runCommit((holders) => commit(extents, holders));
-        blockFile.unsynced = !isDurable;
+        blockFile.unsynced = !isDurable && !spills;
         blockFile.isScattered ||= pieces.some(
           (each) => each.fileOffset !== each.logOffset - blockFile.base,
         );
@@ -359,12 +371,12 @@ export class BlockFileUpload {
    */
   sealIfLong(size: number): void {
     if (this.#blockFile === undefined) return;
-    const { base, isScattered } = this.#blockFile;
+    const { base, isScattered, isSpilled } = this.#blockFile;
     const max = isScattered ? Math.min(2 * size, maxScatteredBytes) : 2 * size;
     const length = this.#published - base;
     if (length >= this.#targets.budget.blockFileBytes({ isFirst: this.#isFirst }))
       this.#isFirst = false;
-    else if (length < Math.max(minSealBytes, max)) return;
+    else if (!isSpilled && length < Math.max(minSealBytes, max)) return;
     this.#seal();
   }
 

@@ -98,6 +98,7 @@ export class InodeWriter {
   /** Wall time of the last write. The commit preserves it, since `stat` may have reported it. */
   #writtenAt: Timestamp = { sec: 0, nsec: 0 };
   #syncsEveryCommit = false;
+  #spills = false;
   /**
    * Set if the content that the file had before this writer started may not be on disk yet. An
    * fsync must then sync that content too.
@@ -188,7 +189,8 @@ export class InodeWriter {
   }
 
   /** Implements `OpenOptions.durable`. */
-  syncEveryCommit(): void {
+  syncEveryCommit({ spills }: { readonly spills: boolean }): void {
+    this.#spills ||= spills;
     this.#syncsEveryCommit = true;
   }
 
@@ -580,12 +582,14 @@ export class InodeWriter {
     try {
       const { release } = options;
       const sync = options.sync || this.#staysDurable(options);
+      // An unnamed file spills later, as a whole.
+      const spills = sync && this.#spills && this.#status.nlink > 0;
       const { status, ...at } = nothing
         ? await this.#sendCommit({ size, mtime, release, extents: [], holders: [] })
         : await this.#upload.publish(
             batch.pieces,
-            { to: target, sync, isLast: release },
-            (extents, holders) =>
+            { to: target, sync, spills, isLast: release },
+            (extents, holders, sealOnly) =>
               this.#sendCommit({
                 size,
                 mtime,
@@ -594,6 +598,7 @@ export class InodeWriter {
                 extents,
                 holders,
                 wanted: this.#writeReplicas,
+                ...(sealOnly && { sealOnly }),
               }),
           );
       this.#committing = undefined;

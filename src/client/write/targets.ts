@@ -49,6 +49,8 @@ export interface WriteTargets {
     workers: readonly WorkerId[],
     token: BlockToken | undefined,
   ): Promise<WorkerId[]>;
+  /** Spills the lease's sealed block file of `size` bytes to the UFS. @throws as `untilStaged` */
+  stageSealed(inode: InodeId, size: number): Promise<void>;
   blockSizeBytes(inode: InodeId): Promise<number>;
   getStatus(inode: InodeId): Promise<FileStatus>;
   /**

@@ -1,4 +1,4 @@
-/** Makes an unnamed file durable without a disk tier, by spilling its data to the UFS. */
+/** Makes unpublished data durable without a disk tier, by spilling it to the UFS. */
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { StagingProgress } from "../../rpc/protocol/durability.ts";
@@ -13,7 +13,7 @@ const pauseMs = 50;
  *   plus an allowance for the file's size
  */
 export async function untilStaged(
-  { inode, size }: FileStatus,
+  { inode, size }: Pick<FileStatus, "inode" | "size">,
   stage: () => Promise<StagingProgress>,
   { clock, timeoutMs }: { readonly clock: Pick<Clock, "monotonicMs">; readonly timeoutMs: number },
 ): Promise<void> {

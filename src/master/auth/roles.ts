@@ -73,6 +73,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   reservationToken: writers,
   spaceOutlook: writers,
   stageUnnamed: writers,
+  stageSealed: writers,
 
   problems: viewers,
   cacheStates: viewers,

@@ -1,6 +1,6 @@
 /**
- * Spills an unnamed file to the UFS at its writer's request. Such a file has no path to be written
- * back to, so this is the only way to make it durable if no disk tier accepts its data.
+ * Spills an unnamed file or an uncommitted append to the UFS at its writer's request. Neither can be
+ * written back yet, so this is the only way to make it durable if no disk tier accepts its data.
  */
 import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -10,7 +10,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { type FileLayout, layoutPageExtents } from "../../rpc/protocol/namespace.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
 import type { Layouts } from "../reads/layouts.ts";
-import { inodeOf } from "../state/core/queries.ts";
+import { blockFileOf, inodeOf, liveHoldersOf } from "../state/core/queries.ts";
 import { confirmedLeader, type MasterParts } from "./context.ts";
 import { isKnownOwner } from "../auth/session-owners.ts";
 
@@ -33,6 +33,26 @@ export function serveStaging(server: RpcServer, parts: MasterParts): void {
     const uploads = writeIds.map((writeId) => staging.upload({ inode, writeId }));
     await Promise.race([Promise.all(uploads), sleep(maxWaitMs)]);
     const isDone = (await nextUnstaged(layouts, inode)).length === 0;
+    return { isDone, error: staging.errorOf(file.mountId) };
+  });
+
+  server.handle(masterApi.stageSealed, async ({ inode }, { signal, principal }) => {
+    const { staging } = await confirmedLeader(parts, signal);
+    const { metastore } = parts;
+    const file = inodeOf(metastore, inode);
+    const operation = `Cannot sync inode ${inode}`;
+    if (!file?.lease?.sealedOn || !isKnownOwner(parts, principal, file.lease.session)) {
+      throw new WeirError("LeaseLost", `${operation}: this client's write lease has ended`);
+    }
+    const { writeId } = file.lease;
+    const record = blockFileOf(metastore, inode, writeId);
+    if (record?.staged === undefined) {
+      if (record === undefined || liveHoldersOf(metastore, record).length === 0) {
+        throw new WeirError("Stale", `${operation}: its workers are lost; write it again`);
+      }
+      await Promise.race([staging.upload({ inode, writeId }), sleep(maxWaitMs)]);
+    }
+    const isDone = blockFileOf(metastore, inode, writeId)?.staged !== undefined;
     return { isDone, error: staging.errorOf(file.mountId) };
   });
 }

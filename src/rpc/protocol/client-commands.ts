@@ -293,6 +293,11 @@ export const clientCommands = {
     wanted: appended(unsigned()),
     /** The time of the last write in `extents`. */
     seenAt,
+    /**
+     * Only records the block file as complete, and leaves the content and the lease as they are.
+     * The block file can then spill to the UFS before a second commit makes it part of the file.
+     */
+    sealOnly: appended(boolean),
   },
   releaseLease: {
     inode,

@@ -108,6 +108,7 @@ class FakeFile {
         this.workers = this.workers.filter((each) => !failed.includes(each));
       },
       hasOthers: async (chain) => this.workers.some((each) => !chain.includes(each)),
+      stageSealed: () => assert.fail("only durable handles spill"),
       moveToDisk: async (_container, _length, workers) => [...workers],
       isAnyFull: async () => false,
       spaceOutlook: async () => {

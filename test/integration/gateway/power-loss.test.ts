@@ -164,6 +164,47 @@ describe("A power loss on workers with only a memory tier [needs: s3]", function
   const world = useBucket(["MEM"]);
   itKeepsUploads(world);
 
+  it("keeps a file readable if it strikes during an append", async () => {
+    const { parts } = world;
+    world.refuse(isWriteback);
+    await world.rest("PUT", "content?path=/data/log", content);
+    const { inode } = await parts.admin.stat("/data/log");
+    let isStaging = false;
+    world.refuse(({ method, path }) => {
+      isStaging ||= method === "PUT" && path.includes(".weir-tmp-staging");
+      return method === "PUT";
+    });
+    const route = `append-at?inode=${inode}&offset=${content.length}`;
+    const unacknowledged = assert.rejects(world.rest("POST", route, content));
+    await eventually("the append to wait for the UFS", async () => {
+      return isStaging || (await parts.admin.stat("/data/log")).size > content.length;
+    });
+    await world.cutPower();
+    await unacknowledged;
+    await world.assertObject("log");
+  });
+
+  it("keeps appends, also those that take several commits", async () => {
+    const { admin } = world.parts;
+    const large = randomBytes(3_000_000);
+    world.refuse(isWriteback);
+    const append = () => world.rest("POST", "append?path=/data/appended", content);
+    await Promise.all([append(), append(), append()]);
+    const { inode } = await admin.stat("/data/appended");
+    const options = { read: false, write: true, append: true, durable: true };
+    const handle = await admin.inodes.open(inode, options);
+    const pieces = [large, Buffer.from("x"), large];
+    for (const piece of pieces) {
+      await handle.write(undefined, piece);
+      await handle.sync();
+    }
+    await handle.close();
+    await world.rest("POST", "append?path=/data/appended", Buffer.from("y"));
+    await world.cutPower();
+    const all = Buffer.concat([content, content, content, ...pieces, Buffer.from("y")]);
+    await world.assertObject("appended", all);
+  });
+
   it("cannot destroy an object, because an upload that nothing stores does not replace it", async () => {
     const { config } = world.parts.cluster;
     await world.s3.putObject({ Bucket, Key: "kept", Body: content });

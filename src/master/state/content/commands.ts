@@ -40,7 +40,7 @@ import {
   requireWrite,
   requireWriteOrOwn,
 } from "../access/permissions.ts";
-import { inodeOf, isUncomputed, readingsOf, workerOf } from "../core/queries.ts";
+import { blockFileOf, inodeOf, isUncomputed, readingsOf, workerOf } from "../core/queries.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
 import { requireTime } from "../namespace/times.ts";
 import {
@@ -94,7 +94,10 @@ export function commit(context: Context, command: CommandOf<"commit">): CommandR
   requireValid(validationErrorOf(extents, { writeId, size, blockSizeBytes }));
   requireTime(command.mtime);
   let unreferencedBytes = 0;
-  if (extents.length > 0) {
+  if (inode.lease?.sealedOn !== undefined) {
+    const sealedBytes = blockFileOf(context.state, inode.id, writeId)?.size ?? 0;
+    if (reachOf(extents, blockSizeBytes) > sealedBytes) refuse("Stale", "its block file is sealed");
+  } else if (extents.length > 0) {
     requireHolders(context, holders);
     if (!isContinuation) requireActiveHolders(context, holders);
     const length = reachOf(extents, blockSizeBytes);
@@ -102,7 +105,10 @@ export function commit(context: Context, command: CommandOf<"commit">): CommandR
     const update = { holders, size: length, wanted: command.wanted };
     const grown = setHolders(context, { inode: inode.id, writeId }, update);
     unreferencedBytes = Math.max(0, grown - bytesOf(extents));
+    if (command.sealOnly === true)
+      patchInternal(context, inode.id, { lease: { ...inode.lease!, sealedOn: holders } });
   }
+  if (command.sealOnly === true) return statusResult(context, inode.id);
   if (extents.length > 0 || size !== inode.size) {
     const { isWhole } = changeContent(context, inode, { added: extents, size, unreferencedBytes });
     dropSetId(context, inode);

@@ -115,6 +115,9 @@ export function endLease(
   patchInternal(context, id, { lease: undefined });
   patchPrevious(context, id, { flushedAt: context.wallTime });
   retireBlockFile(context, id, lease.writeId);
+  // Workers keep a leased block file even if it has spilled.
+  const { writeId, sealedOn: holders } = lease;
+  if (holders) context.notes.events.push({ kind: "holdersReleased", inode: id, writeId, holders });
   if (continues !== true) persistByWriteType(context, id);
   retireInode(context, id);
 }

@@ -210,6 +210,8 @@ export const inode = struct({
        * before the commit, and `is` the version after the parts applied so far.
        */
       part: appended(struct({ of: unsigned(), is: unsigned() })),
+      /** Set once the block file may no longer grow: the workers to which it was written. */
+      sealedOn: appended(list(workerId)),
     }),
   ),
   /**

@@ -51,7 +51,8 @@ export function startStaging(context: Context, command: CommandOf<"startStaging"
   const file = requireInode(context, inode);
   requireWritableMount(context, file);
   if (blockFileUse(state, command) === "unknown") refuse("NotFound", "no such block file");
-  if (file.lease?.writeId === writeId) refuse("Busy", "the block file is still being written");
+  if (file.lease?.writeId === writeId && file.lease.sealedOn === undefined)
+    refuse("Busy", "the block file is still being written");
   if ((stagingOf(state, command)?.path ?? path) !== path)
     refuse("Busy", "a temporary UFS copy of the block file is already recorded");
   const mount = mountTargetOf(mountOf(state, file.mountId)!);

@@ -86,6 +86,8 @@ export const storageMethods = {
   spaceOutlook: method("spaceOutlook", struct({ inode }), spaceOutlook),
   /** Spills the caller's flushed unnamed file to the UFS. Repeat the call until it is done. */
   stageUnnamed: method("stageUnnamed", struct({ inode }), stagingProgress),
+  /** Like `stageUnnamed`, for the block file that the caller has sealed under its write lease. */
+  stageSealed: method("stageSealed", struct({ inode }), stagingProgress),
   /**
    * Looks up at most 1,000 names in the UFS before they are replaced or deleted, and loads what has
    * changed. Their directory is at the path `below` under `parent`, and need not exist in Weir.

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
 import {
   type InodeId,
   rootInodeId,
@@ -6,6 +7,7 @@ import {
   type WorkerId,
   type WriteId,
 } from "../../../../src/lib/ids.ts";
+import { stagingPath } from "../../../../src/lib/reserved-names.ts";
 import type { Timestamp } from "../../../../src/rpc/protocol/namespace.ts";
 import {
   visibleSource,
@@ -66,6 +68,26 @@ async function shownExtents(machine: Machine, inode: InodeId): Promise<string[]>
 }
 
 describe("the write lease", () => {
+  it("lets a sealed block file spill before its commit, but not grow", () => {
+    const { machine, session, worker, inode, writeId } = opened();
+    const commit = (size: number) =>
+      commitCommand({
+        inode,
+        writeId,
+        size,
+        extents: extentsOver(writeId, 0, size),
+        holders: [worker],
+      });
+    const object = { inode, writeId, path: stagingPath(randomUUID()) };
+    machine.refused("Busy", { kind: "startStaging", ...object });
+    assert.equal(machine.done({ ...commit(5), sealOnly: true }, session).status!.size, 0);
+    machine.done({ kind: "startStaging", ...object });
+    machine.refused("Stale", commit(6), session);
+    machine.done({ kind: "finishStaging", ...object, fingerprint: "f" });
+    assert.equal(machine.done({ ...commit(5), release: true }, session).status!.size, 5);
+    assert.equal(blockFileOf(machine.state, inode, writeId)!.staged?.path, object.path);
+  });
+
   it("is exclusive per file and idempotent per session", () => {
     const { machine, session, inode, writeId } = opened();
     const other = machine.openSession();

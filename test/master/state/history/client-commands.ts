@@ -323,6 +323,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       ...{ inode: inode.id, writeId, holders: present.holders() },
       baseVersion: present.once(20) ? 0 : inode.version,
       release: present.once(2),
+      sealOnly: present.once(10),
       wanted: present.perhaps(1 + present.below(3)),
       seenAt: present.perhaps({ sec: inode.ctime.sec + present.below(20) - 5, nsec: 1 }),
       ...written(present, writeId, inode.size),

@@ -154,6 +154,8 @@ datasets:
   allowedEndpoints: []
   # The "UID:GID" pairs that a Dataset may have as its owner. Its token can use all files of these ids.
   allowedOwners: ["20000:20000"]
+  # The names that a WebHDFS Dataset may give as its `user` option.
+  allowedHdfsUsers: []
 
 # Lineage jobs; see docs/operations/jobs.md.
 jobs:

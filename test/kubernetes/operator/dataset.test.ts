@@ -3,9 +3,10 @@ import type { V1Pod, V1PodSpec } from "@kubernetes/client-node";
 import type { Admin } from "../../../src/kubernetes/operator/admin.ts";
 import { cacheSummary } from "../../../src/kubernetes/operator/dataset/cache.ts";
 import { affinityFor, levelsOf } from "../../../src/kubernetes/operator/dataset/locality.ts";
-import { hiddenOptions } from "../../../src/kubernetes/operator/dataset/mount.ts";
+import { ensureMount, hiddenOptions } from "../../../src/kubernetes/operator/dataset/mount.ts";
 import {
   datasetPolicyOf,
+  requireAllowedHdfsUser,
   requireAllowedOptions,
   requireAllowedOwner,
   requireAllowedUri,
@@ -56,6 +57,21 @@ describe("A Dataset", () => {
     ]) {
       assert.throws(() => requireAllowedOptions(options, allowed), { code: "NotPermitted" });
     }
+  });
+
+  it("cannot choose its HDFS user", async () => {
+    const datasets = datasetPolicyOf({ "dataset-owners": "7:8", "dataset-hdfs-users": "etl" });
+    const spec = {
+      uri: "webhdfs://namenode/data",
+      owner: { uid: 7, gid: 8 },
+      options: { user: "hdfs" },
+    };
+    const pass = {
+      resource: { metadata: { namespace: "a", name: "b" }, spec },
+    } as unknown as DatasetPass;
+    await assert.rejects(ensureMount(pass, { datasets } as Admin), /allowedHdfsUsers/);
+    requireAllowedHdfsUser(spec.uri, { user: "etl" }, datasets.allowedHdfsUsers);
+    requireAllowedHdfsUser("https://example.com", spec.options, []);
   });
 
   it("rates nodes relative to the best one", () => {

@@ -5,7 +5,12 @@ import type { WritebackOpId } from "../../../lib/ids.ts";
 import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
 import { secretText, undefinedIfNotFound } from "../../client.ts";
 import type { Admin } from "../admin.ts";
-import { requireAllowedOptions, requireAllowedOwner, requireAllowedUri } from "./policy.ts";
+import {
+  requireAllowedHdfsUser,
+  requireAllowedOptions,
+  requireAllowedOwner,
+  requireAllowedUri,
+} from "./policy.ts";
 import { runningJobs } from "./preload.ts";
 import { type Dataset, type DatasetPass, datasetsDirectory, pathOf, warn } from "./resource.ts";
 
@@ -48,6 +53,7 @@ export async function ensureMount(pass: DatasetPass, admin: Admin): Promise<void
   const chosen = { ...resource.spec.options, ...credentials };
   requireAllowedOwner(owner, datasets.allowedOwners);
   requireAllowedOptions(chosen, datasets.allowedEndpoints);
+  requireAllowedHdfsUser(uri, chosen, datasets.allowedHdfsUsers);
   const options = { ...chosen, ...ids };
   let mount = await findMount(client, resource);
   if (mount === undefined) {

@@ -11,6 +11,7 @@ export interface DatasetPolicy {
   /** Each is `UID:GID`. */
   readonly allowedOwners: readonly string[];
   readonly allowedEndpoints: readonly string[];
+  readonly allowedHdfsUsers: readonly string[];
 }
 
 /** These would override the Dataset's `owner`, or select other credentials of the workers. */
@@ -23,6 +24,7 @@ export function datasetPolicyOf(data: Readonly<Record<string, string>> = {}): Da
     allowedUris: list("uris"),
     allowedOwners: list("owners"),
     allowedEndpoints: list("endpoints"),
+    allowedHdfsUsers: list("hdfs-users"),
   };
 }
 
@@ -66,6 +68,19 @@ export function requireAllowedOptions(
   if (allowedEndpoints.some((each) => asDirectory(each) === asDirectory(endpoint))) return;
   // Do not quote it, because it may come from the Secret.
   throw notAllowed("use the Dataset's endpoint or Azure account", "allowedEndpoints");
+}
+
+/**
+ * Checks the option `user`, which HDFS believes without a password, even for its superuser.
+ * @throws WeirError `NotPermitted`
+ */
+export function requireAllowedHdfsUser(
+  uri: string,
+  { user }: Readonly<Record<string, string | undefined>>,
+  allowed: readonly string[],
+): void {
+  if (!/^s?webhdfs:/.test(uri) || user === undefined || allowed.includes(user)) return;
+  throw notAllowed("use the Dataset's HDFS user", "allowedHdfsUsers");
 }
 
 function asDirectory(text: string): string {

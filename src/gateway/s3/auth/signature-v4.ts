@@ -111,7 +111,8 @@ function checkTime({ headers }: ParsedRequest, expires: string | undefined, nowM
     if (!/^[1-9]\d*$/.test(expires) || Number(expires) > maxLifetimeSeconds) {
       throw deniedError(`expected X-Amz-Expires from 1 to ${maxLifetimeSeconds} seconds`);
     }
-    checkExpiry(Number(expires) * 1000 - ageMs);
+    // Seven days is a common default, and must work at once if the signer's clock is a little fast.
+    checkExpiry(Number(expires) * 1000 - (ageMs < 0 && ageMs >= -60_000 ? 0 : ageMs));
   }
   return compact.test(text) ? text : new Date(signedAtMs).toISOString().replace(/[-:]|\.\d+/g, "");
 }

@@ -62,6 +62,8 @@ describe("S3 signatures", () => {
     assert.throws(() => verify(presigned, { host }, -16), { code: "RequestTimeTooSkewed" });
     const forWeek = presigned.replace("86400", "604800");
     assert.throws(() => verify(forWeek, { host }, -14), /more than seven days/);
+    // The time of a slightly fast clock is accepted. The signature is that of the original URL.
+    assert.throws(() => verify(forWeek, { host }, -0.5), mismatch);
   });
 
   it("do not let the holder of a URL add a header", () => {

@@ -330,6 +330,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
         const ufs = mayRead ? layout.ufs : undefined;
         return { appliedIndex: readAtIndex, layout: { ...layout, ufs } };
       }
+      // A sync may have brought other rights along with new content.
+      requireReadable(metastore, caller, inode, opened ?? false);
       if (!leader.layouts.isLost(layout)) {
         return { appliedIndex: readAtIndex, layout: withReadTokens(parts, layout, principal) };
       }

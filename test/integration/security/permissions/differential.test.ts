@@ -8,16 +8,17 @@
  * outside change. Set WEIR_TEST_SEED and WEIR_TEST_RUNS to try other histories.
  */
 import assert from "node:assert/strict";
-import { chmod, chown, mkdtemp, rm } from "node:fs/promises";
+import { chmod, chown, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { basename, join } from "node:path";
 import fc from "fast-check";
 import { WeirClient } from "../../../../src/client/client.ts";
 import type { FileHandle } from "../../../../src/client/file-system.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
+import { masterApi } from "../../../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { LocalCluster } from "../../../support/local-cluster.ts";
-import { histories, type Round, type Step, team, withTokens } from "./steps.ts";
+import { histories, type Round, type Step, team, users, withTokens } from "./steps.ts";
 import { abilitiesInWeir, Host, type HostEntry, performInWeir, succeeds } from "./twins.ts";
 
 const seed = Number(process.env["WEIR_TEST_SEED"] ?? 1);
@@ -128,6 +129,25 @@ describe("Permissions through Weir and in a direct twin [needs: root]", function
       );
     }
   }
+
+  it("refuses the read that finds a file private and rewritten", async () => {
+    const ufs = await mkdtemp(join(directory, "ufs-"));
+    await chmod(ufs, 0o755);
+    await writeFile(join(ufs, "f"), "public");
+    await chmod(join(ufs, "f"), 0o644);
+    await admin.mounts.add("/rewritten", `file://${ufs}`);
+    const { inode } = await admin.stat("/rewritten/f");
+    const layoutOf = (changed?: string) =>
+      admin.masters.call(
+        masterApi.layout,
+        { inode, offset: 0, length: 100, consistency: "linearizable", caller: users[0], changed },
+        { deadlineMs: 60_000, idempotent: true },
+      );
+    const { layout } = await layoutOf();
+    await chmod(join(ufs, "f"), 0o600);
+    await writeFile(join(ufs, "f"), "a secret");
+    await assert.rejects(layoutOf(layout.ufs!.fingerprint), { code: "PermissionDenied" });
+  });
 
   it("lets nobody do more", async () => {
     const property = fc.asyncProperty(histories, async ({ rootMode, setup, rounds }) => {

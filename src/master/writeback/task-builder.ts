@@ -126,6 +126,8 @@ export async function workOf(
       const { path, mode, uid, gid, mtime, acls } = change;
       const inode = inodeOf(reader, action.inode);
       const isDirectory = inode?.kind === "directory";
+      // An observed object may be replaced or deleted, but it is not this file's to change.
+      const own = isDirectory ? undefined : { ...base, observed: undefined };
       const { properties } = action;
       if (properties !== undefined) {
         // If the file's first upload was superseded, the path still has the object it replaces.
@@ -136,7 +138,7 @@ export async function workOf(
           kind: "setProperties",
           path,
           properties,
-          base: isDirectory ? undefined : base,
+          base: own,
         });
       }
       return anywhere({
@@ -149,7 +151,7 @@ export async function workOf(
         ...(acls && { acls }),
         hasMarker: action.hasMarker,
         baseRights: inode && baseRightsOf(reader, inode, sourceNameOf(op)),
-        base: isDirectory ? undefined : base,
+        base: own,
       });
     }
   }

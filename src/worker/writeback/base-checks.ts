@@ -82,8 +82,11 @@ export class BaseChecks {
   /** Returns whether `path` is another program's directory, which must not get `wanted`. */
   async isOthersDirectory(path: string, wanted: Rights): Promise<boolean> {
     const seen = await this.#ufs.stat(path);
-    if (seen?.kind !== "directory" || isStoredForm(seen, wanted)) return false;
-    if (!mayBeUnfinished(seen, wanted) && !this.#isHdfs) return true;
+    if (seen?.kind !== "directory" || seen.hasDefaultRights === true) return false;
+    const isStored = isStoredForm(seen, wanted);
+    // The worker's own user has private directories too. An earlier attempt left an empty one.
+    if (isStored && seen.uid === wanted.uid) return false;
+    if (!isStored && !mayBeUnfinished(seen, wanted) && !this.#isHdfs) return true;
     const { entries } = await this.#ufs.list(path, { limit: 1, signal: this.#attempt.signal });
     return entries.length > 0;
   }

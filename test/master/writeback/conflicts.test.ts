@@ -28,7 +28,7 @@ import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { UnionFileSystem } from "../../../src/ufs/union/union.ts";
 import { s3Server } from "../../support/servers/s3-server.ts";
 import { checkInvariants } from "../state/invariants.ts";
-import { createCommand } from "../state/machine-fixture.ts";
+import { commitCommand, createCommand } from "../state/machine-fixture.ts";
 import { layerNames, World } from "../support/writeback-world.ts";
 
 let directory: string;
@@ -388,6 +388,56 @@ for (const [title, open] of Object.entries(stores)) {
       await expect({ "d~/f": inner, same, "same~": same }, ["copy", "copy"]);
       assert.deepEqual([await rightsAt("d"), await rightsAt("same")], [theirRights, theirRights]);
     });
+
+    it("takes over no directory whose owner an unprivileged worker could have [needs: root]", async () => {
+      const nobodys = { mode: 0o700, uid: 65_534, gid: 65_534 };
+      make("d", { fileKind: "directory", mode: 0o700 });
+      await ufs.mkdir("d", nobodys);
+      await outside("d/f");
+      await expect({ "d/f": "theirs" }, ["copy"]);
+      assert.deepEqual(await rightsAt("d"), nobodys);
+    });
+
+    /** Publishes a file over another user's object, and keeps it from being uploaded. */
+    const replaceObserved = async (path: string) => {
+      await outside(path);
+      await ufs.setAttributes(path, theirRights);
+      const observed = (await ufs.stat(path))!;
+      const { status, writeId } = make(path, { unnamed: true, lease: true });
+      const id = status!.inode;
+      world.machine.allDone(
+        [
+          commitCommand({ inode: id, writeId: writeId!, release: true }),
+          { kind: "publish", inode: id, ...link(path), expected: undefined, observed },
+        ],
+        world.session,
+      );
+      overwrite(path);
+    };
+
+    it("keeps a chmod from an object that an upload may only replace [needs: root]", async () => {
+      make("f", { writeType: "MUST_CACHE" });
+      await replaceObserved("f");
+      touch("f");
+      await world.settle();
+      assert.deepEqual(await rightsAt("f"), theirRights);
+    });
+
+    if (open === bucket) {
+      it("does not restore such an object with its predecessor's rights [needs: root]", async () => {
+        await stored("f");
+        await replaceObserved("f");
+        rename("f", "g");
+        await stored("mine");
+        write("mine");
+        rename("mine", "g");
+        const end = overwrite("g");
+        await world.settle();
+        end("discarded");
+        const { size, uid } = world.machine.inode(inode("g"));
+        assert.deepEqual([size, uid], ["theirs".length, 0]);
+      });
+    }
 
     it("keeps a queued chmod from a directory that has a new owner [needs: root]", async () => {
       mkdir("d");

@@ -155,7 +155,11 @@ export function advanceBase(
   if (action.kind === "persist") copyOf = action.primary ? undefined : action.version;
   const inode = action.kind === "rename" ? base.inode : action.inode;
   const { rights = base.rights } = done;
-  if (stored !== undefined) put({ object: stored, copyOf, inode, rights });
+  // An observed object never had an inode, so Weir does not know its rights.
+  const isForeign =
+    action.kind === "rename" && stored && base.observed?.includes(stored.fingerprint);
+  if (isForeign === true) put({ object: stored });
+  else if (stored !== undefined) put({ object: stored, copyOf, inode, rights });
   else if (action.kind === "symlink") put({ target: action.target });
   else if (action.kind === "rename" && base !== absent) put(base);
   else if (action.kind === "migrate" && fingerprint !== undefined && base.object !== undefined) {

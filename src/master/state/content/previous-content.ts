@@ -34,6 +34,8 @@ export function contentToKeep(file: Inode): PreviousContent | undefined {
 export function beforeOverwrite(file: Inode): Inode {
   if (file.draft?.previous === undefined) return file;
   const { version, size, mtime, form, source, generation, extentCount } = file.draft.previous;
+  // After a rename, `oldObject` may be the object of the file that was replaced.
+  const own = file.oldObject?.inode === file.id ? file.oldObject : undefined;
   return {
     ...file,
     version,
@@ -41,7 +43,7 @@ export function beforeOverwrite(file: Inode): Inode {
     mtime,
     form,
     // Write-back keeps the fingerprint in `oldObject` up to date.
-    source: source && { ...source, fingerprint: (file.oldObject ?? source).fingerprint },
+    source: source && { ...source, fingerprint: (own ?? source).fingerprint },
     extentCount,
     cleared: { generation, tailFrom: undefined, pending: 0 },
     holes: undefined,

@@ -191,7 +191,7 @@ export function mergeOutsideRights(context: Context, inode: Inode, seen: Sightin
       const owner = { uid: ours.uid, gid: gid === base.gid ? ours.gid : gid };
       merged = withMode({ ...merged, ...owner }, merged.mode & 0o1777);
     }
-  }
+  } else merged = withUnstoredOwner(inode, { ours, base, theirs });
   adoptRights(context, id, merged);
   if (!areSameRights(ours, merged)) patchInode(context, id, { ctime: context.wallTime });
   if (isDirty && isGivenAway) return false;
@@ -200,8 +200,28 @@ export function mergeOutsideRights(context: Context, inode: Inode, seen: Sightin
   const hasCopies = inode.kind === "file" && (inode.nlink > 1 || inode.persistOp !== undefined);
   const isStored =
     merged.uid === theirs.uid && merged.gid === theirs.gid && haveSamePermissions(merged, theirs);
-  if (hasCopies || !isStored) queueRights(context, id);
+  if (hasCopies || ((isDirty || isPending) && !isStored)) queueRights(context, id);
   return true;
+}
+
+/**
+ * Returns `theirs`, with Weir's owner and group if the UFS could not store them. An outside chmod
+ * must not give a user's file to the worker.
+ */
+function withUnstoredOwner(
+  { kind, mountPoint }: Inode,
+  { ours, base, theirs }: Record<"ours" | "base" | "theirs", Rights>,
+): Rights {
+  if (mountPoint || ours.uid === base.uid) return theirs;
+  if (theirs.uid !== base.uid || theirs.gid !== base.gid) return theirs;
+  // A directory has no fingerprint, so one that is more private may be another one.
+  const isRestricted = ((limitedTo(base, theirs).mode ^ base.mode) & 0o77) !== 0;
+  if (kind !== "file" && isRestricted) return theirs;
+  const { uid, gid } = ours;
+  // New permissions for the worker's group are not meant for the user's.
+  const group = gid === theirs.gid ? 0o70 : (ours.mode | (theirs.mode << 3)) & 0o70;
+  const allowed = (kind === "file" ? 0o1707 : 0o3707) | group;
+  return withMode({ ...theirs, uid, gid }, theirs.mode & allowed);
 }
 
 /**

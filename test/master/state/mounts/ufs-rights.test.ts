@@ -1,6 +1,7 @@
 /** Tests the routes by which an inode comes to expose an existing UFS entry. */
 import assert from "node:assert/strict";
 import { rootInodeId } from "../../../../src/lib/ids.ts";
+import { beforeOverwrite } from "../../../../src/master/state/content/previous-content.ts";
 import { workOf } from "../../../../src/master/writeback/task-builder.ts";
 import type { UfsEntry } from "../../../../src/rpc/protocol/leader-commands.ts";
 import { checkInvariants } from "../invariants.ts";
@@ -60,10 +61,54 @@ describe("the rights of a UFS entry", () => {
     assert.deepEqual(await sentModes(), []);
   });
 
+  it("keep its bytes out of the previous content of a file that was renamed over it", () => {
+    const session = machine.openSession();
+    list(entryOf("mine", { uid: 1000 }));
+    const inode = machine.at("/mine").id;
+    machine.done({ kind: "truncate", inode, size: 249 }, session);
+    machine.done({
+      kind: "rename",
+      sourceParent: rootInodeId,
+      sourceName: "mine",
+      targetParent: rootInodeId,
+      targetName: "f",
+      noReplace: false,
+    });
+    machine.done({ kind: "truncate", inode, size: 0, draft: true }, session);
+    machine.ufsDone(machine.pending()[0]!.id);
+    assert.equal(machine.at("/f").oldObject!.fingerprint, "print of f");
+    assert.equal(beforeOverwrite(machine.at("/f")).source!.fingerprint, "print of mine");
+  });
+
+  it("leave an entry its owner after an outside chmod if the worker could not chown it", () => {
+    const worker = { uid: 7, gid: 8 };
+    const store = (mode: number) => {
+      const [op, rights] = [machine.pending()[0]!.id, { ...worker, mode }];
+      const stored = { fingerprint: "print of g", size: 0, mtime: { sec: 5, nsec: 6 } };
+      const written = machine.pending()[0]!.action.kind === "persist" && { stored };
+      const { fingerprint } = stored;
+      machine.done({ kind: "ufsDone", op, fingerprint, error: undefined, rights, ...written });
+    };
+    machine.create("/g", { mode: 0o644 });
+    store(0o644);
+    list(entryOf("g", { mode: 0o4660 }));
+    assert.equal(shown("/g"), "1000 640", "only the worker's group was given write permission");
+    machine.mkdir("/d", { mode: 0o555 });
+    store(0o555);
+    // The worker itself makes a read-only directory writable while it adds an entry.
+    for (const mode of [0o755, 0o555]) list(entryOf("d", { ...home, mode }));
+    assert.equal(shown("/d"), "1000 555");
+    assert.deepEqual(machine.pending(), []);
+    list(entryOf("d", home));
+    assert.equal(shown("/d"), "7 700", "it may be another directory");
+  });
+
   it("are not widened by a chmod that was meant for the new content", async () => {
     const session = machine.openSession();
     machine.done({ kind: "truncate", inode: machine.at("/f").id, size: 0, draft: true }, session);
+    assert.equal(machine.at("/f").draft!.previous!.isReadable, true);
     chmod("/f", 0o644);
+    assert.equal(machine.at("/f").draft!.previous!.isReadable, false);
     assert.deepEqual(await sentModes(), [0o600]);
     machine.done({ kind: "closeSession", session });
     assert.equal(shown("/f"), "7 600");

@@ -9,12 +9,13 @@ import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
 import { type BaseVersion, isStoredAs, type ObjectVersion } from "../../rpc/protocol/conflicts.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Link, Mount, WritebackOp } from "../state/core/model.ts";
-import { edgeOf, inodeOf, mountOf, mountTargetOf, movesPath } from "../state/core/queries.ts";
+import { edgeOf, inodeOf, may, mountOf, mountTargetOf, movesPath } from "../state/core/queries.ts";
 import { mayBeSameObject } from "../state/mounts/fingerprints.ts";
 import { isRefreshable } from "../state/mounts/load-commands.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
@@ -107,6 +108,7 @@ export class NameObserver {
     const { reader, loader } = this.#options;
     const { mode, signal } = scope;
     for (let mustWait = mode === "settled"; ; mustWait = true) {
+      if (this.#isDenied(scope)) return undefined;
       if (mustWait) await this.#untilSettled(scope, name);
       const before = this.#baseOf(scope, name);
       const entries =
@@ -145,6 +147,19 @@ export class NameObserver {
         throw new WeirError("Conflict", `Cannot change "${name}": ${reason}`);
       }
     }
+  }
+
+  /** Returns whether the caller is known to lack search permission on the way to the names. */
+  #isDenied({ parent, below, caller }: Scope): boolean {
+    const { reader } = this.#options;
+    for (const name of below) {
+      const edge = edgeOf(reader, parent, name);
+      const inode = edge && inodeOf(reader, edge.child);
+      if (inode?.kind !== "directory" || inode.attributesPending === true) return false;
+      if (!may(reader, caller, inode, permission.execute)) return true;
+      parent = inode.id;
+    }
+    return false;
   }
 
   /** Follows the path to a name as far as Weir has directories for it. */

@@ -1,0 +1,32 @@
+/** Tests that looking up names reveals nothing about a private directory. */
+import assert from "node:assert/strict";
+import { rootInodeId } from "../../../src/lib/ids.ts";
+import { NameObserver } from "../../../src/master/ufs-sync/name-observer.ts";
+import { cacheOnly, entryOf, Machine } from "../state/machine-fixture.ts";
+
+describe("observing a name in a private directory", () => {
+  it("reports a conflict only to those who may search it", async () => {
+    const machine = Machine.make();
+    machine.mkdir("/d", { mode: 0o700 });
+    machine.create("/d/f", cacheOnly);
+    const observer = new NameObserver({
+      reader: machine.state,
+      dispatcher: { run: () => Promise.resolve({ kind: "listed", entries: [entryOf("f")] }) },
+      renamesOf: () => [],
+      latestOpAt: () => undefined,
+    } as unknown as ConstructorParameters<typeof NameObserver>[0]);
+    const observeAs = (uid: number) =>
+      observer.observe(
+        {
+          parent: rootInodeId,
+          below: ["d"],
+          names: ["f"],
+          mode: "strict",
+          caller: { uid, gid: uid, groups: [] },
+        },
+        new AbortController().signal,
+      );
+    await assert.rejects(observeAs(1000), { code: "Conflict" });
+    assert.deepEqual(await observeAs(1001), []);
+  });
+});

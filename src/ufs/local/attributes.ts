@@ -36,7 +36,8 @@ export function storedMode(mode: number, { isDirectory }: { isDirectory: boolean
 export async function applyToHandle(handle: FileHandle, attributes: UfsAttributes): Promise<void> {
   const stat = await handle.stat();
   const { uid = stat.uid, gid = stat.gid, mode = 0o644, acls = {}, mtime } = attributes;
-  if (uid !== stat.uid || gid !== stat.gid) await ignoreEperm(handle.chown(uid, gid));
+  if (uid !== stat.uid || gid !== stat.gid)
+    await setOwnerOrGroup((id) => handle.chown(id, gid), uid);
   const file = { path: descriptorPath(handle.fd), isDirectory: false };
   await handle.chmod(await writeAcls(file, storedMode(mode, file), acls));
   if (mtime !== undefined) await handle.utimes(stat.atimeMs / 1000, secondsOf(mtime));
@@ -65,7 +66,7 @@ export function applyToEntry(
       // every case or on every file system.
       const before = Number(stat.mode) & 0o7777;
       if ((before & bits) !== before) await ignoreEperm(chmod(path, before & bits));
-      await ignoreEperm(setOwner(path, uid, gid));
+      await setOwnerOrGroup((id) => setOwner(path, id, gid), uid);
     }
     const setModeAndTime = async () => {
       if (mode !== undefined && !stat.isSymbolicLink()) {
@@ -81,6 +82,18 @@ export function applyToEntry(
     await (stat.isDirectory() ? ignoreEperm(setModeAndTime()) : setModeAndTime());
     return statNow();
   });
+}
+
+/**
+ * Calls chown(2), and again for the group alone if that is refused. The group's permissions would
+ * otherwise go to the worker's primary group.
+ */
+async function setOwnerOrGroup(change: (uid: number) => Promise<void>, uid: number): Promise<void> {
+  const isSet = await ignoring(
+    change(uid).then(() => true),
+    "EPERM",
+  );
+  if (isSet !== true) await ignoreEperm(change(-1));
 }
 
 /** Ignores EPERM, because the data matters more than attributes that this user may not set. */

@@ -76,7 +76,9 @@ function fill(fd: number, { content, attributes: { mode, uid, gid, mtime } }: Hi
   fs.futimesSync(fd, Date.now() / 1000, secondsOf(mtime));
   const stat = fs.fstatSync(fd, { bigint: true });
   try {
-    if (uid !== Number(stat.uid) || gid !== Number(stat.gid)) fs.fchownSync(fd, uid, gid);
+    // The group comes first, because a worker that is not root may set only that.
+    if (gid !== Number(stat.gid)) fs.fchownSync(fd, -1, gid);
+    if (uid !== Number(stat.uid)) fs.fchownSync(fd, uid, -1);
   } catch (thrown) {
     if ((thrown as NodeJS.ErrnoException).code !== "EPERM") throw thrown;
   }

@@ -57,7 +57,8 @@ export function outsideRights(
   if (base === undefined || seen.hasDefaultRights === true) return undefined;
   const known = [base, afterChange(base, change)];
   const isKnown =
-    known.some(({ uid, gid }) => uid === seen.uid && gid === seen.gid) &&
+    known.some(({ uid }) => uid === seen.uid) &&
+    known.some(({ gid }) => gid === seen.gid) &&
     known.some((rights) => hasPermissions(seen, rights));
   return isKnown ? undefined : pickRights(seen);
 }

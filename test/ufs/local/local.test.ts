@@ -375,6 +375,29 @@ describe("a local directory as UFS", () => {
     assert.equal(ended.status, 0, ended.stderr);
   });
 
+  it("sets the group even if it may not set the owner [slow] [needs: root]", async () => {
+    const directory = await freshDirectory();
+    const script = `
+      import assert from "node:assert/strict";
+      import { openUfs } from ${JSON.stringify(new URL("../../../src/ufs/open.ts", import.meta.url))};
+      const uri = ${JSON.stringify(pathToFileURL(directory).href)};
+      const store = await openUfs({ uri, readOnly: false, options: {} });
+      const attributes = { mode: 0o770, uid: 7, gid: 8, mtime: { sec: 5, nsec: 0 } };
+      const create = (path) => store.createFiles([{ path, attributes, bytes: Buffer.from("x") }], { concurrency: 1 });
+      // Load all code while it is still readable.
+      await create("first");
+      process.setgroups([8]); process.setgid(65534); process.setuid(65534);
+      await create("small");
+      await store.write("file", [], { size: 0, attributes });
+      await store.mkdir("directory", attributes);
+      for (const path of ["small", "file", "directory"]) assert.equal((await store.stat(path)).gid, 8, path);
+      await store.close();`;
+    await chmod(directory, 0o777);
+    const args = ["--import=tsx", "--input-type=module", "--eval", script];
+    const ended = spawnSync(process.execPath, args, { encoding: "utf8" });
+    assert.equal(ended.status, 0, ended.stderr);
+  });
+
   it("rechecks its permit just before moving a file aside", async () => {
     const ufs = await openAt(await freshDirectory());
     await put(ufs, "f", "somebody's new file");

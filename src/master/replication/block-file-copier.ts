@@ -28,11 +28,6 @@ const initialBackoffMs = 1000;
 const maxBackoffMs = 60_000;
 /** Stop trying to repair a damaged replica once the retry delay has grown to this value. */
 const lastRepairPauseMs = 4 * initialBackoffMs;
-/**
- * The same limit while a replica that is reported complete cannot be reached. Giving up discards the
- * damaged replica, so it must outlast a restart of that worker, whose replica may be damaged too.
- */
-const lastUnreachablePauseMs = 32 * initialBackoffMs;
 /** A copy's timeout is this minimum plus its transfer time at `slowBytesPerMs`. */
 const minTimeoutMs = 120_000;
 const slowBytesPerMs = 1024;
@@ -215,11 +210,12 @@ export class BlockFileCopier {
     const name = nameOf(inode, writeId);
     const failure = this.#failures.get(name);
     const holders = this.#holdersOf(blockFile);
+    // Giving up discards the damaged replica. A source that cannot be read may be damaged too, so
+    // wait until it responds or is declared lost.
     const awaitsSource =
       failure?.isUnavailable === true && wholeReplicas(reader, locations, blockFile).length > 0;
-    const lastPauseMs = awaitsSource ? lastUnreachablePauseMs : lastRepairPauseMs;
     const isHopeless =
-      (failure !== undefined && failure.pauseMs >= lastPauseMs) ||
+      (failure !== undefined && failure.pauseMs >= lastRepairPauseMs && !awaitsSource) ||
       this.#isExcluded(worker) ||
       !holders.includes(worker) ||
       holders.length === 1 ||

@@ -387,6 +387,11 @@ describe("replication policies", () => {
     assert.deepEqual(blockFileOf(machine.state, inode, writeId)!.holders, [damaged, other]);
 
     answer = ({ taskId }) => ({ kind: "failed", taskId, code: "Unavailable", message: "no" });
+    for (let round = 0; round < 150; round++) {
+      assert.ok(replicas.copier.repair(damaged, of), "the unreachable replica may be damaged too");
+      await pass(1);
+    }
+    answer = ({ taskId }) => ({ kind: "failed", taskId, code: "NoSpace", message: "no" });
     let asked = 0;
     for (; replicas.copier.repair(damaged, of) && asked < 100; asked++) await pass(1);
     assert.ok(tasks.length > 6 && asked < 100, `${String(tasks.length)} attempts`);

@@ -76,7 +76,10 @@ export function hasPendingWriteback(reader: PointReader, link: Link): boolean {
 export function queueConditionalUpload(context: Context, change: Change): void {
   const { link, file } = change;
   const { id: inode, version, size } = file;
-  patchInode(context, inode, { mtime: context.wallTime });
+  // A retry recognizes its object by bytes and mtime. A bucket gives other writers' objects whole
+  // seconds, so with such an mtime, two creators of an empty lock file could both win.
+  const { sec, nsec } = context.wallTime;
+  patchInode(context, inode, { mtime: { sec, nsec: Math.max(nsec, 1_000_000) } });
   ensureParents(context, link.parent);
   const path = requirePath(context, link);
   begin(context, change, { kind: "persist", path, inode, version, size, primary: true });

@@ -12,6 +12,7 @@ const noSuchUpload = { status: 404, code: "NoSuchUpload" };
 interface Part {
   readonly PartNumber: number;
   readonly ETag: string;
+  readonly Size: number;
 }
 
 function sourceOf({ Bucket, CopySource }: Input) {
@@ -58,9 +59,9 @@ export function likeAws(send: Send): Send {
   const complete: Send = async (name, input) => {
     const { Parts } = input["MultipartUpload"] as { Parts: Part[] };
     const stored = ((await listParts(input))["Parts"] ?? []) as Part[];
-    // Errors in the parts take precedence over conditions. Every generated part is small.
+    // Errors in the parts take precedence over conditions.
     if (Parts.length > stored.length) return { status: 400, code: "InvalidPart" };
-    if (Parts.length > 1) return send(name, input);
+    if (Parts.length > 1 && stored[0]!.Size < 5 * 1024 ** 2) return send(name, input);
     const outcome = await write(name, input);
     return outcome.status === 200 ? { ...outcome, ETag: (await head(input))["ETag"] } : outcome;
   };

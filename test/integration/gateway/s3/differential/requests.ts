@@ -10,6 +10,8 @@ export type Input = Readonly<Record<string, unknown>>;
 export interface Request {
   readonly name: string;
   readonly input: Input;
+  /** Sent directly to both buckets just before, as by another writer. */
+  readonly outside?: Request;
 }
 
 type Fields = Record<string, fc.Arbitrary<unknown>>;
@@ -155,3 +157,16 @@ export const populations = fc.uniqueArray(
   fc.oneof(existingFile, existingFile, input({ Key: marker, Body: oneOf("") }, existing)),
   { selector: (each) => each["Key"], maxLength: 10, size: "max" },
 );
+
+/** A write or deletion of a key that another writer has just written or deleted. */
+export const contestedSteps: fc.Arbitrary<Request> = key.chain((name) => {
+  const [Key, Body] = [oneOf(name), name.endsWith("/") ? oneOf("") : body];
+  const change = (put: fc.Arbitrary<Input>, remove: fc.Arbitrary<Input>) =>
+    fc.oneof(
+      fc.record({ name: oneOf("PutObject"), input: put }),
+      fc.record({ name: oneOf("DeleteObject"), input: remove }),
+    );
+  const ours = change(write({ Key, Body }, properties), input({ Key }, { IfMatch: etag }));
+  const theirs = change(input({ Key, Body }, existing), input({ Key }));
+  return fc.tuple(ours, theirs).map(([request, outside]) => ({ ...request, outside }));
+});

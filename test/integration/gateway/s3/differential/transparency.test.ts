@@ -5,10 +5,19 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { operations } from "../../../../../src/gateway/s3/operations.ts";
+import { smallestPartBytes } from "../../../../../src/ufs/object-store/parts.ts";
+import { s3KeyOf } from "../../../../support/s3-api.ts";
 import { useRealBuckets } from "../real-buckets.ts";
 import { likeAws } from "./ceph.ts";
 import { comparable, Endpoint, type Outcome, senderOf } from "./endpoint.ts";
-import { type Input, inputs, populations, type Request, steps } from "./requests.ts";
+import {
+  contestedSteps,
+  type Input,
+  inputs,
+  populations,
+  type Request,
+  steps,
+} from "./requests.ts";
 
 const seed = Number(process.env["WEIR_S3_SEED"] ?? 1);
 const numRuns = Number(process.env["WEIR_S3_RUNS"] ?? 20);
@@ -35,27 +44,42 @@ describe("S3 API over a mounted bucket [needs: s3]", () => {
     return { name, input: resolved };
   }
 
-  async function compare(population: Input[], sequence: (Request | "write-back" | "sync")[]) {
+  async function compare(
+    population: Input[],
+    sequence: (Request | "write-back" | "sync")[],
+    { s3, uid } = { s3: parts.weir, uid: 0 },
+  ) {
     const { admin, server } = parts;
     const [name, twinName] = await Promise.all([parts.newBucket(), parts.newBucket()]);
     const direct = new Endpoint(likeAws(senderOf(parts.direct)), name);
     const twin = new Endpoint(likeAws(senderOf(parts.direct)), twinName);
-    const weir = new Endpoint(senderOf(parts.weir), name);
+    const weir = new Endpoint(senderOf(s3), name);
     const puts = population.map((input) => ({ name: "PutObject", input }));
     await Promise.all(puts.flatMap((put) => [direct.perform(put), twin.perform(put)]));
-    await admin.mounts.add(`/${name}`, `s3://${twinName}`, { options: { ...server } });
+    const options = { ...server, uid: `${uid}`, gid: `${uid}` };
+    await admin.mounts.add(`/${name}`, `s3://${twinName}`, { options });
     try {
+      if (uid !== 0) await admin.setAttributes(`/${name}`, { uid, gid: uid });
       for (const step of sequence) {
         if (step === "write-back") await parts.writtenBack();
         else if (step === "sync") await admin.sync(`/${name}`, { recursive: true });
         else {
+          if (step.outside !== undefined) {
+            // Otherwise timing would decide whether an earlier upload becomes a conflict copy.
+            await parts.writtenBack();
+            await Promise.all([direct.perform(step.outside), twin.perform(step.outside)]);
+          }
           const request = await withCurrentEtags(direct, step);
           const [actual, expected] = await Promise.all([
             weir.perform(request),
             direct.perform(request),
           ]);
-          assertSame(request, actual, expected);
+          assertSame({ ...step, ...request }, actual, expected);
           if (actual[0]!.status < 300) succeeded.add(step.name);
+          // Only a sync shows new headers on the same bytes, or that an outside deletion has
+          // ended a prefix.
+          if (step.outside && (actual[0]!.status >= 300 || step.outside.name === "DeleteObject"))
+            await admin.sync(`/${name}`, { recursive: true });
         }
       }
       await parts.writtenBack();
@@ -96,6 +120,51 @@ describe("S3 API over a mounted bucket [needs: s3]", () => {
     if (seed === 1 && numRuns >= 20)
       assert.deepEqual([...succeeded].sort(), Object.keys(inputs).sort());
   }).timeout(numRuns * 60_000);
+
+  it("does so for an ordinary user, beside another writer", async () => {
+    const uid = 3001;
+    const s3 = parts.connect(parts.gateway.s3Url, await s3KeyOf(parts.cluster, { uid }));
+    // Only the superuser may write to the root directory.
+    const allowed = steps.filter(
+      (step) => typeof step === "string" || !step.name.includes("Bucket"),
+    );
+    const sequences = fc.array(fc.oneof(allowed, allowed, contestedSteps), {
+      minLength: 30,
+      maxLength: 30,
+    });
+    await fc.assert(
+      fc.asyncProperty(populations, sequences, (population, sequence) =>
+        compare(population, sequence, { s3, uid }),
+      ),
+      { seed, numRuns: Math.ceil(numRuns / 4), plugins: [fc.unbiased()], endOnFailure: true },
+    );
+  }).timeout(numRuns * 60_000);
+
+  it("does so for an upload of several parts over a public object", async () => {
+    const Key = "a/1";
+    const part = (PartNumber: number, Body: string) => ({
+      name: "UploadPart",
+      input: { UploadId: 0, PartNumber, Body },
+    });
+    await compare(
+      [{ Key, Body: "old", ACL: "public-read", ContentEncoding: "gzip", Tagging: "old=1" }],
+      [
+        {
+          name: "CreateMultipartUpload",
+          input: { Key, ContentType: "text/plain", Metadata: { one: "1" }, Expires: new Date(0) },
+        },
+        // Write-back needs several parts too.
+        part(1, "x".repeat(smallestPartBytes)),
+        part(2, "end"),
+        { name: "CompleteMultipartUpload", input: { UploadId: 0 } },
+        {
+          name: "PutObjectTagging",
+          input: { Key, Tagging: { TagSet: [{ Key: "k", Value: "v" }] } },
+        },
+        { name: "GetObject", input: { Key, Range: "bytes=-5" } },
+      ],
+    );
+  }).timeout(120_000);
 });
 
 function assertSame<T>(subject: Request | string, actual: T, expected: T): void {

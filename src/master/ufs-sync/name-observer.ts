@@ -31,6 +31,7 @@ import { failureOf, isMissing, pageLength } from "./ufs-lister.ts";
 /** A page of a listing is cheaper than looking up this many names. */
 const minNamesPerPage = 8;
 const concurrency = 32;
+const markerAttempts = 5;
 
 interface NameObserverOptions {
   readonly reader: PointReader;
@@ -118,6 +119,14 @@ export class NameObserver {
       if (entries === undefined) return undefined;
       const entry = entries.get(name);
       const { link, isLeaf, inode } = this.#locate(scope, name);
+      if (
+        inode?.hasMarker !== undefined &&
+        entry?.kind === "directory" &&
+        isLeaf &&
+        mode !== "lenient"
+      ) {
+        await this.#syncMarker(inode.id, link, signal);
+      }
       const isDirty = inode?.kind === "file" && !isRefreshable(inode);
       if (entry === undefined && (inode === undefined || isDirty)) return undefined;
       const isPending = this.#isPending(link);
@@ -160,6 +169,17 @@ export class NameObserver {
       parent = inode.id;
     }
     return false;
+  }
+
+  /** Updates whether a directory has a marker, which a sync of its name leaves alone. */
+  async #syncMarker(directory: InodeId, { parent }: Link, signal: AbortSignal): Promise<void> {
+    const { reader, loader } = this.#options;
+    for (let attempt = 1; attempt <= markerAttempts; attempt++) {
+      const before = inodeOf(reader, parent)?.removedIndex;
+      await loader.revalidate({ parent: directory, name: "" }, signal);
+      // `noteMarker` ignores a lookup that overlaps write-back in the parent.
+      if (inodeOf(reader, parent)?.removedIndex === before) return;
+    }
   }
 
   /** Follows the path to a name as far as Weir has directories for it. */

@@ -210,7 +210,7 @@ export const task = union({
     limit: unsigned(),
     /** Also reports new local disks: those on the way to `path`, or all (`newDisks` of a UFS). */
     findsDisks: appended(word("onPath", "all")),
-    /** Looks up only this name. */
+    /** Looks up only this name. An empty name stands for the directory and its marker. */
     only: appended(name),
     /** Looks up these mount-relative paths instead of listing. Each result's name is its path. */
     paths: appended(list(struct({ path: name, isDirectory: boolean }))),

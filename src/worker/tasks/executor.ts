@@ -204,6 +204,10 @@ async function listIn(
     return { entries: found.flat(), last: true };
   }
   if (only === undefined) return ufs.list(path, { after, limit, signal });
+  if (only === "" && isObjectStoreUri(ufs.uri)) {
+    const { hasMarker } = await ufs.list(path, { limit: 1, signal });
+    return { entries: [], last: false, hasMarker };
+  }
   const stat = only === "" ? undefined : await ufs.stat(joinPath(path, only));
   return { entries: stat === undefined ? [] : [{ name: only, ...stat }], last: false };
 }

@@ -58,9 +58,13 @@ async function storeMarker(
     const message = `Cannot store data in "${key}": a key that ends in "/" is a directory`;
     throw new S3Error("InvalidArgument", message);
   }
-  if (isConditionalWrite(headers)) checkWrite(request, await findObject(client, path));
+  const beneath = bucketPath(bucket);
+  if (isConditionalWrite(headers)) {
+    await client.removals.observe([path], { beneath, mode: "settled" });
+    checkWrite(request, await findObject(client, path));
+  }
   const exclusive = headers["if-none-match"] === "*";
-  return atDeepPlace(client, { path, beneath: bucketPath(bucket) }, (place) =>
+  return atDeepPlace(client, { path, beneath }, (place) =>
     client.inodes.putMarker(place, { uid: client.owner.uid, exclusive, properties: metadata }),
   );
 }

@@ -87,6 +87,23 @@ describe("S3 API: directory markers and prefixes [needs: s3]", () => {
     assert.equal(await parts.admin.exists(at("d")), false);
   });
 
+  for (const options of [{}, { attributes: "false" }]) {
+    it(`writes and deletes the markers that the bucket has now, with ${JSON.stringify(options)}`, async () => {
+      await plant("a/1", "b/1", "c/", "c/1");
+      await mount(options);
+      await assertKeys("a/1", "b/1", "c/", "c/1");
+      for (const path of ["a", "b", "c"]) await rightsOf(path);
+      await plant("a/", "b/");
+      await remove("c/", parts.direct);
+      await remove("a/");
+      const create = (Key: string) =>
+        parts.weir.putObject({ Bucket, Key, Body: Buffer.of(), IfNoneMatch: "*" });
+      await assertS3Error(create("b/"), 412);
+      await create("c/");
+      await assertKeys("a/1", "b/", "b/1", "c/", "c/1");
+    });
+  }
+
   it("keeps directories from mkdir, and none from failed or aborted uploads", async () => {
     const { admin, weir } = parts;
     await mount();

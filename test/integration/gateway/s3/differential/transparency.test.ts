@@ -110,7 +110,10 @@ describe("S3 API over a mounted bucket [needs: s3]", () => {
 
   it("gives the responses and leaves the objects that the bucket itself would", async () => {
     const sequences = fc.array(steps, { maxLength: 120, size: "max" });
-    await fc.assert(fc.asyncProperty(populations, sequences, compare), {
+    const property = fc.asyncProperty(populations, sequences, (population, sequence) =>
+      compare(population, sequence),
+    );
+    await fc.assert(property, {
       seed,
       numRuns,
       plugins: [fc.unbiased()],

@@ -273,6 +273,7 @@ async function start(
   const identities = await Identities.open({
     security: config.security,
     ownUid: process.geteuid?.() ?? 0,
+    ownGid: process.getegid?.() ?? 0,
     clock,
     logger,
   });

@@ -36,6 +36,7 @@ export class StateMaster {
     const identities = await Identities.open({
       security,
       ownUid: 0,
+      ownGid: 0,
       clock,
       logger: silentLogger,
     });

@@ -19,9 +19,15 @@ import { type Caller, maxGroups } from "../../rpc/protocol/namespace.ts";
 import { SystemGroups } from "./system-groups.ts";
 import { maxId, type User } from "../../rpc/protocol/users.ts";
 
+/** The effective ids of this process. */
+interface OwnIds {
+  readonly ownUid: number;
+  readonly ownGid: number;
+}
+
 export class Identities {
   readonly #security: SecurityConfig;
-  readonly #ownUid: number;
+  readonly #own: OwnIds;
   readonly #superusers: ReadonlySet<number>;
   /** Looks up a user's groups. Undefined if the groups sent by the client are trusted. */
   readonly #groupsOf: ((uid: number) => UserGroups | undefined) | undefined;
@@ -35,14 +41,15 @@ export class Identities {
   static async open(options: {
     security: SecurityConfig;
     ownUid: number;
+    ownGid: number;
     clock: Clock;
     logger: Logger;
     readUserFiles?: () => Promise<UserFiles>;
   }): Promise<Identities> {
-    const { security, ownUid, clock, logger, readUserFiles: read } = options;
-    if (security.groupMapping === "client") return new Identities(security, ownUid, undefined);
+    const { security, clock, logger, readUserFiles: read } = options;
+    if (security.groupMapping === "client") return new Identities(security, options, undefined);
     if (security.groupMapping === "static") {
-      return new Identities(security, ownUid, staticGroups(security));
+      return new Identities(security, options, staticGroups(security));
     }
     const system = await SystemGroups.open({
       clock,
@@ -50,16 +57,16 @@ export class Identities {
       lifetimeMs: security.groupCacheMs,
       ...(read === undefined ? {} : { read }),
     });
-    return new Identities(security, ownUid, (uid) => system.of(uid));
+    return new Identities(security, options, (uid) => system.of(uid));
   }
 
   private constructor(
     security: SecurityConfig,
-    ownUid: number,
+    { ownUid, ownGid }: OwnIds,
     groupsOf: ((uid: number) => UserGroups | undefined) | undefined,
   ) {
     this.#security = security;
-    this.#ownUid = ownUid;
+    this.#own = { ownUid, ownGid };
     this.#superusers = new Set([...security.superusers, ...(security.insecure ? [ownUid] : [])]);
     this.#groupsOf = groupsOf;
   }
@@ -97,15 +104,18 @@ export class Identities {
   }
 
   /**
-   * Reserves the servers' uid, which owns the root directory and the files of a local UFS.
+   * Reserves the servers' uid and gid, which own the root directory and the files of a local UFS.
    * @throws WeirError `InvalidArgument`
    */
-  checkNewUser({ name, role, uid }: User): void {
-    // The state machine reserves uid 0.
-    if (role === "admin" || uid !== this.#ownUid || uid === 0) return;
+  checkNewUser({ name, role, uid, gid, groups }: User): void {
+    const { ownUid, ownGid } = this.#own;
+    // The state machine reserves uid 0, and root gives each file its own group.
+    if (role === "admin" || ownUid === 0) return;
+    if (uid !== ownUid && !isMember({ uid, gid, groups }, ownGid)) return;
+    const [kind, id] = uid === ownUid ? ["uid", ownUid] : ["gid", ownGid];
     throw new WeirError(
       "InvalidArgument",
-      `Cannot add user "${name}": only an admin may have uid ${uid}, because the servers run as it. Hint: choose another uid`,
+      `Cannot add user "${name}": only an admin may have ${kind} ${id}, because the servers run as it. Hint: choose another ${kind}`,
     );
   }
 

@@ -27,6 +27,7 @@ async function identitiesOf(
   return await Identities.open({
     security: securityOf(flags),
     ownUid: of.ownUid ?? 500,
+    ownGid: 501,
     clock: of.clock ?? new ManualClock(),
     logger: silentLogger,
     ...(of.files === undefined ? {} : { readUserFiles: of.files }),
@@ -34,7 +35,7 @@ async function identitiesOf(
 }
 
 describe("identities", () => {
-  it("reserve the servers' uid for admins", async () => {
+  it("reserve the servers' uid and gid for admins", async () => {
     const identities = await identitiesOf({}, { ownUid: 10_001 });
     const admin = {
       kind: "token",
@@ -44,14 +45,16 @@ describe("identities", () => {
       expiresAtMs: 1,
       ...root,
     } as const;
-    const add = (role: string, uid: number) =>
+    const add = (role: string, uid: number, ids = {}) =>
       authorize(identities, admin, "mutate", {
-        commands: [{ kind: "addUser", user: { ...ann, name: "ann", role, uid } }],
+        commands: [{ kind: "addUser", user: { ...ann, name: "ann", role, uid, ...ids } }],
       });
     add("admin", 10_001);
     add("user", 10_002);
     for (const role of ["user", "read-only"])
       assert.throws(() => add(role, 10_001), /only an admin/);
+    for (const ids of [{ gid: 501 }, { groups: [501] }])
+      assert.throws(() => add("user", 10_002, ids), /only an admin may have gid 501/);
   });
 
   it("grant superuser only by uid or by group", async () => {

@@ -1,5 +1,12 @@
 /** Compares and combines rights: the owner, group, mode and ACLs of an inode or a UFS entry. */
-import { chmodAcl, decodeAcl, encodeAcl, type EncodedAcls, modeWithoutAcl } from "./acl.ts";
+import {
+  type AclEntry,
+  chmodAcl,
+  decodeAcl,
+  encodeAcl,
+  type EncodedAcls,
+  modeWithoutAcl,
+} from "./acl.ts";
 
 export interface Rights {
   /** Permission bits, from 0 to 0o7777. */
@@ -37,7 +44,7 @@ function isSameAcl(a: Uint8Array | undefined, b: Uint8Array | undefined): boolea
   return a === undefined || b === undefined ? a === b : Buffer.compare(a, b) === 0;
 }
 
-function accessAclOf({ acls }: Rights) {
+export function accessAclOf({ acls }: Rights): readonly AclEntry[] | undefined {
   const decoded = acls?.access && decodeAcl(acls.access);
   return decoded !== undefined && "acl" in decoded ? decoded.acl : undefined;
 }

@@ -621,6 +621,8 @@ export const mount = struct({
    * when a backup is restored.
    */
   expiredAtMs: appended(unsigned()),
+  /** The user for whom the mount was created as a private one. */
+  owner: appended(struct({ uid: unsigned(), gid: unsigned() })),
 });
 export type Mount = Infer<typeof mount>;
 

@@ -84,8 +84,8 @@ import { moveToTrash } from "../tree-ops/removal.ts";
 import { forgetOp } from "../writeback/completion.ts";
 import { updateAclForMode } from "../access/xattrs.ts";
 import { noteSyncOption } from "./sync-interval.ts";
-import { adoptRights, setBaseRights } from "./ufs-rights.ts";
-import { pickRights, withMode } from "../../../rpc/inode-rules/rights.ts";
+import { adoptRights, rightsOf, setBaseRights } from "./ufs-rights.ts";
+import { pickRights, type Rights, withMode, withoutAcls } from "../../../rpc/inode-rules/rights.ts";
 
 /** Initializes the cluster with the root mount at "/" and the trash directory. */
 export function bootstrap(context: Context, command: CommandOf<"bootstrap">): CommandResult {
@@ -145,7 +145,7 @@ export function mount(context: Context, command: CommandOf<"mount">): CommandRes
   }
   if (command.overlap !== true) requireNoOverlap(context, spec);
   const id = allocateId(context, "Mount") as MountId;
-  const above = covered === undefined ? parent : inodeOf(context.state, covered)!;
+  const above = defaultRootRights(context, parent, covered && inodeOf(context.state, covered));
   const isPrivate = command.shared === false;
   const { uid, gid } = isPrivate ? (command.owner ?? superuser) : above;
   const root = createInode(
@@ -169,6 +169,7 @@ export function mount(context: Context, command: CommandOf<"mount">): CommandRes
     hardLinks: 0,
     covered,
     sharedMode: isPrivate ? above.mode : undefined,
+    owner: isPrivate ? command.owner : undefined,
   });
   if (command.rootRights !== undefined) {
     const rights = pickRights(command.rootRights);
@@ -176,6 +177,16 @@ export function mount(context: Context, command: CommandOf<"mount">): CommandRes
     setBaseRights(context, root, { link: name, rights, index: context.index });
   }
   return { ...statusResult(context, root.id), id } as CommandResult;
+}
+
+/**
+ * Returns the rights of a mount root whose UFS stores none. Permission to create entries in the
+ * parent, the covered directory among them, must not become permission to write to the UFS.
+ */
+function defaultRootRights({ state }: Context, parent: Inode, covered: Inode | undefined): Rights {
+  const { mode, uid, gid } = covered === undefined ? parent : withoutAcls(rightsOf(state, covered));
+  const isShared = (parent.mode & 0o022) !== 0;
+  return { mode: mode & ~0o1022, uid: isShared && uid !== 0 ? parent.uid : uid, gid };
 }
 
 /** Default owner of a private mount. */
@@ -259,7 +270,11 @@ function share(context: Context, mount: Mount, isShared: boolean): void {
   patchInode(context, root.id, { mode, ctime: context.wallTime });
   patchMount(context, mount.id, { sharedMode: isShared ? undefined : root.mode });
   const stored = root.baseRights?.rights;
-  if (!isShared || stored === undefined) return;
+  if (stored === undefined) return;
+  if (!isShared) {
+    if (mount.owner !== undefined) adoptRights(context, root.id, withMode(stored, root.mode));
+    return;
+  }
   // With an ACL, the group bits are its mask, which may exceed what the UFS grants the group.
   adoptRights(
     context,

@@ -32,6 +32,7 @@ import { inodeOf, mountOf, nextId, aclsFieldOf } from "../core/queries.ts";
 import { baseOf, patchBase, sourceNameOf } from "../writeback/base-versions.ts";
 import { queueAttributes } from "../writeback/queue.ts";
 import { isLocalFingerprint, mayBeSameObject } from "./fingerprints.ts";
+import { privateRights } from "./private-mounts.ts";
 
 /** Stands in for rights that are unknown. */
 export const superuserOnly: Rights = { mode: 0o600, uid: 0, gid: 0 };
@@ -48,14 +49,17 @@ export function storedRightsOf(entry: UfsEntry | undefined): Rights | undefined 
 
 /**
  * Gives an inode the rights of the UFS entry that it exposes, and cancels its queued changes of
- * rights. The root of a private mount gets them when the mount is shared.
+ * rights. Until a private mount is shared, its root gets only the part that concerns its owner.
  */
-export function adoptRights(context: Context, id: InodeId, rights: Rights): void {
+export function adoptRights(context: Context, id: InodeId, stored: Rights): void {
   const inode = inodeOf(context.state, id)!;
   cancelQueuedRights(context, inode);
+  let rights = stored;
   if (isPrivateRoot(context.state, inode)) {
-    patchMount(context, inode.mountId, { sharedMode: rights.mode });
-    return;
+    patchMount(context, inode.mountId, { sharedMode: stored.mode });
+    const { owner } = mountOf(context.state, inode.mountId)!;
+    if (owner === undefined) return;
+    rights = privateRights(stored, owner);
   }
   if (areSameRights(rightsOf(context.state, inode), rights)) return;
   const { mode, uid, gid, acls } = rights;

@@ -7,7 +7,7 @@ import {
   rootMountId,
   type WritebackOpId,
 } from "../../../../src/lib/ids.ts";
-import { mountInfoOf, mountOf, mountsOf } from "../../../../src/master/state/core/queries.ts";
+import { may, mountInfoOf, mountOf, mountsOf } from "../../../../src/master/state/core/queries.ts";
 import { accessAclName, aclOfMode, encodeAcl } from "../../../../src/rpc/inode-rules/acl.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { MountLayer } from "../../../../src/rpc/protocol/namespace.ts";
@@ -183,6 +183,17 @@ describe("the mount table", () => {
     });
   });
 
+  it("does not open a bucket to those who may write beside its mount point", () => {
+    const parent = machine.mkdir("/tmp", { mode: 0o1777, uid: 0 }).inode;
+    machine.mkdir("/tmp/planted", { mode: 0o777, uid: user.uid });
+    for (const { id } of machine.pending()) machine.ufsDone(id);
+    for (const name of ["free", "planted"]) {
+      mount(name, `s3://${name}`, { parent });
+      const { mode, uid } = machine.at(`/tmp/${name}`);
+      assert.deepEqual([mode, uid], [0o755, 0]);
+    }
+  });
+
   describe("with an unshared mount", () => {
     const modeOf = (path: string) => machine.at(path).mode;
 
@@ -196,6 +207,29 @@ describe("the mount table", () => {
       machine.done(update(id, { shared: false }));
       machine.done(update(id, { shared: false }));
       assert.equal(modeOf("/m"), 0o700);
+    });
+
+    it("gives the owner only what the UFS directory grants", () => {
+      const rootRights = { mode: 0o700, uid: 9, gid: 8 };
+      const id = mount("m", "file:///a", { shared: false, owner: { uid: 7, gid: 8 }, rootRights });
+      const granted = (uid: number) =>
+        [4, 2, 1].filter((bit) =>
+          may(machine.state, { uid, gid: 8, groups: [] }, machine.at("/m"), bit),
+        );
+      assert.deepEqual([granted(7), machine.at("/m").uid], [[], 0]);
+      const self = entryOf("", { kind: "directory", ...rootRights, mode: 0o750 });
+      machine.done(pageOf(machine.at("/m").id, [], { self }));
+      assert.deepEqual([granted(7), granted(6), granted(9)], [[4, 1], [], []]);
+      machine.done(update(id, { shared: true }));
+      assert.deepEqual(
+        [granted(6), granted(9)],
+        [
+          [4, 1],
+          [4, 2, 1],
+        ],
+      );
+      machine.done(update(id, { shared: false }));
+      assert.deepEqual([granted(7), granted(6), granted(9)], [[4, 1], [], []]);
     });
 
     it("rejects modes that admit others", () => {

@@ -1,6 +1,9 @@
 /** Distinguishes Weir's own objects in a UFS from those written by other programs. */
+import { randomUUID } from "node:crypto";
+import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
+import { stagingPath } from "../../lib/reserved-names.ts";
 import {
   type BaseVersion,
   substitutePrefix,
@@ -13,7 +16,12 @@ import type { OperationControl, UfsStat, UnderFileSystem, Expected } from "../..
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { prefixesOf } from "../../ufs/union/layers.ts";
 import { isSameUfsVersion } from "../../ufs/union/whiteouts.ts";
-import { isStoredForm, mayBelongTo, mayBeUnfinished } from "./rights-checks.ts";
+import {
+  hasUnfinishedMode,
+  hasWorkersOwner,
+  isStoredForm,
+  mayBeUnfinished,
+} from "./rights-checks.ts";
 import { pickRights, type Rights, withoutAcls } from "../../rpc/inode-rules/rights.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 
@@ -60,11 +68,10 @@ export class BaseChecks {
     if (seen.kind === "symlink" && seen.target === target) return true;
     if (observed?.includes(seen.fingerprint) === true) return true;
     // A user can copy the size and mtime of another user's file, but not its owner.
-    const isUpload = ({ size, mtime, uid }: BaseVersion["uploads"][number]) =>
-      size === seen.size &&
-      isStoredAs(mtime, seen.mtime) &&
-      (mayBelongTo(seen, uid) || this.#isHdfs);
-    if (uploads.some(isUpload)) return true;
+    for (const { size, mtime, uid } of uploads) {
+      const isAlike = size === seen.size && isStoredAs(mtime, seen.mtime);
+      if (isAlike && (await this.mayBelongTo(seen, uid))) return true;
+    }
     return object !== undefined && (await this.#isVersion(seen, object.fingerprint));
   }
 
@@ -79,14 +86,49 @@ export class BaseChecks {
     return /^s?webhdfs:/.test(this.#ufs.uri);
   }
 
+  /** Returns whether a write for the user `uid` can have produced the entry. */
+  async mayBelongTo(seen: UfsStat, uid: number | undefined): Promise<boolean> {
+    if (uid === undefined || uid === seen.uid || seen.hasDefaultRights === true) return true;
+    if (isObjectStoreUri(this.#ufs.uri)) return false;
+    if (!this.#isHdfs) {
+      if (!hasWorkersOwner(seen)) return false;
+      if (seen.uid === process.geteuid?.()) return true;
+    }
+    const stored = this.#storedOwner(uid).catch(undefinedOn("PermissionDenied", "NotPermitted"));
+    return seen.uid === (await stored);
+  }
+
+  /** Returns the owner that the UFS gives to a file of `uid`. Only trying it out can tell. */
+  async #storedOwner(uid: number): Promise<number | undefined> {
+    const [ufs, path] = [this.#ufs, stagingPath(randomUUID())];
+    const attributes = { mode: 0o600, uid };
+    const fingerprint = await ufs.write(path, Readable.from([]), {
+      size: 0,
+      attributes,
+      ...this.#attempt,
+    });
+    try {
+      return (await this.lookAgain(path, fingerprint))?.uid;
+    } finally {
+      await ufs.delete(path, { of: "file", ...this.#attempt });
+    }
+  }
+
+  /** Returns whether a write with the rights `wanted` can have produced the entry. */
+  async hasRights(seen: UfsStat, wanted: Rights): Promise<boolean> {
+    return isStoredForm(seen, wanted) && (await this.mayBelongTo(seen, wanted.uid));
+  }
+
   /** Returns whether `path` is another program's directory, which must not get `wanted`. */
   async isOthersDirectory(path: string, wanted: Rights): Promise<boolean> {
     const seen = await this.#ufs.stat(path);
     if (seen?.kind !== "directory" || seen.hasDefaultRights === true) return false;
-    const isStored = isStoredForm(seen, wanted);
-    // The worker's own user has private directories too. An earlier attempt left an empty one.
-    if (isStored && seen.uid === wanted.uid) return false;
-    if (!isStored && !mayBeUnfinished(seen, wanted) && !this.#isHdfs) return true;
+    const { uid, gid } = wanted;
+    if ((uid === seen.uid || uid === 0) && isStoredForm(seen, wanted)) return false;
+    // Otherwise it must be what an earlier attempt has left, which is still empty.
+    const shown = this.#isHdfs ? { ...seen, uid, gid } : seen;
+    if (!isStoredForm(shown, wanted) && !mayBeUnfinished(shown, wanted)) return true;
+    if (!hasUnfinishedMode(seen) && !(await this.mayBelongTo(seen, uid))) return true;
     const { entries } = await this.#ufs.list(path, { limit: 1, signal: this.#attempt.signal });
     return entries.length > 0;
   }
@@ -144,7 +186,7 @@ export class BaseChecks {
    */
   async isCopy(target: Seen, source: Seen): Promise<boolean> {
     if (await this.#isVersion(target, source.fingerprint)) return true;
-    if (!isStoredForm(target, source)) return false;
+    if (!(await this.hasRights(target, source))) return false;
     if (source.kind === "symlink") return source.target === target.target;
     return source.kind === "file" && this.hasBytes(target, source.size, () => this.#read(source));
   }
@@ -160,7 +202,7 @@ export class BaseChecks {
   async wouldOverwrite(source: Seen, target: Seen): Promise<boolean> {
     if ((source.kind === "directory") !== (target.kind === "directory")) return true;
     if (source.kind !== "directory") return !(await this.isCopy(target, source));
-    if (source.hasDefaultRights !== true && !isStoredForm(target, source)) return true;
+    if (source.hasDefaultRights !== true && !(await this.hasRights(target, source))) return true;
     const { signal } = this.#attempt;
     for (let after: string | undefined; ; ) {
       const page = await this.#ufs.list(target.path, { after, limit: pageLength, signal });

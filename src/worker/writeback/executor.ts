@@ -27,13 +27,7 @@ import {
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { BaseChecks, type Seen } from "./base-checks.ts";
 import { portableOf } from "../../ufs/object-store/client-properties.ts";
-import {
-  afterChange,
-  hasWorkersOwner,
-  isStoredForm,
-  mayBelongTo,
-  outsideRights,
-} from "./rights-checks.ts";
+import { afterChange, hasWorkersOwner, outsideRights } from "./rights-checks.ts";
 import { pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { conflictError } from "../../ufs/conditions.ts";
@@ -145,7 +139,7 @@ export class WritebackExecutor {
         const expected = await this.#replaceable(
           path,
           base,
-          (seen) => seen.target === target && mayBelongTo(seen, attributes?.uid),
+          (seen) => seen.target === target && this.#checks.mayBelongTo(seen, attributes?.uid),
         );
         if (expected === false) return occupied(path);
         await ufs.symlink(path, target, { ...attempt, expected, attributes });
@@ -249,8 +243,8 @@ export class WritebackExecutor {
       }
     }
     try {
-      const isIdentical = (seen: Seen) =>
-        isStoredForm(seen, action) && this.#checks.hasBytes(seen, size, bytes);
+      const isIdentical = async (seen: Seen) =>
+        (await this.#checks.hasRights(seen, action)) && this.#checks.hasBytes(seen, size, bytes);
       let expected: Expected | false;
       if (isConditional === true) {
         const seen = await this.#checks.lookAtTarget(path);

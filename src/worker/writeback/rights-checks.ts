@@ -20,11 +20,6 @@ export function hasWorkersOwner({ uid }: Rights): boolean {
   return uid === nobody || (uid !== 0 && uid === process.geteuid?.());
 }
 
-/** Returns whether a write for the user `uid` can have produced the entry. */
-export function mayBelongTo(seen: UfsStat, uid: number | undefined): boolean {
-  return (uid ?? seen.uid) === seen.uid || seen.hasDefaultRights === true || hasWorkersOwner(seen);
-}
-
 /** Returns whether the entry has the rights that the UFS stores for `wanted`. */
 export function isStoredForm(seen: UfsStat, wanted: Rights): boolean {
   if (seen.hasDefaultRights === true) return true;
@@ -65,7 +60,11 @@ export function outsideRights(
 
 /** Returns whether an attempted mkdir for `wanted` can have stopped in this state. */
 export function mayBeUnfinished(seen: UfsStat, wanted: Rights): boolean {
-  const isMarked = (seen.mode & 0o1077) === (unfinishedDirectoryMode & 0o1077);
-  if (isMarked) return seen.uid === 0 || mayBelongTo(seen, wanted.uid);
+  if (hasUnfinishedMode(seen))
+    return seen.uid === 0 || seen.uid === wanted.uid || hasWorkersOwner(seen);
   return isStoredForm(seen, { ...wanted, mode: wanted.mode | 0o1000 });
+}
+
+export function hasUnfinishedMode({ mode }: Rights): boolean {
+  return (mode & 0o1077) === (unfinishedDirectoryMode & 0o1077);
 }

@@ -3,8 +3,10 @@ import { randomBytes, randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { createServer, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
+import { Readable } from "node:stream";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
+import { BaseChecks } from "../../../src/worker/writeback/base-checks.ts";
 import { describeMountContract } from "../../contract/mounted-ufs.ts";
 import { chunksOf, describeUfsContract, put, readWhole } from "../../contract/ufs.ts";
 import { eventually } from "../../support/eventually.ts";
@@ -62,6 +64,28 @@ describe("An HDFS directory as UFS [needs: maven]", function () {
     opened.push(server);
     await once(server, "listening");
     return `127.0.0.1:${(server.address() as AddressInfo).port}`;
+  }
+
+  for (const user of ["hdfs", "weir"]) {
+    it(`tells its own entries from those of others as the user ${user}`, async () => {
+      const [mounted, superuser] = [await open({ user }), await open({ user: "hdfs" })];
+      const checks = new BaseChecks(mounted, {});
+      const wanted = { mode: 0o755, uid: 7007, gid: 7007, mtime: { sec: 5, nsec: 0 } };
+      const base = { object: undefined, target: undefined, uploads: [{ ...wanted, size: 0 }] };
+      for (const [writer, uid] of [
+        [mounted, 7007],
+        [superuser, 7008],
+      ] as const) {
+        const attributes = { ...wanted, uid };
+        await writer.mkdir(`d${uid}`, attributes);
+        await writer.write(`f${uid}`, Readable.from([]), { size: 0, attributes });
+        assert.equal(await checks.isOthersDirectory(`d${uid}`, wanted), writer !== mounted);
+        assert.equal(
+          await checks.isOurs((await checks.look(`f${uid}`))!, base),
+          writer === mounted,
+        );
+      }
+    });
   }
 
   describe("UFS contract", () => {

@@ -439,6 +439,23 @@ for (const [title, open] of Object.entries(stores)) {
       });
     }
 
+    it("does not mistake entries of nobody for its own [needs: root]", async () => {
+      const owner = { uid: 65_534, gid: 65_534 };
+      mkdir("d");
+      await ufs.mkdir("d", { ...owner, mode: 0o755 });
+      const ours = write("f");
+      const { mode, mtime, size } = world.machine.inode(inode("f"));
+      const theirs = "x".repeat(size);
+      await ufs.write("f", Readable.from([Buffer.from(theirs)]), {
+        size,
+        attributes: { ...owner, mode, mtime },
+      });
+      let losses = 2;
+      isLost = () => losses-- > 0;
+      await expect({ f: theirs, "f~": ours }, ["copy", "copy"]);
+      assert.equal((await rightsAt("d")).uid, owner.uid);
+    });
+
     it("keeps a queued chmod from a directory that has a new owner [needs: root]", async () => {
       mkdir("d");
       await world.settle();

@@ -48,6 +48,8 @@ export interface UfsStat {
   readonly hasMarker?: boolean | undefined;
   /** The UFS stores no mode or owner for this entry, so it shows the mount's defaults. */
   readonly hasDefaultRights?: boolean | undefined;
+  /** Tells a directory from an earlier one at its path. Absent if the UFS cannot. */
+  readonly directoryId?: string | undefined;
 }
 
 /** The status of a directory for which the UFS stores no attributes. */

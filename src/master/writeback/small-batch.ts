@@ -16,7 +16,14 @@ import { isSuperseded } from "../state/writeback/superseded.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { PendingWriteback } from "./mount-queue.ts";
-import { attemptOf, done, laterVersion, workOf, type WritebackWork } from "./task-builder.ts";
+import {
+  attemptOf,
+  done,
+  knownDirectoriesOf,
+  laterVersion,
+  workOf,
+  type WritebackWork,
+} from "./task-builder.ts";
 
 /**
  * Maximum operations per batch. A log entry groups up to 128 commands, so this limit lets a few
@@ -151,8 +158,10 @@ async function run({ members, prefer }: Share, options: BatchOptions): Promise<v
       op: pending.op.id,
       action: work.action,
     }));
+    const ops = members.map(({ pending }) => pending.op);
+    const directories = knownDirectoriesOf(reader, ops);
     const result = await dispatcher.run(
-      { kind: "writebackOp", mount: mountTargetOf(mount), ...first!, others },
+      { kind: "writebackOp", mount: mountTargetOf(mount), ...first!, others, directories },
       { prefer, urgent: false },
       leaderTerm.signal,
     );

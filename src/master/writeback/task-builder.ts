@@ -1,6 +1,7 @@
 /** Builds the worker task for a write-back operation from the current state. */
 import { isDeepStrictEqual } from "node:util";
 import type { Command } from "../../rpc/protocol/commands.ts";
+import type { KnownDirectory } from "../../rpc/protocol/conflicts.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { isExchangePath, isUnlinkedPath, unlinkedPath } from "../../lib/reserved-names.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
@@ -169,6 +170,29 @@ export function parentRightsOf(reader: StateReader, op: WritebackOp): Rights[] {
     directory = inodeOf(reader, directory.link.parent);
   }
   return parents;
+}
+
+/** Returns the directories above the operations' targets whose replacement can be detected. */
+export function knownDirectoriesOf(
+  reader: StateReader,
+  ops: readonly WritebackOp[],
+): KnownDirectory[] {
+  const known = new Map<string, KnownDirectory>();
+  for (const op of ops) {
+    const names = targetPathOf(op).split("/");
+    let directory = inodeOf(reader, targetNameOf(op).parent);
+    for (let level = 1; level < names.length && level <= maxParents; level++) {
+      const path = names.slice(0, -level).join("/");
+      const base = directory?.baseRights?.rights;
+      if (directory?.link === undefined || base?.directoryId === undefined || known.has(path))
+        break;
+      known.set(path, { path, base, rights: rightsOf(reader, directory) });
+      // After a later rename, the inode's ancestors are not those of the path.
+      if (level === 1 && ufsPathOfLink(reader, directory.link) !== path) break;
+      directory = inodeOf(reader, directory.link.parent);
+    }
+  }
+  return [...known.values()];
 }
 
 /** Maximum number of a file's other hard links to list in its upload task. */

@@ -15,13 +15,20 @@ export interface Rights {
   readonly gid: number;
   /** Absent or empty if there are none. */
   readonly acls?: EncodedAcls | undefined;
+  /** The UFS directory on which the rights were seen (see `UfsStat`). Comparisons ignore it. */
+  readonly directoryId?: string | undefined;
 }
 
 const sticky = 0o1000;
 
 /** Returns only the rights of a status or listing entry. The result shares no memory with it. */
-export function pickRights({ mode, uid, gid, acls = {} }: Rights): Rights {
-  const rights = { mode: mode & 0o7777, uid, gid };
+export function pickRights({ mode, uid, gid, acls = {}, directoryId }: Rights): Rights {
+  const rights = {
+    mode: mode & 0o7777,
+    uid,
+    gid,
+    ...(directoryId !== undefined && { directoryId }),
+  };
   if ((acls.access ?? acls.defaults) === undefined) return rights;
   const [access, defaults] = [acls.access, acls.defaults].map((acl) => acl && Uint8Array.from(acl));
   return { ...rights, acls: { access, defaults } };
@@ -29,6 +36,12 @@ export function pickRights({ mode, uid, gid, acls = {} }: Rights): Rights {
 
 export function areSameRights(a: Rights, b: Rights): boolean {
   return a.uid === b.uid && a.gid === b.gid && a.mode === b.mode && haveSameAcls(a, b);
+}
+
+/** Returns whether `seen` is known to be another directory than `base`, with other rights. */
+export function isReplacement(base: Rights, seen: Rights): boolean {
+  if (base.directoryId === undefined || seen.directoryId === undefined) return false;
+  return base.directoryId !== seen.directoryId && !areSameRights(base, seen);
 }
 
 /** Compares the ACLs and the modes, apart from setuid and setgid. */

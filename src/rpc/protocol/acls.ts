@@ -1,5 +1,5 @@
 /** Rights and POSIX ACLs as they travel between the masters and a UFS. */
-import { appended, bytes, struct, unsigned } from "../../lib/codec/schema.ts";
+import { appended, bytes, struct, text, unsigned } from "../../lib/codec/schema.ts";
 
 /** The schema of `EncodedAcls` (rpc/inode-rules/acl.ts). */
 export const encodedAcls = struct({ access: appended(bytes), defaults: appended(bytes) });
@@ -10,4 +10,5 @@ export const rights = struct({
   uid: unsigned(),
   gid: unsigned(),
   acls: appended(encodedAcls),
+  directoryId: appended(text),
 });

@@ -61,6 +61,10 @@ export const baseVersion = struct({
 });
 export type BaseVersion = Infer<typeof baseVersion>;
 
+/** A UFS directory as Weir last saw it (`base`), and the rights that its inode has now. */
+export const knownDirectory = struct({ path: name, base: rights, rights });
+export type KnownDirectory = Infer<typeof knownDirectory>;
+
 /** Error codes with which a UFS rejects a file name that it cannot store. */
 export const refusedNameCodes = ["NameTooLong", "InvalidArgument"] as const;
 /**

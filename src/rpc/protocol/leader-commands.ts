@@ -44,6 +44,8 @@ export const ufsEntry = struct({
   hasMarker: appended(boolean),
   /** The UFS stores no mode or owner for this entry, so it shows the mount's defaults. */
   hasDefaultRights: appended(boolean),
+  /** Tells a directory from an earlier one at its path. Absent if the UFS cannot. */
+  directoryId: appended(text),
 });
 export type UfsEntry = Infer<typeof ufsEntry>;
 

@@ -20,7 +20,7 @@ import {
 } from "../../lib/codec/schema.ts";
 import { encodedAcls, rights } from "./acls.ts";
 import { localDisks } from "./disks.ts";
-import { baseVersion, objectVersion, ufsObstacle } from "./conflicts.ts";
+import { baseVersion, knownDirectory, objectVersion, ufsObstacle } from "./conflicts.ts";
 import { attemptOutput, ufsEntry } from "./leader-commands.ts";
 import {
   diskTrouble,
@@ -226,6 +226,8 @@ export const task = union({
     others: appended(list(struct({ op: unsigned<WritebackOpId>(), action: ufsAction }))),
     /** Without `others`: the rights of the directories above the target, nearest first. */
     parents: appended(list(rights)),
+    /** The directories above all targets. Nothing is created in one that has been replaced. */
+    directories: appended(list(knownDirectory)),
   },
   /** Uploads one block file, described by `layout`, to a temporary (staging) object in the UFS. */
   stage: { taskId: unsigned(), mount: mountTarget, path: name, layout: fileLayout },

@@ -36,6 +36,7 @@ function toStat(stat: BigIntStats, target: string | undefined): UfsStat {
     mtime: timestampOf(stat.mtimeNs),
     fingerprint: fingerprintOf(stat),
     target,
+    ...(stat.isDirectory() ? { directoryId: `${stat.ino}-${stat.birthtimeNs}` } : {}),
     ...(holes > 0 ? { holes } : {}),
     ...(stat.isFile() && stat.nlink > 1n ? { hasHardLinks: true } : {}),
   };

@@ -554,7 +554,9 @@ export function unionFingerprint(layer: UnionLayer, fingerprint: string): string
 
 /** Returns the file status with the layer's name prefixed to its fingerprint. */
 export function inUnion<S extends UfsStat>(layer: UnionLayer, stat: S): S {
-  return { ...stat, fingerprint: unionFingerprint(layer, stat.fingerprint) };
+  const shown = { ...stat, fingerprint: unionFingerprint(layer, stat.fingerprint) };
+  // Creating a directory in an upper layer does not replace it.
+  return stat.directoryId === undefined ? shown : { ...shown, directoryId: undefined };
 }
 
 export function parseUnionFingerprint(fingerprint: string): { layer: string; own: string } {

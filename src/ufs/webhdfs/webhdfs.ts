@@ -474,6 +474,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
       mtime: { sec, nsec: (modificationTime - sec * 1000) * 1_000_000 },
       fingerprint: fingerprintOf(status),
       target: type === "SYMLINK" ? "" : undefined,
+      ...(type === "DIRECTORY" && { directoryId: status.fileId?.toString() }),
     };
   }
 

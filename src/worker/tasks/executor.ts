@@ -19,6 +19,7 @@ import { copyBlockFile, type CopyOptions } from "./replicate-task.ts";
 import { type JobOptions, runJob } from "../jobs/attempt.ts";
 import { deleteStaging, stage } from "../writeback/staging-tasks.ts";
 import { performBatch } from "../writeback/batch.ts";
+import { replacedParents } from "../writeback/replaced-directories.ts";
 import type { UfsMounts } from "./ufs-mounts.ts";
 import { type FileSources, WritebackExecutor } from "../writeback/executor.ts";
 import type { Attempt } from "./task-table.ts";
@@ -99,15 +100,17 @@ export class TaskExecutor {
       }
       case "writebackOp": {
         const ufs = this.#options.mounts.use(task.mount);
+        const actions = [task, ...(task.others ?? [])].map(({ action }) => action);
+        const obstacles = await replacedParents(ufs, actions, task.directories);
         if (task.others !== undefined) {
-          const actions = [task, ...task.others].map(({ action }) => action);
-          const batch = await performBatch(actions, ufs, this.#options, attempt);
+          const free = actions.filter((_, i) => obstacles[i] === undefined);
+          const outcomes = await performBatch(free, ufs, this.#options, attempt);
+          const batch = obstacles.map((obstacle) => (obstacle ? { obstacle } : outcomes.shift()!));
           return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, batch };
         }
-        const done = await new WritebackExecutor(ufs, this.#options, attempt).perform(
-          task.action,
-          task.parents,
-        );
+        const [obstacle] = obstacles;
+        const executor = new WritebackExecutor(ufs, this.#options, attempt);
+        const done = obstacle ? { obstacle } : await executor.perform(task.action, task.parents);
         return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, ...done };
       }
       case "readProperties": {

@@ -9,19 +9,26 @@ import { splitPath } from "../../ufs/paths.ts";
 import type { OperationControl, UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 
+/** Returns the path at which the action creates or replaces an entry, if it does. */
+export function createdPathOf(action: UfsAction): string | undefined {
+  const { kind } = action;
+  if (kind === "rename") return action.to;
+  return kind === "persist" || kind === "mkdir" || kind === "symlink" ? action.path : undefined;
+}
+
 /**
  * Returns the missing directories that the action would create, nearest first. Errors are left for
  * the action itself to run into.
  */
 export async function missingParents(ufs: UnderFileSystem, action: UfsAction): Promise<string[]> {
   const { kind } = action;
-  if (kind !== "persist" && kind !== "rename" && kind !== "mkdir" && kind !== "symlink") return [];
-  if (isObjectStoreUri(ufs.uri)) return [];
+  const created = createdPathOf(action);
+  if (created === undefined || isObjectStoreUri(ufs.uri)) return [];
   const stat = async (path: string) =>
     (ufs instanceof UnionFileSystem ? await ufs.statInLayer(path) : undefined) ?? ufs.stat(path);
   const isMissing = async (path: string) => (await stat(path).catch(() => null)) === undefined;
   const missing: string[] = [];
-  let { parent } = splitPath(kind === "rename" ? action.to : action.path);
+  let { parent } = splitPath(created);
   for (; parent !== "" && (await isMissing(parent)); { parent } = splitPath(parent))
     missing.push(parent);
   return missing.length > 0 && kind === "rename" && (await isMissing(action.from)) ? [] : missing;

@@ -476,6 +476,39 @@ for (const [title, open] of Object.entries(stores)) {
       });
     }
 
+    if (open === local) {
+      for (const finder of ["an upload", "a sync", "a chmod"]) {
+        it(`keeps new files out of a replaced directory that ${finder} finds [needs: root]`, async () => {
+          for (const path of ["d", "d/sub"]) mkdir(path);
+          await world.settle();
+          const ours = await rightsAt("d");
+          const id = inode("d");
+          await ufs.rename("d", "old", { of: "directory" });
+          await ufs.mkdir("d", theirRights);
+          await ufs.mkdir("d/sub", ours);
+          if (finder === "a chmod") touch("d");
+          if (finder === "a sync") {
+            make("d/sub/f", { lease: true, draft: true });
+            await sync();
+            await world.settle();
+            assert.match(world.machine.inode(id).link!.name, /^d\.conflict-/);
+          } else
+            await expect({ "d~/sub/f": write("d/sub/f"), "d~/sub/g": write("d/sub/g") }, ["copy"]);
+          assert.deepEqual(await rightsAt("d"), theirRights);
+          assert.equal((await rightsAt(world.machine.inode(id).link!.name)).uid, ours.uid);
+        });
+      }
+
+      it("writes to a directory that was only restricted, or recreated alike [needs: root]", async () => {
+        for (const path of ["d", "e"]) mkdir(path);
+        await world.settle();
+        await ufs.rename("e", "old", { of: "directory" });
+        await ufs.mkdir("e", await rightsAt("old"));
+        await ufs.setAttributes("d", theirRights);
+        await expect({ "d/f": write("d/f"), "e/f": write("e/f") }, []);
+      });
+    }
+
     if (open === union) {
       it("does not open a private directory of a lower layer", async () => {
         await ufs.mkdir("d", { mode: 0o755 });

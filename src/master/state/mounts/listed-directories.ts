@@ -31,9 +31,8 @@ export function admitDirectory(
   if (rights === undefined) return true;
   const seen = { link: directory.link, rights, index };
   if (directory.mountPoint || directory.persistence === "persisted") {
-    if (showsOtherRights(context.state, directory, seen.link, entry!))
-      mergeOutsideRights(context, directory, seen);
-    return true;
+    if (!showsOtherRights(context.state, directory, seen.link, entry!)) return true;
+    return mergeOutsideRights(context, directory, seen);
   }
   const isAlike = areSameRights(rightsOf(context.state, directory), rights);
   // Otherwise the queued mkdir will either find its own result or conflict.

@@ -18,6 +18,7 @@ import { accessAclName, defaultAclName } from "../../../rpc/inode-rules/acl.ts";
 import {
   areSameRights,
   haveSamePermissions,
+  isReplacement,
   limitedTo,
   pickRights,
   type Rights,
@@ -30,7 +31,7 @@ import { type Context, patchInode, patchInternal, patchMount, Refusal } from "..
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
 import { inodeOf, mountOf, nextId, aclsFieldOf } from "../core/queries.ts";
 import { baseOf, patchBase, sourceNameOf } from "../writeback/base-versions.ts";
-import { queueAttributes } from "../writeback/queue.ts";
+import { queueAttributes, queueCreate } from "../writeback/queue.ts";
 import { isLocalFingerprint, mayBeSameObject } from "./fingerprints.ts";
 import { privateRights } from "./private-mounts.ts";
 
@@ -160,12 +161,14 @@ export function showsOtherRights(
   } else if (!inode.mountPoint && inode.persistence !== "persisted") return false;
   // The root mount's base rights are only assumed until they are first seen.
   if (inode.mountPoint && inode.baseRights?.index === 0) return true;
+  if (rights.directoryId !== inode.baseRights?.rights.directoryId) return true;
   return !areSameRights(baseRightsOf(reader, inode, link) ?? rightsOf(reader, inode), rights);
 }
 
 /**
  * Applies an outside change of an entry's rights to its inode. Returns false if the entry has a new
  * owner while the file has unpersisted bytes. The base rights then stay, so the upload conflicts.
+ * The same goes for a directory that was replaced while it has unpersisted entries.
  */
 export function mergeOutsideRights(context: Context, inode: Inode, seen: Sighting): boolean {
   const { state } = context;
@@ -176,6 +179,15 @@ export function mergeOutsideRights(context: Context, inode: Inode, seen: Sightin
   if (areSameRights(base, theirs)) {
     setBaseRights(context, inode, seen);
     return true;
+  }
+  if (
+    isReplacement(base, theirs) &&
+    !inode.mountPoint &&
+    context.usage.totalOf(inode).unpersistedInodes > 0
+  ) {
+    // The mkdir conflicts, which moves the directory aside in all queued operations too.
+    if (inode.persistOp === undefined) queueCreate(context, inode);
+    if (inodeOf(state, id)!.persistOp !== undefined) return false;
   }
   const isDirty = inode.kind === "file" && (inode.form !== "source" || inode.lease !== undefined);
   const isPending = inode.attributesOp !== undefined || inode.persistOp !== undefined;

@@ -87,7 +87,12 @@ export function checkInvariants(state: InspectableState): void {
     const root = inodeOf(state, mount.root);
     assert.ok(root?.mountPoint === true && root.mountId === mount.id, "a mount without its root");
     if (mount.sharedMode !== undefined) {
-      assert.equal(root.mode & 0o077, 0, "others may enter a mount that is not shared");
+      const others = (aclOf(state, root) ?? aclOfMode(root.mode)).filter(
+        ({ tag, id }) =>
+          tag === "group" || tag === "groupObj" || (tag === "user" && id !== mount.owner?.uid),
+      );
+      const granted = others.reduce((bits, { permissions }) => bits | (permissions << 3), 0o7);
+      assert.equal(root.mode & granted, 0, "others may enter a mount that is not shared");
     }
     for (const [key, value] of queued) {
       const op = decode(model.writebackOp, value, key);

@@ -238,7 +238,12 @@ export async function startWorker(
     worker: () => id,
     ask: async (range, signal) => {
       const options = { deadlineMs: layoutDeadlineMs, idempotent: true, signal };
-      const request = { ...range, opened: true, consistency: "linearizable" } as const;
+      const request = {
+        ...range,
+        opened: true,
+        isForWorker: true,
+        consistency: "linearizable",
+      } as const;
       return (await masters.call(masterApi.layout, request, options)).layout;
     },
   };

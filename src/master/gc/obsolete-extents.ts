@@ -1,7 +1,7 @@
 /** Deletes the metadata of extents that are no longer part of their file, as after truncation. */
 import { clearingsPage } from "../reads/listings.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
-import { isKeptGeneration } from "../state/content/previous-content.ts";
+import { awaitsUpload, isKeptGeneration } from "../state/content/previous-content.ts";
 import { inodeOf } from "../state/core/queries.ts";
 
 const pageLimit = 500;
@@ -9,19 +9,18 @@ const pageLimit = 500;
 const maxSteps = 200;
 
 export interface ObsoleteExtentsOptions extends LeaderContext {
-  /** While this is true, even the previous content of an unfinished overwrite is deleted. */
+  /** While this is true, previous content is kept during an overwrite only for its upload. */
   readonly isShortOfSpace: () => boolean;
 }
 
 /** Deletes obsolete extents with small commands, so that other requests can interleave. */
 export async function clearObsoleteExtents(context: ObsoleteExtentsOptions): Promise<void> {
   for (let steps = 0; steps < maxSteps; ) {
-    const waiting = await clearingsPage(
-      context.reader,
-      pageLimit,
-      ({ inode, generation }) =>
-        !isKeptGeneration(inodeOf(context.reader, inode), generation) || context.isShortOfSpace(),
-    );
+    const waiting = await clearingsPage(context.reader, pageLimit, ({ inode, generation }) => {
+      const file = inodeOf(context.reader, inode);
+      if (awaitsUpload(file, generation)) return false;
+      return !isKeptGeneration(file, generation) || context.isShortOfSpace();
+    });
     if (waiting.length === 0) return;
     for (const each of waiting) {
       await context.propose([{ kind: "clearExtents", ...each }], context.leaderTerm.signal);

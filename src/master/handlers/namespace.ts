@@ -81,7 +81,7 @@ import { withProperties } from "./properties.ts";
 import { writableBucketsOf } from "../state/mounts/buckets.ts";
 import { propertyFault } from "../../lib/object-properties.ts";
 import { asObjects, untilClosed } from "./overwritten-files.ts";
-import { beforeOverwrite } from "../state/content/previous-content.ts";
+import { beforeOverwrite, previousOf } from "../state/content/previous-content.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
 const maxPageSize = 500;
@@ -321,6 +321,11 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     for (let isRetry = false; ; isRetry = true) {
       if (isRetry) await sleepOn(clock, lostAgainMs, signal);
       const readAtIndex = appliedIndex();
+      const previous = previousOf(inodeOf(metastore, inode));
+      const isHidden = previous?.isReadable === false && previous.version === request.version;
+      if (isHidden && (request.isForWorker !== true || caller !== undefined)) {
+        throw new WeirError("Stale", `Cannot read inode ${inode}: it is being overwritten`);
+      }
       const layout = await leader.layouts.layoutOf(inode, offset, length, max, request.version);
       // Read permission was not checked for an empty range, so return no block access token. Also
       // hide the UFS fingerprint from callers without read permission: on S3 it is a hash of the

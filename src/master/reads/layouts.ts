@@ -30,7 +30,7 @@ import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { extentsOf } from "./listings.ts";
 import type { Locations } from "../workers/locations.ts";
-import { beforeOverwrite } from "../state/content/previous-content.ts";
+import { beforeOverwrite, previousOf } from "../state/content/previous-content.ts";
 
 /** Minimum extents per page when a read is retried because the file changed meanwhile. */
 const minPageExtents = 500;
@@ -59,7 +59,7 @@ export class Layouts {
    * ends early after `max` extents or `max` blocks. It describes the current version, unless
    * `version` is the one before an unfinished overwrite.
    * @throws WeirError `NotFound`, `IsDirectory`, `InvalidArgument` (not a regular file); `Stale` if
-   *   that earlier version is no longer readable
+   *   that earlier version is no longer kept
    */
   async layoutOf(
     inode: InodeId,
@@ -159,7 +159,7 @@ export class Layouts {
     // being replaced. A new hard link has no object yet, so the bytes come from the path in
     // `action.reads`.
     const reads = arrival === undefined ? action.path : action.reads;
-    const layout = await this.#layoutToCopy(action.inode, reads);
+    const layout = await this.#layoutToCopy(action, reads);
     const isDerived = inodeOf(this.#reader, action.inode)?.lineageId !== undefined;
     const hasMore = isDerived && layout.end !== undefined;
     if (this.isLost(layout) || (hasMore && (await this.isMissing(action.inode)))) {
@@ -169,10 +169,13 @@ export class Layouts {
     return layout;
   }
 
-  async #layoutToCopy(inode: InodeId, reads: string | undefined): Promise<FileLayout> {
-    const layout = await this.layoutOf(inode, 0, undefined, layoutPageExtents);
-    const file = inodeOf(this.#reader, inode);
-    if (reads === undefined || file?.source === undefined) return layout;
+  async #layoutToCopy(
+    { inode, version }: { readonly inode: InodeId; readonly version: number },
+    reads: string | undefined,
+  ): Promise<FileLayout> {
+    const layout = await this.layoutOf(inode, 0, undefined, layoutPageExtents, version);
+    const file = this.#fileOf(inode, version);
+    if (reads === undefined || file.source === undefined) return layout;
     const { fingerprint, writeId } = file.source;
     return { ...layout, ufs: { mountId: file.mountId, path: reads, fingerprint, writeId } };
   }
@@ -230,9 +233,9 @@ export class Layouts {
         `Cannot locate inode ${inode}: it is a ${file.kind}`,
       );
     }
-    const previous = file.draft?.previous;
+    const previous = previousOf(file);
     if (previous === undefined || previous.version !== version) return file;
-    if (previous.isReadable) return beforeOverwrite(file);
+    if (previous.isReadable || previous.isWrittenBack) return beforeOverwrite(file);
     throw new WeirError("Stale", `Cannot read inode ${inode}: it is being overwritten`);
   }
 

@@ -14,6 +14,7 @@ import { inodeOf, mountOf, mountTargetOf, persistOpOf } from "../state/core/quer
 import { baseOf, targetNameOf } from "../state/writeback/base-versions.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { done } from "./task-builder.ts";
+import { fileToUpload } from "../state/writeback/superseded.ts";
 
 /** A reader waits this long for the search, which needs a worker and the UFS. */
 const readerWaitMs = 5000;
@@ -22,7 +23,7 @@ const pollMs = 50;
 /** Returns the search for a file's current version, or undefined if no upload of it began. */
 function searchFor(reader: PointReader, op: WritebackOp) {
   if (op.action.kind !== "persist") return undefined;
-  const file = inodeOf(reader, op.action.inode);
+  const file = fileToUpload(reader, op);
   if (file === undefined) return undefined;
   const { version, size, uid } = file;
   const base = baseOf(reader, targetNameOf(op));

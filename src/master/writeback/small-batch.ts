@@ -12,7 +12,7 @@ import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { WritebackOp } from "../state/core/model.ts";
 import { inodeOf, mountOf, mountTargetOf } from "../state/core/queries.ts";
 import { targetPathOf } from "../state/writeback/base-versions.ts";
-import { isSuperseded } from "../state/writeback/superseded.ts";
+import { fileToUpload, isSuperseded } from "../state/writeback/superseded.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { PendingWriteback } from "./mount-queue.ts";
@@ -61,15 +61,13 @@ interface Prepared {
 }
 
 /** Returns whether a write-back operation is small and simple enough to run in a batch. */
-export function isSmall(
-  reader: PointReader,
-  { action, failed, isConditional }: WritebackOp,
-): boolean {
+export function isSmall(reader: PointReader, op: WritebackOp): boolean {
+  const { action, failed, isConditional } = op;
   if (isConditional === true) return false;
   if (action.kind === "rename" || action.kind === "migrate" || failed !== undefined) return false;
   if (action.path.length > maxPathBytes) return false;
   if (action.kind === "delete") return action.of === "emptyDirectory";
-  const file = inodeOf(reader, action.inode);
+  const file = fileToUpload(reader, op) ?? inodeOf(reader, action.inode);
   if (file?.kind !== "file") return true;
   if (file.size > maxFileBytes) return false;
   return action.kind !== "persist" || (file.source === undefined && file.extentCount <= maxExtents);

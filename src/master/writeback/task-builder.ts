@@ -16,12 +16,18 @@ import { conflictOf, nameOf, siblingPath } from "../state/writeback/conflicts.ts
 import { currentLinkObjects } from "../state/writeback/hard-links.ts";
 import type { Inode, WritebackOp } from "../state/core/model.ts";
 import { takesLaterVersion } from "../state/writeback/superseded.ts";
-import { aclsFieldOf, inodeOf } from "../state/core/queries.ts";
+import { inodeOf } from "../state/core/queries.ts";
 import { ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { unwrittenProperties } from "../state/writeback/properties.ts";
-import { baseRightsOf, permittedChange, rightsOf } from "../state/mounts/ufs-rights.ts";
+import {
+  baseRightsOf,
+  permittedChange,
+  rightsOf,
+  withLaterRestrictions,
+} from "../state/mounts/ufs-rights.ts";
 import type { Rights } from "../../rpc/inode-rules/rights.ts";
+import { previousToUpload } from "../state/content/previous-content.ts";
 
 export interface WritebackWork {
   readonly action: UfsAction;
@@ -54,7 +60,15 @@ export async function workOf(
       if (layout === undefined || file === undefined) return undefined;
       const isOther = layout.status.version !== action.version;
       if (isOther && !takesLaterVersion(reader, op)) return undefined;
-      const { mode, uid, gid, mtime } = file;
+      const previous = previousToUpload(file, op);
+      // The overwrite has ended meanwhile, and the file's rights are meant for its new content.
+      if (layout.status.draft === "overwrite" && (previous ?? file).version !== action.version)
+        return undefined;
+      const { mtime } = previous ?? file;
+      const { mode, uid, gid, acls } =
+        previous === undefined
+          ? rightsOf(reader, file)
+          : withLaterRestrictions(reader, file, previous.rights);
       return {
         action: {
           kind: "persist",
@@ -64,7 +78,7 @@ export async function workOf(
           uid,
           gid,
           mtime,
-          ...aclsFieldOf(reader, file),
+          ...(acls && { acls }),
           base,
           salvage: action.salvage,
           properties: unwrittenProperties(file),

@@ -17,7 +17,13 @@ const maxAhead = 16;
 
 /** Asks the masters for the layout of bytes [offset, offset + length), of `max` extents at most. */
 export type AskForLayout = (
-  range: Readonly<{ inode: InodeId; offset: number; length: number; max: number }>,
+  range: Readonly<{
+    inode: InodeId;
+    offset: number;
+    length: number;
+    max: number;
+    version?: number;
+  }>,
   signal: AbortSignal,
 ) => Promise<FileLayout>;
 
@@ -40,7 +46,10 @@ export async function* layoutPages(
     if (before?.end === undefined) return undefined;
     const { inode, version, size } = first.status;
     const offset = before.end;
-    const page = await ask({ inode, offset, length: size - offset, max: layoutPageExtents }, going);
+    const page = await ask(
+      { inode, offset, length: size - offset, max: layoutPageExtents, version },
+      going,
+    );
     if (page.status.version !== version) {
       const reason = `its version changed from ${version} to ${page.status.version}`;
       throw new WeirError("Stale", `Cannot finish reading inode ${inode}: ${reason}`);

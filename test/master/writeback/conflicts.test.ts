@@ -200,8 +200,57 @@ for (const [title, open] of Object.entries(stores)) {
       });
     }
 
-    it("keeps the name of a file that was never uploaded when its overwrite fails", async () => {
-      write("f");
+    const unpersisted: Record<string, () => unknown> = {
+      "a new file": () => write("f"),
+      "a rewrite": () => stored("f").then(() => write("f")),
+      "an append that is still open": async () => {
+        await stored("f");
+        world.writeEnd(inode("f"), { from: 24, to: 30, release: false });
+      },
+    };
+    for (const [what, prepare] of Object.entries(unpersisted)) {
+      it(`returns failed overwrites to ${what}, whose upload had not begun`, async () => {
+        await prepare();
+        const id = inode("f");
+        const f = world.contentOf(id);
+        const { mtime } = world.machine.inode(id);
+        overwrite("f")("discarded");
+        const partial = overwrite("f")("interrupted");
+        world.machine.done({ kind: "clearExtents", inode: id, generation: 0 });
+        await expect({ f, "f~": partial }, ["interrupted"]);
+        assert.equal(await world.read(inode("f")), f);
+        assert.deepEqual(world.machine.inode(inode("f")).mtime, mtime);
+      });
+    }
+
+    it("returns all hard links to content whose upload had to be retried", async () => {
+      await stored("f");
+      world.machine.done({ kind: "link", inode: inode("f"), ...link("g") });
+      await world.settle();
+      const f = write("f");
+      overwrite("f")("discarded");
+      const op = world.machine.inode(inode("f")).persistOp!;
+      world.machine.done({ kind: "ufsFailed", op, error: "refused", attempts: 5 });
+      world.decide();
+      await expect({ f, g: f }, []);
+    });
+
+    it("does not give the previous content the rights that were meant for the new", async () => {
+      const f = write("f");
+      touch("f");
+      const finish = overwrite("f");
+      const unchanged = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
+      world.machine.done({ kind: "setAttributes", inode: inode("f"), mode: 0o644, ...unchanged });
+      await world.runUntil(() => world.machine.inode(inode("f")).persistOp === undefined);
+      assert.equal((await ufs.stat("f"))?.mode, 0o600);
+      finish("discarded");
+      await expect({ f }, []);
+      assert.equal((await ufs.stat("f"))?.mode, 0o600);
+      assert.equal(world.machine.inode(inode("f")).mode, 0o600);
+    });
+
+    it("keeps the name of an empty new file when its overwrite fails", async () => {
+      make("f", {});
       await expect({ f: overwrite("f")("interrupted") }, []);
     });
 
@@ -214,9 +263,9 @@ for (const [title, open] of Object.entries(stores)) {
 
     for (const end of ["completes", "fails late", "fails early"]) {
       it(`renames no outdated object over a file whose overwrite ${end}`, async () => {
-        const old = await stored("f");
+        await stored("f");
         await stored("tmp");
-        write("tmp");
+        const old = write("tmp");
         rename("tmp", "f");
         const finish = overwrite("f");
         if (end !== "fails early") await expect({ f: old }, []);

@@ -50,7 +50,7 @@ import {
   queueCreateAll,
   ufsMayHold,
 } from "../writeback/queue.ts";
-import { contentToKeep } from "./previous-content.ts";
+import { contentToKeep, previousOf } from "./previous-content.ts";
 
 /**
  * Grants the write lease. Returns the file's status and the write id that identifies the data
@@ -207,14 +207,16 @@ export function truncate(context: Context, command: CommandOf<"truncate">): Comm
     }
     return statusResult(context, inode.id);
   }
-  const previous = isDraft ? contentToKeep(inode) : undefined;
-  changeContent(context, inode, {
+  const previous = isDraft ? contentToKeep(context, inode) : undefined;
+  // Content that was synced under a lease may not be queued yet.
+  if (previous?.isWrittenBack === true) persistFile(context, inode);
+  changeContent(context, requireInode(context, inode.id), {
     added: [],
     size,
     keepsExtents: (previous?.extentCount ?? 0) > 0,
   });
   if (isReplaced) patchInode(context, inode.id, { pendingRestore: undefined });
-  if (isDraft) beginDraft(context, inode.id, previous);
+  if (isDraft) beginDraft(context, inode.id, previous ?? previousOf(inode));
   dropSetId(context, inode);
   if (inode.lease === undefined) persistByWriteType(context, inode.id);
   return statusResult(context, inode.id);

@@ -47,7 +47,7 @@ import type { Inode } from "../core/model.ts";
 import { oldObjectOf } from "../writeback/old-objects.ts";
 import { blockFileOf, holesOf, referencedSourceId, visibleSource } from "../core/queries.ts";
 import { requireStorableSize } from "../writeback/ufs-limits.ts";
-import { beforeOverwrite, patchPrevious } from "./previous-content.ts";
+import { beforeOverwrite, patchPrevious, previousOf } from "./previous-content.ts";
 import { rightsOf } from "../mounts/ufs-rights.ts";
 
 /**
@@ -316,6 +316,18 @@ export function markPersisted(
   }
   moveSource(context, inode, persisted.size, fingerprint);
   patchInode(context, inode.id, { persistedVersion: persisted.version, former: undefined });
+  if (previousOf(inode)?.version === persisted.version)
+    markPreviousPersisted(context, inode, fingerprint);
+}
+
+/** Records that the UFS now has the content from before a file's overwrite. */
+function markPreviousPersisted(context: Context, inode: Inode, fingerprint: string): void {
+  const { size, mtime, rights } = previousOf(inode)!;
+  const source = { writeId: context.position as number as WriteId, fingerprint, size };
+  patchPrevious(context, inode.id, { form: "source", source, extentCount: 0, tailFrom: undefined });
+  patchInternal(context, inode.id, {
+    oldObject: { fingerprint, size, mtime, inode: inode.id, rights },
+  });
 }
 
 /** Redirects the file's references from its old UFS object to the new one. */

@@ -3,20 +3,40 @@
  * see the truncated file. Readers of objects see the last complete version, as in a bucket.
  *
  * Persisted bytes stay in the UFS until the overwrite ends. The extents of unpersisted bytes stay
- * in their old generation, whose deletion the leader postpones (gc/obsolete-extents.ts).
+ * in their old generation, whose deletion the leader postpones (gc/obsolete-extents.ts). Their
+ * upload continues, because a failed overwrite returns the name to the content in the UFS.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import { type Context, patchInternal } from "../core/context.ts";
-import type { Inode } from "../core/model.ts";
+import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf } from "../core/queries.ts";
+import { rightsOf } from "../mounts/ufs-rights.ts";
+import { objectToRestore } from "../writeback/old-objects.ts";
 
 export type PreviousContent = NonNullable<NonNullable<Inode["draft"]>["previous"]>;
 
+/** Returns the content from before an overwrite that is unfinished, or not yet undone. */
+export function previousOf(file: Inode | undefined): PreviousContent | undefined {
+  return file?.draft?.previous ?? (file?.nlink ? file.pendingRestore?.previous : undefined);
+}
+
+/** Returns the previous content of `file` if that is what the operation uploads. */
+export function previousToUpload(
+  file: Inode | undefined,
+  { action }: WritebackOp,
+): PreviousContent | undefined {
+  const previous = previousOf(file);
+  const isSame = action.kind === "persist" && action.version === previous?.version;
+  return isSame && previous.isWrittenBack ? previous : undefined;
+}
+
 /** Describes the content of a file that is about to be emptied, unless that is unfinished too. */
-export function contentToKeep(file: Inode): PreviousContent | undefined {
+export function contentToKeep(context: Context, file: Inode): PreviousContent | undefined {
   if ((file.draft ?? file.pendingRestore) !== undefined) return undefined;
   const { version, size, mtime, form, source, extentCount } = file;
-  const generation = file.cleared?.generation ?? 0;
+  const { generation = 0, tailFrom } = file.cleared ?? {};
+  // An empty file that replaces nothing is a placeholder, such as mktemp(1) creates.
+  const isPlaceholder = size === 0 && objectToRestore(context, file) === undefined;
   return {
     version,
     size,
@@ -25,6 +45,10 @@ export function contentToKeep(file: Inode): PreviousContent | undefined {
     source,
     generation,
     extentCount,
+    tailFrom,
+    rights: rightsOf(context.state, file),
+    isWrittenBack:
+      file.writeType !== "MUST_CACHE" && file.lineageId === undefined && !isPlaceholder,
     isReadable: true,
     flushedAt: undefined,
   };
@@ -32,8 +56,9 @@ export function contentToKeep(file: Inode): PreviousContent | undefined {
 
 /** Returns the file as it was before its unfinished overwrite, or `file` itself if there is none. */
 export function beforeOverwrite(file: Inode): Inode {
-  if (file.draft?.previous === undefined) return file;
-  const { version, size, mtime, form, source, generation, extentCount } = file.draft.previous;
+  const previous = previousOf(file);
+  if (previous === undefined) return file;
+  const { version, size, mtime, form, source, generation, extentCount, tailFrom } = previous;
   // After a rename, `oldObject` may be the object of the file that was replaced.
   const own = file.oldObject?.inode === file.id ? file.oldObject : undefined;
   return {
@@ -45,17 +70,22 @@ export function beforeOverwrite(file: Inode): Inode {
     // Write-back keeps the fingerprint in `oldObject` up to date.
     source: source && { ...source, fingerprint: (own ?? source).fingerprint },
     extentCount,
-    cleared: { generation, tailFrom: undefined, pending: 0 },
+    cleared: { generation, tailFrom, pending: 0 },
     holes: undefined,
   };
 }
 
-/** Returns whether a generation of extents belongs to a file's readable previous content. */
+/** Returns whether a generation of extents is still needed for a file's previous content. */
 export function isKeptGeneration(file: Inode | undefined, generation: number): boolean {
-  const previous = file?.draft?.previous;
-  return (
-    previous?.isReadable === true && previous.extentCount > 0 && previous.generation === generation
-  );
+  const previous = previousOf(file);
+  if (previous?.generation !== generation || previous.extentCount === 0) return false;
+  return previous.isReadable || awaitsUpload(file, generation);
+}
+
+/** Returns whether a generation of extents is previous content that has yet to reach the UFS. */
+export function awaitsUpload(file: Inode | undefined, generation: number): boolean {
+  const previous = previousOf(file);
+  return previous?.generation === generation && previous.isWrittenBack && previous.extentCount > 0;
 }
 
 /** Updates the description of a file's previous content, if it has any. */
@@ -64,7 +94,13 @@ export function patchPrevious(
   id: InodeId,
   patch: Partial<PreviousContent>,
 ): void {
-  const draft = inodeOf(context.state, id)?.draft;
-  if (draft?.previous === undefined) return;
-  patchInternal(context, id, { draft: { ...draft, previous: { ...draft.previous, ...patch } } });
+  const file = inodeOf(context.state, id);
+  const known = previousOf(file);
+  if (file === undefined || known === undefined) return;
+  const { draft, pendingRestore } = file;
+  const previous = { ...known, ...patch };
+  patchInternal(context, id, {
+    draft: draft && { ...draft, previous },
+    pendingRestore: pendingRestore && { ...pendingRestore, previous },
+  });
 }

@@ -24,7 +24,7 @@ import {
 import { clearingKey, extentRange, offsetOfExtent } from "../core/keys.ts";
 import { clearing, type Inode } from "../core/model.ts";
 import { inodeOf } from "../core/queries.ts";
-import { isKeptGeneration, patchPrevious } from "./previous-content.ts";
+import { awaitsUpload, isKeptGeneration, patchPrevious } from "./previous-content.ts";
 
 type Cleared = Inode["cleared"];
 
@@ -78,6 +78,8 @@ export function clearExtentsStep(
   const from = context.state.read(clearing, key)?.from;
   const node = inodeOf(context.state, inode);
   if (from === undefined || node?.cleared === undefined) return { ok: true, id: 0 };
+  // The step may have been proposed for a truncated tail, before the overwrite began.
+  if (awaitsUpload(node, generation)) return { ok: true, id: 0 };
   if (isKeptGeneration(node, generation)) patchPrevious(context, inode, { isReadable: false });
   const found = context.state.scan(clearingStep({ inode, generation, from }));
   const isPresent = node.cleared.generation === generation;

@@ -305,6 +305,7 @@ export function patchInternal(
       | "lastParent"
       | "unpublished"
       | "draft"
+      | "pendingRestore"
     >
   >,
 ): void {

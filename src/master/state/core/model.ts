@@ -136,6 +136,10 @@ const previousContent = struct({
   /** The generation of its extents, which await deletion. */
   generation: unsigned(),
   extentCount: unsigned(),
+  tailFrom: optional(unsigned()),
+  rights,
+  /** It is in the UFS, or its write-back continues during the overwrite. */
+  isWrittenBack: boolean,
   /** False once its extents are being deleted, or the file's permissions have changed. */
   isReadable: boolean,
   /** When the writer last gave up its lease, as it does just before the last close. */
@@ -396,9 +400,9 @@ export const inode = struct({
   /** Cluster time of creation, for a directory created through Weir. */
   createdAtMs: appended(unsigned()),
   /**
-   * The file is to revert to its UFS version as soon as the upload in flight (`persistOp`) ends.
+   * The file is to revert to its UFS version as soon as its queued upload (`persistOp`) ends.
    */
-  pendingRestore: appended(struct({ keepsBytes: boolean })),
+  pendingRestore: appended(struct({ keepsBytes: boolean, previous: appended(previousContent) })),
   /**
    * For an unlinked file, the directory that last contained it. That directory's permissions decide
    * who may still access the inode.

@@ -246,7 +246,11 @@ function withUnstoredOwner(
  */
 export function rightsOfOldObject(reader: PointReader, file: Inode): Rights {
   const { inode, rights } = file.oldObject!;
-  if (inode !== file.id) return rights;
+  return inode === file.id ? withLaterRestrictions(reader, file, rights) : rights;
+}
+
+/** Returns the rights that a file had before its truncation, less what it has lost since. */
+export function withLaterRestrictions(reader: PointReader, file: Inode, rights: Rights): Rights {
   const limited = limitedTo(rights, rightsOf(reader, file));
   return withMode(limited, limited.mode & (file.mode | 0o1777));
 }

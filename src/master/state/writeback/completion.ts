@@ -37,6 +37,7 @@ import { isHardLinkWrite, requireDiscardable } from "./hard-links.ts";
 import { queueProperties, settleProperties } from "./properties.ts";
 import { endConditional } from "./conditional-writes.ts";
 import { setBaseRights, forgetChange } from "../mounts/ufs-rights.ts";
+import { beforeOverwrite, previousToUpload } from "../content/previous-content.ts";
 
 function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"] }): WritebackOp {
   return writebackOpOf(context.state, id) ?? refuse("NotFound", `no operation ${id} is queued`);
@@ -149,6 +150,15 @@ export function retryWriteback(
     return { ok: true };
   }
   const isLatest = persistedBy(context, op) !== undefined;
+  const file = inodeOf(context.state, action.inode);
+  if (isLatest && previousToUpload(file, op) !== undefined) {
+    persistFile(context, {
+      ...beforeOverwrite(file!),
+      draft: undefined,
+      pendingRestore: undefined,
+    });
+    return { ok: true };
+  }
   const isAt = (path: string) => (link: Link) => ufsPathOfLink(context.state, link) === path;
   dequeueOp(context, op);
   settle(context, op, { fingerprint: undefined, error: op.failed?.error });

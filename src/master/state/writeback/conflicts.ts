@@ -34,7 +34,7 @@ import {
   writebackOpOf,
 } from "../core/queries.ts";
 import { queueCreate, queuePersist, dequeueOp, queueHardLink } from "./queue.ts";
-import { isSuperseded } from "./superseded.ts";
+import { fileToUpload, isSuperseded, isUnfinished } from "./superseded.ts";
 import { mergeOutsideRights } from "../mounts/ufs-rights.ts";
 import { pickRights, type Rights } from "../../../rpc/inode-rules/rights.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
@@ -171,14 +171,14 @@ export function moveAside(context: Context, inode: Inode, kind: "copy" | "interr
  */
 function salvage(context: Context, op: WritebackOp, command: CommandOf<"ufsConflict">): void {
   const { action, mountId } = op;
-  const file = action.kind === "persist" ? inodeOf(context.state, action.inode) : undefined;
+  const file = fileToUpload(context.state, op);
   if (action.kind !== "persist" || file?.source === undefined) {
     refuse(
       "Stale",
       `the conflict is outdated: write-back operation ${op.id} no longer needs data from the file's previous UFS object`,
     );
   }
-  if (file.form === "source") {
+  if (file.form === "source" && !(action.primary && isUnfinished(file))) {
     // The file was not modified through Weir, so nothing is lost by dropping the upload. The next
     // UFS listing picks up the external change.
     dequeueOp(context, op);

@@ -51,7 +51,8 @@ export function beginDraft(context: Context, id: InodeId, replaced?: PreviousCon
  */
 export function noteCommit(context: Context, id: InodeId, release: boolean): void {
   const { draft, size, pendingRestore } = inodeOf(context.state, id)!;
-  if (pendingRestore) patchInode(context, id, { pendingRestore: { keepsBytes: true } });
+  if (pendingRestore)
+    patchInode(context, id, { pendingRestore: { ...pendingRestore, keepsBytes: true } });
   if (draft === undefined) return;
   if (draft.kind === "new" && release && size > 0) removeDraft(context, id);
   else if (draft.session !== context.session && !draft.isShared) {
@@ -78,13 +79,13 @@ export function abandonDraft(context: Context, id: InodeId): void {
 
 function settleDraft(context: Context, id: InodeId, outcome: EndDraft["outcome"]): void {
   const file = inodeOf(context.state, id)!;
-  const { session, kind, isShared } = file.draft!;
+  const { session, kind, isShared, previous } = file.draft!;
   const hasFailed = outcome !== "complete" && kind === "overwrite";
   if (hasFailed && file.writeType !== "MUST_CACHE") {
     if (file.lease?.session === session) endLease(context, id);
     // Revert to the content in the UFS. Save the partial data under another name, unless the writer
     // itself reported the failure and no other session wrote to the file.
-    restoreFromUfs(context, id, { keepsBytes: outcome === "interrupted" || isShared });
+    restoreFromUfs(context, id, { keepsBytes: outcome === "interrupted" || isShared, previous });
   }
   const { lease } = removeDraft(context, id);
   // Queue the write-back now, except for a new file that still has a write lease. Such a file is

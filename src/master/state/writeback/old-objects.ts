@@ -5,7 +5,7 @@ import { startClearing } from "../content/truncation.ts";
 import { withoutRunning } from "../content/compaction.ts";
 import { moveAside, putOp } from "./conflicts.ts";
 import { type Context, createInode, patchInode, patchInternal } from "../core/context.ts";
-import { tombstoneKey } from "../core/keys.ts";
+import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import { addEdge, addLink, forgetFileLink, removeLink } from "../namespace/links.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
 import { inodeOf, linksOf, writebackOpOf } from "../core/queries.ts";
@@ -81,6 +81,7 @@ export function restoreFromUfs(
   const upload = file.persistOp && writebackOpOf(context.state, file.persistOp);
   if (upload !== undefined) {
     patchInode(context, id, { pendingRestore: options });
+    context.notes.events.push({ kind: "persistRequested", inode: id });
     context.notes.events.push({ kind: "restoreWaits", mount: file.mountId, op: upload.id });
     return;
   }
@@ -177,10 +178,14 @@ function oldContent(context: Context, file: Inode, version: number): Partial<Ino
   };
 }
 
-/** Queues writes for hard links created during the overwrite, which have no UFS object yet. */
+/**
+ * Queues writes for hard links that were created during the overwrite, and for those whose queued
+ * write the restore supersedes.
+ */
 function writeMissingLinks(context: Context, id: Inode["id"]): void {
   for (const link of linksOf(context.state, id).slice(1)) {
-    if (baseOf(context.state, link).object !== undefined) continue;
+    const isQueued = context.state.get(arrivalKey(link.parent, link.name)) !== undefined;
+    if (!isQueued && baseOf(context.state, link).object !== undefined) continue;
     queueHardLink(context, inodeOf(context.state, id)!, link);
   }
 }

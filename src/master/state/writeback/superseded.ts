@@ -2,6 +2,13 @@
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, treeOpOf } from "../core/queries.ts";
+import { beforeOverwrite, previousToUpload } from "../content/previous-content.ts";
+
+/** Returns the file of an upload, with its previous content if that is what the upload writes. */
+export function fileToUpload(reader: PointReader, op: WritebackOp): Inode | undefined {
+  const file = op.action.kind === "persist" ? inodeOf(reader, op.action.inode) : undefined;
+  return previousToUpload(file, op) === undefined ? file : beforeOverwrite(file!);
+}
 
 /**
  * Returns whether a queued upload should write the file's current version instead of the version it
@@ -46,7 +53,8 @@ export function isSuperseded(reader: PointReader, op: WritebackOp): boolean {
   const file = inodeOf(reader, action.inode);
   if (file !== undefined && updatesReplacement(op, file)) return false;
   if (file === undefined || file.nlink === 0) return true;
-  if (file.version !== action.version && !takesLaterVersion(reader, op)) return true;
+  const { version } = previousToUpload(file, op) ?? file;
+  if (version !== action.version && !takesLaterVersion(reader, op)) return true;
   if (action.kind === "migrate") {
     const isWhole = file.form === "source" && file.persistedVersion === file.version;
     return !isWhole || treeOpOf(reader, action.treeOp)?.state === "cancelled";

@@ -183,6 +183,8 @@ export const namespaceMethods = {
       changed: appended(text),
       /** Describes this version if it is the one before an unfinished overwrite. */
       version: appended(unsigned()),
+      /** Without a `caller`, describes `version` even if the permissions have changed since. */
+      isForWorker: appended(boolean),
       max: appended(unsigned()),
       /** Permission bits to check, as in `getStatus`. Saves a round trip when opening a file. */
       access: appended(unsigned()),

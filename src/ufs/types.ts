@@ -238,6 +238,8 @@ export interface WriteOptions extends Conditional {
    * retry of the write may read from it. Best effort.
    */
   readonly keeps?: string | undefined;
+  /** A hidden path (see `unlinkedPath`) at which to retain the replaced file. Needs `expected`. */
+  readonly retainAt?: string | undefined;
   /**
    * Returns the total size of the file's holes. A UFS that stores holes as zeros calls it, for
    * large files only, to enforce its limit on them.

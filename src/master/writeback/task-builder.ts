@@ -28,6 +28,7 @@ import {
 } from "../state/mounts/ufs-rights.ts";
 import type { Rights } from "../../rpc/inode-rules/rights.ts";
 import { previousToUpload } from "../state/content/previous-content.ts";
+import { conditionalWritesOf } from "../state/writeback/reserved-entries.ts";
 
 export interface WritebackWork {
   readonly action: UfsAction;
@@ -83,6 +84,7 @@ export async function workOf(
           salvage: action.salvage,
           properties: unwrittenProperties(file),
           isConditional: op.isConditional,
+          retainAt: retainedInputOf(context, op),
           ...(action.primary && replicasOf(reader, file)),
         },
         prefer: holdersOf(layout),
@@ -299,6 +301,15 @@ function asideOf(
   if (file === undefined) return undefined;
   const isRead = file.readers !== undefined && isNeeded(file.id);
   return { path: unlinkedPath(file.id), must: file.holds > 0 || isRead };
+}
+
+/** Returns where a conditional upload must keep the file that it replaces, if a job needs it. */
+function retainedInputOf({ reader, isNeeded }: TaskContext, op: WritebackOp): string | undefined {
+  if (op.isConditional !== true) return undefined;
+  const id = conditionalWritesOf(reader).find((write) => write.op === op.id)?.old;
+  const old = id && inodeOf(reader, id);
+  if (old?.readers === undefined || old.source === undefined || old.nlink > 1) return undefined;
+  return isNeeded(old.id) ? unlinkedPath(old.id) : undefined;
 }
 
 /** Workers that have bytes of the file, in the layout's order of preference. */

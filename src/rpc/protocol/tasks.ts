@@ -106,6 +106,8 @@ export const ufsAction = union({
     properties: appended(clientProperties),
     /** The path must hold exactly `base.object`. A missing or an identical object is an obstacle. */
     isConditional: appended(boolean),
+    /** A hidden path at which to keep the replaced object, which recorded jobs still need. */
+    retainAt: appended(name),
   },
   /**
    * Looks for the object of an upload whose result was lost, and changes nothing. Returns its

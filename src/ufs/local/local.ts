@@ -227,9 +227,23 @@ export class LocalFileSystem implements UnderFileSystem {
     rejectExchangePath(path, operation);
     const { parent, name } = this.#target(path, operation);
     await this.#directories.makeParents(parent, operation, options);
-    return this.#directories.changing(parent, operation, (anchor) =>
-      replaceFile(anchor, name, source, { ...options, inPlace: isStagingPath(path) }, operation),
-    );
+    return this.#directories.changing(parent, operation, async (anchor) => {
+      if (options.retainAt !== undefined) {
+        await requireExpectedEntry(anchor, name, options.expected, operation);
+        await retainRenameTarget(
+          this.#directories.changes(operation),
+          anchor.child(name),
+          options.retainAt,
+        );
+      }
+      return replaceFile(
+        anchor,
+        name,
+        source,
+        { ...options, inPlace: isStagingPath(path) },
+        operation,
+      );
+    });
   }
 
   createFiles(files: readonly NewFile[], options: CreateOptions): Promise<(string | undefined)[]> {

@@ -311,6 +311,12 @@ export class ObjectFileSystem implements UnderFileSystem {
       if (found !== undefined)
         await retainHiddenCopy(this.#store, found, replaced, options, operation);
     }
+    if (options.retainAt !== undefined) {
+      const found = await findKnown(this.#store, key, options.expected ?? undefined, operation);
+      const hidden = await this.#locate(options.retainAt, operation);
+      if (found !== undefined)
+        await retainHiddenCopy(this.#store, found, hidden.key, options, operation);
+    }
     const properties = await this.#propertiesFor(key, options, operation);
     return this.#store.put(key, source, { ...options, properties }, operation);
   }

@@ -68,6 +68,7 @@ import {
 import { relocate, type Relocation } from "./relocate.ts";
 import { ignoreCodes } from "../errors.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
+import { conflictError } from "../conditions.ts";
 
 type FileRemoval = Extract<Removal, { of: "file" }> & OperationControl;
 
@@ -193,6 +194,20 @@ export class UnionFileSystem implements UnderFileSystem {
     if (isStagingPath(path))
       return unionFingerprint(write, await write.ufs.write(path, source, options));
     const target = await this.#layers.findToReplace(path, operation);
+    const { found: old } = target;
+    if (options.retainAt !== undefined && old?.stat.kind === "file" && old.layer !== write) {
+      // Only the write layer can retain the file that it replaces.
+      requireVisibleVersion(options.expected, old, operation);
+      await this.#layers.copyUp(path, old, controlOf(options));
+      const copy = await this.#layers.find(path, operation);
+      const version = unionFingerprint(old.layer, old.stat.fingerprint);
+      if (copy?.layer !== write || !(await this.#layers.isKnownAs(path, version, write, copy.stat)))
+        throw conflictError(operation);
+      return this.write(path, source, {
+        ...options,
+        expected: unionFingerprint(write, copy.stat.fingerprint),
+      });
+    }
     const incoming = { size: options.size, mtime: options.attributes?.mtime };
     const expected = await this.#layers.prepareWrite(
       path,

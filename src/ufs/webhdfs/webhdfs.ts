@@ -199,7 +199,9 @@ class WebHdfsFileSystem implements UnderFileSystem {
       const written = await this.#change(hidden, attributes, operation);
       const present = await this.#hdfs.status(place, operation);
       requireExpected(options.expected, fingerprintIfAny(present), operation);
-      if (present !== undefined && fingerprintOf(present) === keeps) {
+      if (present?.type === "FILE" && options.retainAt !== undefined) {
+        await this.#putAside(place, options.retainAt, options, operation);
+      } else if (present !== undefined && fingerprintOf(present) === keeps) {
         requirePermit(options, operation);
         await this.#hdfs.rename(place, replacedPath(place), operation);
       }

@@ -116,7 +116,7 @@ export class WritebackExecutor {
     const [ufs, attempt] = [this.#ufs, this.#attempt];
     switch (action.kind) {
       case "persist":
-        return this.#persist(action);
+        return this.#withRetained(action, await this.#persist(action));
       case "findUpload":
         return this.#findUpload(action);
       case "forgetReplaced":
@@ -200,6 +200,15 @@ export class WritebackExecutor {
     return { fingerprint: seen.fingerprint, stored: versionOf(seen) };
   }
 
+  /** Reports whether an upload has kept the replaced object. Deletes a copy that was made in vain. */
+  async #withRetained({ retainAt }: ActionOf<"persist">, outcome: Outcome): Promise<Outcome> {
+    if (retainAt === undefined) return outcome;
+    if (outcome.obstacle === undefined)
+      return { ...outcome, aside: (await this.#ufs.stat(retainAt)) !== undefined };
+    await this.#ufs.delete(retainAt, { of: "file", ...this.#attempt });
+    return outcome;
+  }
+
   async #persist(action: ActionOf<"persist">): Promise<Outcome> {
     const { layout, path } = action;
     const source = layout.ufs;
@@ -274,6 +283,7 @@ export class WritebackExecutor {
         expected,
         clientProperties: properties,
         attributes: { mode, uid, gid, mtime, acls },
+        retainAt: action.retainAt,
         keeps: replacedSource(layout, path),
         holeBytes: () => holeBytesOf(layout, signal),
         ...this.#attempt,

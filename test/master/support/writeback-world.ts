@@ -105,7 +105,7 @@ class Leader {
       layoutOf: (op) => this.layouts.layoutToPersist(op),
       recompute: async () => undefined,
       isAwaited: () => false,
-      isNeeded: () => false,
+      isNeeded: () => true,
       endingElsewhere: () =>
         fencedOps({ reader: machine.state, registry, leaderTerm, clock, workerTimeoutMs }),
       clusterTimeMs: () => machine.clusterTimeMs,

@@ -28,7 +28,7 @@ import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { UnionFileSystem } from "../../../src/ufs/union/union.ts";
 import { s3Server } from "../../support/servers/s3-server.ts";
 import { checkInvariants } from "../state/invariants.ts";
-import { commitCommand, createCommand } from "../state/machine-fixture.ts";
+import { commitCommand, createCommand, pageOf } from "../state/machine-fixture.ts";
 import { layerNames, World } from "../support/writeback-world.ts";
 
 let directory: string;
@@ -253,6 +253,34 @@ for (const [title, open] of Object.entries(stores)) {
       make("f", {});
       await expect({ f: overwrite("f")("interrupted") }, []);
     });
+
+    for (const kind of ["publish", "unlinkConditionally"] as const) {
+      it(`keeps a recorded job's input through a conditional write (${kind})`, async () => {
+        const { machine, session } = world;
+        await (open === union ? lowerLayer : ufs).write(
+          "in",
+          Readable.from([Buffer.from("theirs")]),
+          { size: 6 },
+        );
+        machine.unload(world.top);
+        machine.done(pageOf(world.top, [{ ...(await ufs.stat("in"))!, name: "in" }]));
+        const expected = { inode: inode("in"), version: 1 };
+        machine.done({
+          kind: "recordLineage",
+          inputs: [{ path: "/in", ...expected }],
+          outputs: [{ path: "/out", ...link("out") }],
+          job: { argv: ["sort"], environment: {}, timeoutMs: 1000, captureStdout: true },
+          uid: 0,
+          gid: 0,
+        });
+        const file = make("in", { lease: true, unnamed: true }).status!.inode;
+        world.writeEnd(file, { from: 0, to: 9, release: true });
+        const change = { inode: file, ...link("in"), expected, isConditional: true };
+        machine.done({ kind, ...change }, session);
+        await expect(kind === "publish" ? { in: world.contentOf(file) } : {}, []);
+        assert.equal(await world.read(expected.inode), "theirs");
+      });
+    }
 
     it("reports a failed overwrite as a partial file", async () => {
       const f = await stored("f");

@@ -18,7 +18,7 @@ import type { PointReader } from "../../metastore/types.ts";
 import { requireRemovable } from "../access/permissions.ts";
 import { retireInode } from "../content/block-files.ts";
 import { requireNoOtherLease } from "../content/leases.ts";
-import { type Context, patchInode, refuse, requireInode } from "../core/context.ts";
+import { type Context, patchInode, patchInternal, refuse, requireInode } from "../core/context.ts";
 import { arrivalKey, conditionalWritesKey, tombstoneKey } from "../core/keys.ts";
 import type { Inode, Link, WritebackOp, WritebackOpAction } from "../core/model.ts";
 import {
@@ -180,6 +180,11 @@ export function endConditional(
   const isReachable = ufsPathOfLink(state, write) !== undefined;
   if (outcome === "applied" && isReachable && edgeOf(state, parent, name)?.child === write.old) {
     changeEntry(context, op, write);
+    if (done.aside === true && write.old !== undefined) {
+      if (requireInode(context, write.old).nlink === 0)
+        patchInternal(context, write.old, { aside: true });
+      else queueForgetAside(context, op.mountId, write.old);
+    }
     finish?.();
   } else {
     dequeueOp(context, op);

@@ -3,6 +3,7 @@
  * fetches them from the bucket on demand, and caches them in memory for the sync interval. No other
  * interface causes such a request.
  */
+import { isDeepStrictEqual } from "node:util";
 import { LRUCache } from "lru-cache";
 import { timeoutSignal } from "../../lib/clock.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
@@ -17,6 +18,7 @@ import { ufsMayHold } from "../state/writeback/queue.ts";
 import { type AttributeLoaderOptions, possiblePaths } from "./attribute-loader.ts";
 import { failureOf } from "./ufs-lister.ts";
 import { beforeOverwrite } from "../state/content/previous-content.ts";
+import { contentTypeOf } from "../../ufs/object-store/properties.ts";
 
 const cacheBytes = 64 * 1024 * 1024;
 const entryOverheadBytes = 256;
@@ -61,6 +63,38 @@ function hasObject(reader: PointReader, inode: Inode): boolean {
   return bucketHolding(reader, inode, object?.fingerprint) !== undefined;
 }
 
+interface CacheEntry {
+  /** Identifies the state of the inode for which the properties were read. */
+  readonly key: string;
+  readonly atMs: number;
+  readonly properties: ClientProperties;
+  /** The object's version and paths, and the properties that clients had set, at that time. */
+  readonly version: number;
+  readonly paths: readonly string[];
+  readonly own: ClientProperties | undefined;
+}
+
+/** Returns the properties that Weir last read from or wrote to the inode's object, if any. */
+function lastKnownProperties(
+  inode: Inode,
+  paths: readonly string[],
+  entry: CacheEntry | undefined,
+): ClientProperties | undefined {
+  const own = inode.properties?.values;
+  if (
+    entry?.version === inode.persistedVersion &&
+    isDeepStrictEqual(entry.paths, paths) &&
+    isDeepStrictEqual(entry.own?.headers, own?.headers)
+  ) {
+    const isRetagged = own !== undefined && !isDeepStrictEqual(entry.own?.tags, own.tags);
+    return isRetagged ? { ...entry.properties, tags: own.tags } : entry.properties;
+  }
+  // Edits keep the headers that a client has uploaded.
+  if (own?.headers !== undefined) return own;
+  if (inode.plainVersion !== inode.persistedVersion || paths.length !== 1) return undefined;
+  return { headers: { "content-type": contentTypeOf(paths[0]!) }, tags: own?.tags ?? {} };
+}
+
 interface PropertyLoaderOptions extends Omit<AttributeLoaderOptions, "propose"> {
   /** How long to wait for the UFS before using expired properties. */
   readonly syncWaitMs: number;
@@ -69,9 +103,9 @@ interface PropertyLoaderOptions extends Omit<AttributeLoaderOptions, "propose"> 
 export class PropertyLoader {
   readonly #options: PropertyLoaderOptions;
   readonly #inFlight = new Map<string, Promise<ClientProperties>>();
-  readonly #cache = new LRUCache<string, { atMs: number; properties: ClientProperties }>({
+  readonly #cache = new LRUCache<Inode["id"], CacheEntry>({
     maxSize: cacheBytes,
-    sizeCalculation: (entry, key) => entryOverheadBytes + key.length + JSON.stringify(entry).length,
+    sizeCalculation: (entry) => entryOverheadBytes + JSON.stringify(entry).length,
   });
 
   constructor(options: PropertyLoaderOptions) {
@@ -93,9 +127,9 @@ export class PropertyLoader {
     const own = inode.properties;
     // Every change that Weir makes to the object's properties changes the key.
     const key = JSON.stringify([inode.id, inode.persistedVersion, inode.ctime, paths, own]);
-    let entry = this.#cache.get(key);
-    if (entry === undefined || entry.atMs <= sinceMs) {
-      const expired = entry?.properties ?? recordedProperties(inode);
+    let entry = this.#cache.get(inode.id);
+    if (entry?.key !== key || entry.atMs <= sinceMs) {
+      const expired = lastKnownProperties(inode, paths, entry);
       const fetching =
         this.#inFlight.get(key) ??
         this.#fetch(inode, paths).finally(() => this.#inFlight.delete(key));
@@ -103,8 +137,15 @@ export class PropertyLoader {
       const properties = await (expired === undefined
         ? abortable(fetching, signal, operation)
         : abortable(fetching, timeoutSignal(syncWaitMs), operation).catch(() => expired));
-      entry = { atMs: nowMs, properties };
-      this.#cache.set(key, entry);
+      entry = {
+        key,
+        atMs: nowMs,
+        properties,
+        version: inode.persistedVersion,
+        paths,
+        own: own?.values,
+      };
+      this.#cache.set(inode.id, entry);
     }
     const { headers, tags } = entry.properties;
     return { headers, tags: own?.unwritten === undefined ? tags : own.values.tags };

@@ -295,6 +295,7 @@ export function patchInternal(
       | "properties"
       | "baseRights"
       | "rightsFromOp"
+      | "plainVersion"
       | "aside"
       | "syncedAtMs"
       | "compaction"

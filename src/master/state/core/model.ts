@@ -459,6 +459,8 @@ export const inode = struct({
   baseRights: appended(struct({ rights, index: unsigned() })),
   /** Queued operations with a lower id must not change the rights of the inode's UFS entry. */
   rightsFromOp: appended(unsigned<WritebackOpId>()),
+  /** The last version whose object got default headers, because it had none to inherit. */
+  plainVersion: appended(unsigned()),
 });
 export type Inode = Infer<typeof inode>;
 

@@ -34,7 +34,7 @@ import {
   queueHardLink,
 } from "./queue.ts";
 import { isHardLinkWrite, requireDiscardable } from "./hard-links.ts";
-import { queueProperties, settleProperties } from "./properties.ts";
+import { queueProperties, settleProperties, trackDefaultHeaders } from "./properties.ts";
 import { endConditional } from "./conditional-writes.ts";
 import { setBaseRights, forgetChange } from "../mounts/ufs-rights.ts";
 import { beforeOverwrite, previousToUpload } from "../content/previous-content.ts";
@@ -61,7 +61,8 @@ function finish(
   op: WritebackOp,
   done: Omit<CommandOf<"ufsDone">, "kind" | "op">,
 ): void {
-  const { object, target } = baseOf(context.state, sourceNameOf(op));
+  const base = baseOf(context.state, sourceNameOf(op));
+  const { object, target } = base;
   if (done.error === undefined) advanceBase(context, op, done);
   const node = op.action.inode && inodeOf(context.state, op.action.inode);
   if (done.rights !== undefined && node !== undefined && node.kind !== "file") {
@@ -73,6 +74,7 @@ function finish(
   if (op.action.kind === "persist" || op.action.kind === "rename")
     releaseName(context, targetNameOf(op));
   settle(context, op, { ...done, actedOn: done.stored && object?.fingerprint });
+  if (node?.kind === "file") trackDefaultHeaders(context, op, node, base);
   // Record a conflict for a rename or delete that the worker skipped, but only if Weir expected an
   // object at the source or target path.
   if (done.skipped === true && (object ?? target) !== undefined) afterSkipped(context, op);

@@ -25,6 +25,7 @@ import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, nextId, statusOf } from "../core/queries.ts";
 import { bucketHolding, writableBucketsOf } from "../mounts/buckets.ts";
 import { queueAttributes } from "./queue.ts";
+import type { BaseVersion } from "../../../rpc/protocol/conflicts.ts";
 
 /** Returns the change that the inode's object still needs, if any. */
 export function unwrittenProperties(inode: Inode | undefined): ClientProperties | undefined {
@@ -140,6 +141,26 @@ export function settleProperties(
       writtenAtMs: isWritten && unwritten === "all" ? context.clusterTimeMs : writtenAtMs,
     },
   });
+}
+
+/** Updates `plainVersion` after an operation. `before` and `base` are from before it ended. */
+export function trackDefaultHeaders(
+  context: Context,
+  { action }: WritebackOp,
+  before: Inode,
+  base: BaseVersion,
+): void {
+  const file = inodeOf(context.state, before.id)!;
+  // A renamed object may inherit from its target, or have the content type of its old name.
+  if (action.kind === "rename" && file.plainVersion !== undefined) {
+    patchInternal(context, file.id, { plainVersion: undefined });
+  }
+  if (action.kind !== "persist" || file.persistedVersion <= before.persistedVersion) return;
+  if (before.properties?.values.headers !== undefined || base.observed !== undefined) return;
+  const isPlain = base.object === undefined || before.plainVersion === before.persistedVersion;
+  if (isPlain && bucketHolding(context.state, file) !== undefined) {
+    patchInternal(context, file.id, { plainVersion: file.persistedVersion });
+  }
 }
 
 /** Returns the inode's properties for when its content is replaced by an object from the UFS. */

@@ -108,6 +108,33 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
     );
   }
 
+  describe("object properties", () => {
+    afterEach(() => {
+      refused = undefined;
+    });
+
+    it("are the last known ones while the bucket does not answer", async () => {
+      const ContentType = "text/x-own";
+      await put(direct, "known/read", "data", { ContentType });
+      await put(direct, "known/inherited.csv", "data", { ContentType });
+      await put(weir, "known/edited", "data", { ContentType });
+      await weir.headObject({ Bucket, Key: "known/read" });
+      const { inode } = await parts.admin.stat(pathOf("known/read"));
+      await parts.admin.inodes.setAttributes(inode, { mode: 0o600 });
+      for (const name of ["edited", "new.csv", "inherited.csv"]) {
+        await parts.admin.writeFile(pathOf(`known/${name}`), Buffer.from("newer"));
+      }
+      await drained();
+      refused = /known/;
+      for (const Key of ["known/read", "known/edited", "known/new.csv"]) {
+        const typeIn = async (s3: S3) => (await s3.headObject({ Bucket, Key })).ContentType;
+        assert.equal(await typeIn(weir), await typeIn(direct), Key);
+      }
+      assert.equal(await get(weir, "known/new.csv"), "newer");
+      await assert.rejects(weir.headObject({ Bucket, Key: "known/inherited.csv" }));
+    });
+  });
+
   describe("conditional writes", () => {
     it("lets one of many win, and has it in the bucket by then", async () => {
       const outcomes = await Promise.all(

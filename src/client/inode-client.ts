@@ -35,7 +35,7 @@ import type { Layouts } from "./read/layouts.ts";
 import { OpenFiles } from "./files/open-files.ts";
 import type { DeepPlace, PathPlace } from "./path-names.ts";
 import { type InodeClientOptions, makeSharedParts, type SharedParts } from "./shared-parts.ts";
-import { untilPersisted } from "./write/until-persisted.ts";
+import { untilPersisted, untilTagged } from "./write/until-persisted.ts";
 import type { Workers } from "./workers.ts";
 import { Commits } from "./commit/commits.ts";
 import type { ClientProperties } from "../lib/object-properties.ts";
@@ -322,6 +322,14 @@ export class InodeClient implements FileSystem {
     const { operationTimeoutMs: attemptTimeoutMs } = config.client;
     const progress = (inode: InodeId) => this.#metadata.persistProgress(inode);
     return untilPersisted(inode, { clock, version, conflictIndex, attemptTimeoutMs, progress });
+  }
+
+  /** See `untilTagged`. */
+  waitTagged(status: FileStatus): Promise<void> {
+    const { clock, config } = this.#options;
+    const { operationTimeoutMs: timeoutMs, writeType: defaultWriteType } = config.client;
+    const progress = (inode: InodeId) => this.#metadata.persistProgress(inode);
+    return untilTagged(status, { clock, defaultWriteType, timeoutMs, progress });
   }
 
   /** Returns `status` adjusted for this client's uncommitted writes and access times. */

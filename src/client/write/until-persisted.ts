@@ -5,6 +5,7 @@ import { WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
 
 const firstPauseMs = 20;
 const longestPauseMs = 250;
@@ -80,6 +81,38 @@ export async function untilPersisted(
       throw new WeirError("DeadlineExceeded", `${operation}: ${reason}`, { outcome: "unknown" });
     }
     await sleepOn(clock, pauseMs, never);
+  }
+}
+
+/**
+ * Under a write-through type, waits until the UFS has the tags of a file or marker.
+ * @throws WeirError `NotSupported` if the UFS refuses them; `DeadlineExceeded`
+ */
+export async function untilTagged(
+  { inode, writeType }: FileStatus,
+  options: {
+    readonly clock: Clock;
+    readonly defaultWriteType: WriteType;
+    readonly timeoutMs: number;
+    progress(inode: InodeId): Promise<PersistProgress>;
+  },
+): Promise<void> {
+  const { clock, defaultWriteType, timeoutMs } = options;
+  const waits = (type: WriteType) => type === "CACHE_THROUGH" || type === "THROUGH";
+  if (writeType !== undefined && !waits(writeType)) return;
+  const never = new AbortController().signal;
+  const endMs = clock.monotonicMs() + timeoutMs;
+  const unknown = { outcome: "unknown" } as const;
+  for (let retries = 0; ; retries++) {
+    const tagging = (await options.progress(inode).catch(undefinedOn("NotFound")))?.tagging;
+    if (tagging === undefined || !waits(tagging.writeType ?? defaultWriteType)) return;
+    if (tagging.failure !== undefined)
+      throw new WeirError("NotSupported", tagging.failure, unknown);
+    if (clock.monotonicMs() >= endMs) {
+      const message = `Cannot persist the tags of inode ${inode}: they are still queued`;
+      throw new WeirError("DeadlineExceeded", message, unknown);
+    }
+    await sleepOn(clock, backoffMs(retries, firstPauseMs, longestPauseMs), never);
   }
 }
 

@@ -5,13 +5,14 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type Mount, type WritebackOp, writebackOp } from "../state/core/model.ts";
-import { inodeOf, mountsOf, pathOf, statusOf } from "../state/core/queries.ts";
+import { inodeOf, mountsOf, pathOf, statusOf, writebackOpOf } from "../state/core/queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { pendingWritebackOpsPage } from "../reads/listings.ts";
 import type { WritebackProgress } from "../writeback/queue.ts";
 import { type MasterParts, noInode, confirmedLeader } from "./context.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
 import { sleep } from "../../lib/clock.ts";
+import { nearestValue } from "../state/policies/path-policies.ts";
 
 /**
  * A response lists at most `maxPageSize` operations. To fill it, the handler reads `pageLength`
@@ -84,10 +85,15 @@ export function serveWriteback(server: RpcServer, parts: MasterParts): void {
     const op = persistOp && metastore.read(writebackOp, writebackOpKey(mountId, persistOp));
     const progress = op && queue.progressOf(mountId, op.id);
     const ageMs = Math.max(0, leadership.clusterTimeMs() - (op?.queuedMs ?? 0));
+    const tagging = node.properties?.op && writebackOpOf(metastore, node.properties.op);
     return {
       ...{ appliedIndex: metastore.appliedIndex, status: statusOf(node), storedVersion },
       error: op?.failed?.error ?? (progress?.isInFlight === true ? undefined : progress?.error),
       quietMs: op === undefined ? 0 : Math.min(ageMs, queue.quietMs(mountId)),
+      tagging: tagging && {
+        writeType: node.writeType ?? nearestValue(metastore, inode, "writeType"),
+        failure: tagging.failed?.error,
+      },
     };
   });
 }

@@ -350,7 +350,10 @@ export class WritebackAttempts {
       this.#propose([pending], [done(op, { error: message })]).catch(() => this.#pause(pending));
       return;
     }
-    const isPermanent = permanentCodes.has(error.code) && attempts >= permanentErrorAttempts;
+    // Retrying refused tags would delay the uploads that are queued behind them.
+    const isTagging = op.action.kind === "setAttributes" && op.action.properties !== undefined;
+    const isPermanent =
+      permanentCodes.has(error.code) && (isTagging || attempts >= permanentErrorAttempts);
     if (isPermanent) {
       logger.error({ op: op.id, error: error.message }, "write-back operation failed permanently");
       const { message, code } = error;

@@ -281,8 +281,19 @@ export function done(
   { id }: WritebackOp,
   result: Partial<Omit<Extract<Command, { kind: "ufsDone" }>, "kind">>,
 ): Command {
-  const { fingerprint, aside, error, written, stored, skipped, rights } = result;
-  return { kind: "ufsDone", op: id, fingerprint, error, aside, written, stored, skipped, rights };
+  const { fingerprint, aside, error, written, stored, skipped, rights, lacksTags } = result;
+  return {
+    kind: "ufsDone",
+    op: id,
+    fingerprint,
+    error,
+    aside,
+    written,
+    stored,
+    skipped,
+    rights,
+    lacksTags,
+  };
 }
 
 function anywhere(action: UfsAction): WritebackWork {

@@ -236,6 +236,8 @@ export const leaderCommands = {
     skipped: appended(boolean),
     /** The rights that the operation left on the entry, if it set any. */
     rights: appended(rights),
+    /** The uploaded object was not seen to have the client's tags. */
+    lacksTags: appended(boolean),
   },
   /** Adds local disks to those on which a mount must stay. */
   recordDisks: { mount: mountId, disks: localDisks },

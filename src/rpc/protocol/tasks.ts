@@ -344,6 +344,8 @@ const batchOutcome = struct({
   obstacle: appended(ufsObstacle),
   /** The rights that the operation left on the entry, if it set any. */
   rights: appended(rights),
+  /** The uploaded object was not seen to have the client's tags. */
+  lacksTags: appended(boolean),
   error: appended(struct({ code: text, message: text })),
 });
 export type BatchOutcome = Infer<typeof batchOutcome>;
@@ -386,6 +388,8 @@ export const taskResult = union({
     obstacle: appended(ufsObstacle),
     /** The rights that the operation left on the entry, if it set any. */
     rights: appended(rights),
+    /** The uploaded object was not seen to have the client's tags. */
+    lacksTags: appended(boolean),
     /** For a task with `others`: the result of each operation, in order. */
     batch: appended(list(batchOutcome)),
   },

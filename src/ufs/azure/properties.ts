@@ -120,10 +120,14 @@ export class BlobProperties implements PropertyRequests {
     return (await reading.catch(this.#warnIfDenied("read", key)))?.tags;
   }
 
-  async setTags(key: string, tags: Tags, operation: string): Promise<void> {
+  async setTags(key: string, tags: Tags, operation: string): Promise<boolean> {
     const blob = blobAt(this.#client, key, operation);
     const writing = request(operation, undefined, (options) => blob.setTags(tags, options));
     await writing.catch(this.#warnIfDenied("write", key));
+    return writing.then(
+      () => true,
+      (thrown: unknown) => hasCode(thrown, "NotFound"),
+    );
   }
 
   /** Returns an error handler that tolerates a missing permission and a missing blob. */

@@ -18,6 +18,7 @@ import { fromMetadata, toMetadata } from "./keys.ts";
 import { type ObjectProperties, toPortable, unknownType, userMetadataOf } from "./properties.ts";
 import { objectFingerprint } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
+import { WeirError } from "../../lib/errors.ts";
 
 const fields = [
   ["cache-control", "CacheControl"],
@@ -84,8 +85,9 @@ export async function writeClientProperties(
 ): Promise<void> {
   if (change.headers === undefined || !key.endsWith("/")) {
     requirePermit(control, operation);
-    await store.properties.setTags(key, change.tags, operation);
-    return;
+    if (await store.properties.setTags(key, change.tags, operation)) return;
+    const reason = "the UFS refuses tags; allow the mount's credentials to write them";
+    throw new WeirError("NotSupported", `${operation}: ${reason}`);
   }
   const head = await store.head(key, operation);
   if (head === undefined) return;

@@ -104,8 +104,8 @@ export interface PropertyRequests {
   of(object: ObjectHead, operation: string): Promise<ObjectProperties>;
   /** Returns undefined if the object is missing or the credentials cannot read tags. */
   tagsOf(key: string, operation: string): Promise<Tags | undefined>;
-  /** Replaces the tags. Only warns if the credentials cannot write them. */
-  setTags(key: string, tags: Tags, operation: string): Promise<void>;
+  /** Replaces the tags. Warns and returns false if the credentials cannot write them. */
+  setTags(key: string, tags: Tags, operation: string): Promise<boolean>;
 }
 
 /** Whether two objects have the same headers, user metadata, tags and grants. */

@@ -104,13 +104,14 @@ export class BucketProperties {
     return found && Object.fromEntries(pairs);
   }
 
-  async setTags(key: string, tags: Tags, operation: string): Promise<void> {
+  async setTags(key: string, tags: Tags, operation: string): Promise<boolean> {
     const { sdk, client, bucket } = this.#options;
     const object = { Bucket: bucket, Key: key };
     const TagSet = Object.entries(tags).map(([Key, Value]) => ({ Key, Value }));
     // An empty set also deletes the tags. After DeleteObjectTagging, Ceph would list no ETag.
     const sent = client.send(new sdk.PutObjectTaggingCommand({ ...object, Tagging: { TagSet } }));
     await sent.catch(this.#warnIfRejected("Cannot write the tags", key, operation));
+    return sent.then(() => true, isNoSuchObject);
   }
 
   /** Returns an error handler that tolerates a rejection and a missing object. */

@@ -115,8 +115,11 @@ export class WritebackExecutor {
   async #perform(action: UfsAction): Promise<Outcome> {
     const [ufs, attempt] = [this.#ufs, this.#attempt];
     switch (action.kind) {
-      case "persist":
-        return this.#withRetained(action, await this.#persist(action));
+      case "persist": {
+        const outcome = await this.#withRetained(action, await this.#persist(action));
+        const lacksTags = outcome.obstacle === undefined && (await this.#lacksTags(action));
+        return lacksTags ? { ...outcome, lacksTags } : outcome;
+      }
       case "findUpload":
         return this.#findUpload(action);
       case "forgetReplaced":
@@ -207,6 +210,18 @@ export class WritebackExecutor {
       return { ...outcome, aside: (await this.#ufs.stat(retainAt)) !== undefined };
     await this.#ufs.delete(retainAt, { of: "file", ...this.#attempt });
     return outcome;
+  }
+
+  /** An upload omits tags that the UFS refuses, so that they cannot keep data from it. */
+  async #lacksTags({ path, properties }: ActionOf<"persist">): Promise<boolean> {
+    if (Object.keys(properties?.tags ?? {}).length === 0) return false;
+    try {
+      const found = await this.#ufs.clientPropertiesOf?.(path, "file");
+      return found !== undefined && Object.keys(found.properties.tags).length === 0;
+    } catch {
+      // Writing the tags again is cheaper than repeating the upload.
+      return true;
+    }
   }
 
   async #persist(action: ActionOf<"persist">): Promise<Outcome> {

@@ -43,6 +43,7 @@ export async function storeObject(
     xattrs: (file) => encodeRecord(file, digest()),
     properties: metadata,
   });
+  if (Object.keys(metadata.tags).length > 0) await request.client.inodes.waitTagged(status);
   return status;
 }
 

@@ -40,4 +40,5 @@ async function setTags(request: S3Request, tags: TextMap): Promise<void> {
   const { status } = await requireObject(request);
   await requireStorable(request, change);
   await request.client.inodes.setProperties(status.inode, change);
+  await request.client.inodes.waitTagged(status);
 }

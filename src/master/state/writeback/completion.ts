@@ -257,6 +257,7 @@ interface Outcome {
   readonly fingerprint: string | undefined;
   readonly error: string | undefined;
   readonly aside?: boolean | undefined;
+  readonly lacksTags?: boolean | undefined;
   readonly written?: { readonly version: number; readonly size: number } | undefined;
 }
 

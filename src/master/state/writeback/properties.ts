@@ -22,9 +22,9 @@ import {
   requireWritable,
 } from "../core/context.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
-import { inodeOf, nextId, statusOf } from "../core/queries.ts";
+import { inodeOf, nextId, statusOf, writebackOpOf } from "../core/queries.ts";
 import { bucketHolding, writableBucketsOf } from "../mounts/buckets.ts";
-import { queueAttributes } from "./queue.ts";
+import { dequeueOp, queueAttributes } from "./queue.ts";
 import type { BaseVersion } from "../../../rpc/protocol/conflicts.ts";
 
 /** Returns the change that the inode's object still needs, if any. */
@@ -76,6 +76,8 @@ export function putProperties(context: Context, inode: Inode, change: ClientProp
 export function queueProperties(context: Context, inode: Inode): void {
   const change = unwrittenProperties(inode);
   if (change === undefined) return;
+  const earlier = inode.properties?.op && writebackOpOf(context.state, inode.properties.op);
+  if (earlier?.failed !== undefined) dequeueOp(context, earlier);
   const op = nextId(context.state, "WritebackOp") as WritebackOpId;
   queueAttributes(context, inode, {
     mode: undefined,
@@ -118,7 +120,7 @@ export function passOnProperties(
 export function settleProperties(
   context: Context,
   { id, action }: WritebackOp,
-  done: { readonly fingerprint: string | undefined; readonly error: string | undefined },
+  done: Pick<CommandOf<"ufsDone">, "fingerprint" | "error" | "lacksTags">,
 ): void {
   const inode = action.inode && inodeOf(context.state, action.inode);
   if (inode?.properties === undefined || (inode.properties.op ?? id) !== id) return;
@@ -133,14 +135,16 @@ export function settleProperties(
     done.error === undefined &&
     (isUpload ? done.fingerprint !== undefined : inode.persistence === "persisted") &&
     (inode.kind === "directory" || bucketHolding(context.state, inode) !== undefined);
+  const left = isWritten && done.lacksTags === true ? "tags" : undefined;
   patchInternal(context, inode.id, {
     properties: {
       ...inode.properties,
       op: undefined,
-      unwritten: isWritten ? undefined : unwritten,
+      unwritten: isWritten ? left : unwritten,
       writtenAtMs: isWritten && unwritten === "all" ? context.clusterTimeMs : writtenAtMs,
     },
   });
+  if (left !== undefined) queueProperties(context, requireInode(context, inode.id));
 }
 
 /** Updates `plainVersion` after an operation. `before` and `base` are from before it ended. */

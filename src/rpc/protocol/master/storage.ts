@@ -130,6 +130,11 @@ export const storageMethods = {
       error: optional(text),
       /** How long this file has been waiting without any write-back to its UFS succeeding. */
       quietMs: unsigned(),
+      /**
+       * Set while a change of tags is queued: the write type of the file or its path, and the error
+       * if the change has failed permanently.
+       */
+      tagging: appended(struct({ writeType: optional(writeType), failure: optional(text) })),
     }),
   ),
   /** Lists write-back operations by mount and id, starting after `after`. */

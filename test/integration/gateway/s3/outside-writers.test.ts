@@ -48,8 +48,9 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
     tap.afterCall = meet(true);
     tap.beforeCall = async (request) => {
       await meet(false)(request);
+      const tagging = request.headers["x-amz-tagging"] === undefined ? "" : " tagging";
       return (
-        refused?.test(`${request.method} ${request.path}${request.query}`) !== true || {
+        refused?.test(`${request.method} ${request.path}${request.query}${tagging}`) !== true || {
           status: 403,
           code: "AccessDenied",
         }
@@ -111,6 +112,32 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
   describe("object properties", () => {
     afterEach(() => {
       refused = undefined;
+    });
+
+    const TagSet = [{ Key: "team", Value: "a" }];
+    const tag = (Key: string) => weir.putObjectTagging({ Bucket, Key, Tagging: { TagSet } });
+    const tagsIn = async (s3: S3, Key: string) =>
+      (await s3.getObjectTagging({ Bucket, Key })).TagSet;
+
+    it("keep refused tags for a retry, and report them under write-through", async () => {
+      await put(direct, "tags/outside", "data");
+      await put(weir, "tags/async", "data", { Tagging: "team=b" });
+      await drained();
+      refused = /^PUT .*tagging/;
+      await tag("tags/async");
+      await parts.admin.policies.set(pathOf("tags"), { writeType: "CACHE_THROUGH" });
+      await assertS3Error(tag("tags/outside"), 501);
+      await assertS3Error(put(weir, "tags/new", "data", { Tagging: "team=a" }), 501);
+      const all = ["tags/async", "tags/outside", "tags/new"];
+      for (const key of all) assert.deepEqual(await tagsIn(weir, key), TagSet);
+      assert.equal(await get(direct, "tags/new"), "data");
+      refused = undefined;
+      await tag("tags/outside");
+      assert.deepEqual(await tagsIn(direct, "tags/outside"), TagSet);
+      for await (const { op } of parts.admin.writeback.all({ onlyFailed: true }))
+        await parts.admin.writeback.retry([op]);
+      await drained();
+      for (const key of all) assert.deepEqual(await tagsIn(direct, key), TagSet);
     });
 
     it("are the last known ones while the bucket does not answer", async () => {

@@ -18,7 +18,7 @@ import { ufsMayHold } from "../state/writeback/queue.ts";
 import { type AttributeLoaderOptions, possiblePaths } from "./attribute-loader.ts";
 import { failureOf } from "./ufs-lister.ts";
 import { beforeOverwrite } from "../state/content/previous-content.ts";
-import { contentTypeOf } from "../../ufs/object-store/properties.ts";
+import { contentTypeOf } from "../../lib/content-types.ts";
 
 const cacheBytes = 64 * 1024 * 1024;
 const entryOverheadBytes = 256;

@@ -15,10 +15,11 @@ import { requirePermit } from "../errors.ts";
 import { textOf } from "../paths.ts";
 import type { FoundProperties, OperationControl, PortableProperties } from "../types.ts";
 import { fromMetadata, toMetadata } from "./keys.ts";
-import { type ObjectProperties, toPortable, unknownType, userMetadataOf } from "./properties.ts";
+import { type ObjectProperties, toPortable, userMetadataOf } from "./properties.ts";
 import { objectFingerprint } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { unknownType } from "../../lib/content-types.ts";
 
 const fields = [
   ["cache-control", "CacheControl"],

@@ -63,7 +63,6 @@ import { listBelow } from "./listing.ts";
 import { type KeyLocation, locateKey } from "./locations.ts";
 import { findKnown, previousFingerprints, retainHiddenCopy } from "./previous-fingerprints.ts";
 import {
-  contentTypeOf,
   fromPortable,
   type ObjectProperties,
   toPortable,
@@ -75,6 +74,7 @@ import { objectFingerprint, statOf } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
 import { readClientProperties, withChange, writeClientProperties } from "./client-properties.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
+import { contentTypeOf } from "../../lib/content-types.ts";
 
 /** Maximum attempts to resume an interrupted download without receiving any data. */
 const bodyAttempts = 4;

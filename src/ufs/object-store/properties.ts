@@ -1,11 +1,10 @@
 /** The properties of an object that edits and renames preserve, such as headers and tags. */
-import { posix } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import type { PutObjectCommandInput } from "@aws-sdk/client-s3";
-import { lookup } from "mime-types";
 import type { PortableProperties } from "../types.ts";
 import type { Head, ObjectHead } from "./responses.ts";
 import { type ClientProperties, escapedNamePrefix } from "../../lib/object-properties.ts";
+import { contentTypeOf, unknownType } from "../../lib/content-types.ts";
 
 export const headerFields = [
   "CacheControl",
@@ -40,13 +39,6 @@ export type ObjectProperties = Pick<
   /** The object may have tags that the credentials cannot read. */
   readonly tagsUnknown?: boolean;
 };
-
-export const unknownType = "application/octet-stream";
-
-/** Returns the Content-Type for the extension of a key. */
-export function contentTypeOf(key: string): string {
-  return lookup(posix.extname(key)) || unknownType;
-}
 
 /** Returns the metadata that Weir did not write. */
 export function userMetadataOf({ Metadata = {} }: ObjectProperties): Record<string, string> {

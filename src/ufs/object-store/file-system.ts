@@ -62,12 +62,7 @@ import {
 import { listBelow } from "./listing.ts";
 import { type KeyLocation, locateKey } from "./locations.ts";
 import { findKnown, previousFingerprints, retainHiddenCopy } from "./previous-fingerprints.ts";
-import {
-  fromPortable,
-  type ObjectProperties,
-  toPortable,
-  userMetadataOf,
-} from "./properties.ts";
+import { fromPortable, type ObjectProperties, toPortable, userMetadataOf } from "./properties.ts";
 import { removeEmpty, removeMarker, removeObject } from "./removal.ts";
 import { renameBelow, renameObject } from "./rename.ts";
 import { objectFingerprint, statOf } from "./responses.ts";

@@ -24,7 +24,7 @@ import {
   requireWritable,
   requireWritableMount,
 } from "../core/context.ts";
-import { beginDraft, noteCommit } from "../writeback/drafts.ts";
+import { beginDraft, contentToKeep, noteCommit } from "../writeback/drafts.ts";
 import { replaceLimit } from "./extent-rows.ts";
 import { bytesOf, validationErrorOf, reachOf } from "./extents.ts";
 import { holeIn, punchRange, requirePunchable } from "./holes.ts";
@@ -50,7 +50,7 @@ import {
   queueCreateAll,
   ufsMayHold,
 } from "../writeback/queue.ts";
-import { contentToKeep, previousOf } from "./previous-content.ts";
+import { previousOf } from "./previous-content.ts";
 
 /**
  * Grants the write lease. Returns the file's status and the write id that identifies the data

@@ -10,8 +10,6 @@ import type { InodeId } from "../../../lib/ids.ts";
 import { type Context, patchInternal } from "../core/context.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf } from "../core/queries.ts";
-import { rightsOf } from "../mounts/ufs-rights.ts";
-import { objectToRestore } from "../writeback/old-objects.ts";
 
 export type PreviousContent = NonNullable<NonNullable<Inode["draft"]>["previous"]>;
 
@@ -28,30 +26,6 @@ export function previousToUpload(
   const previous = previousOf(file);
   const isSame = action.kind === "persist" && action.version === previous?.version;
   return isSame && previous.isWrittenBack ? previous : undefined;
-}
-
-/** Describes the content of a file that is about to be emptied, unless that is unfinished too. */
-export function contentToKeep(context: Context, file: Inode): PreviousContent | undefined {
-  if ((file.draft ?? file.pendingRestore) !== undefined) return undefined;
-  const { version, size, mtime, form, source, extentCount } = file;
-  const { generation = 0, tailFrom } = file.cleared ?? {};
-  // An empty file that replaces nothing is a placeholder, such as mktemp(1) creates.
-  const isPlaceholder = size === 0 && objectToRestore(context, file) === undefined;
-  return {
-    version,
-    size,
-    mtime,
-    form,
-    source,
-    generation,
-    extentCount,
-    tailFrom,
-    rights: rightsOf(context.state, file),
-    isWrittenBack:
-      file.writeType !== "MUST_CACHE" && file.lineageId === undefined && !isPlaceholder,
-    isReadable: true,
-    flushedAt: undefined,
-  };
 }
 
 /** Returns the file as it was before its unfinished overwrite, or `file` itself if there is none. */

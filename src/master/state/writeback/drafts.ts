@@ -19,12 +19,37 @@ import { type Context, requireInode, patchInode } from "../core/context.ts";
 import { draftKey, writebackOpKey } from "../core/keys.ts";
 import { endLease } from "../content/leases.ts";
 import { type Inode, presence, writebackOp } from "../core/model.ts";
-import { oldObjectOf, restoreFromUfs } from "./old-objects.ts";
+import { objectToRestore, oldObjectOf, restoreFromUfs } from "./old-objects.ts";
 import { inodeOf, persistOpOf, statusOf } from "../core/queries.ts";
 import { persistByWriteType, ufsMayHold } from "./queue.ts";
 import type { PreviousContent } from "../content/previous-content.ts";
+import { rightsOf } from "../mounts/ufs-rights.ts";
 
 type EndDraft = CommandOf<"endDraft">;
+
+/** Describes the content of a file that is about to be emptied, unless that is unfinished too. */
+export function contentToKeep(context: Context, file: Inode): PreviousContent | undefined {
+  if ((file.draft ?? file.pendingRestore) !== undefined) return undefined;
+  const { version, size, mtime, form, source, extentCount } = file;
+  const { generation = 0, tailFrom } = file.cleared ?? {};
+  // An empty file that replaces nothing is a placeholder, such as mktemp(1) creates.
+  const isPlaceholder = size === 0 && objectToRestore(context, file) === undefined;
+  return {
+    version,
+    size,
+    mtime,
+    form,
+    source,
+    generation,
+    extentCount,
+    tailFrom,
+    rights: rightsOf(context.state, file),
+    isWrittenBack:
+      file.writeType !== "MUST_CACHE" && file.lineageId === undefined && !isPlaceholder,
+    isReadable: true,
+    flushedAt: undefined,
+  };
+}
 
 /**
  * Marks a file that was just created or emptied as a draft (still being written) of this session,

@@ -475,6 +475,9 @@ for (const [title, open] of Object.entries(stores)) {
       assert.deepEqual(await rightsAt("d"), nobodys);
     });
 
+    const dropUpload = (path: string) =>
+      world.machine.ufsDone(world.machine.inode(inode(path)).persistOp!);
+
     /** Publishes a file over another user's object, and keeps it from being uploaded. */
     const replaceObserved = async (path: string) => {
       await outside(path);
@@ -490,6 +493,7 @@ for (const [title, open] of Object.entries(stores)) {
         world.session,
       );
       overwrite(path);
+      dropUpload(path);
     };
 
     it("keeps a chmod from an object that an upload may only replace [needs: root]", async () => {
@@ -509,6 +513,7 @@ for (const [title, open] of Object.entries(stores)) {
         write("mine");
         rename("mine", "g");
         const end = overwrite("g");
+        dropUpload("g");
         await world.settle();
         end("discarded");
         const { size, uid } = world.machine.inode(inode("g"));

@@ -19,7 +19,14 @@ function sourceOf({ Bucket, CopySource }: Input) {
   return { Bucket, Key: decodeURIComponent(CopySource as string).replace(/^.*?\//, "") };
 }
 
+function tagSetOf({ Tagging }: Input) {
+  const tags = [...new URLSearchParams(Tagging as string | undefined)];
+  return tags.map(([Key, Value]) => ({ Key, Value }));
+}
+
 export function likeAws(send: Send): Send {
+  /** By upload id. Ceph ignores the tags of a multipart upload. */
+  const uploadTags = new Map<unknown, unknown[]>();
   const head = ({ Bucket, Key }: Input) => send("HeadObject", { Bucket, Key });
   const listParts = ({ Bucket, Key, UploadId }: Input) =>
     send("ListParts", { Bucket, Key, UploadId });
@@ -41,10 +48,9 @@ export function likeAws(send: Send): Send {
     if (ETag === undefined) return noSuchKey;
     if ((CopySourceIfMatch ?? ETag) !== ETag) return preconditionFailed;
     if (source.Key === Key && MetadataDirective !== "REPLACE") return send(name, input);
-    const given = [...new URLSearchParams(input["Tagging"] as string | undefined)];
     const TagSet =
       TaggingDirective === "REPLACE"
-        ? given.map(([tag, Value]) => ({ Key: tag, Value }))
+        ? tagSetOf(input)
         : ((await send("GetObjectTagging", source))["TagSet"] as unknown[]);
     const outcome = await write(name, input);
     if (outcome.status !== 200) return outcome;
@@ -63,13 +69,22 @@ export function likeAws(send: Send): Send {
     if (Parts.length > stored.length) return { status: 400, code: "InvalidPart" };
     if (Parts.length > 1 && stored[0]!.Size < 5 * 1024 ** 2) return send(name, input);
     const outcome = await write(name, input);
-    return outcome.status === 200 ? { ...outcome, ETag: (await head(input))["ETag"] } : outcome;
+    if (outcome.status !== 200) return outcome;
+    const { Bucket, Key, UploadId } = input;
+    const TagSet = uploadTags.get(UploadId)!;
+    if (TagSet.length > 0) await send("PutObjectTagging", { Bucket, Key, Tagging: { TagSet } });
+    return { ...outcome, ETag: (await head(input))["ETag"] };
   };
 
   const corrections: Record<string, Send> = {
     PutObject: write,
     DeleteObject: write,
     CopyObject: copy,
+    async CreateMultipartUpload(name, input) {
+      const outcome = await send(name, input);
+      uploadTags.set(outcome["UploadId"], tagSetOf(input));
+      return outcome;
+    },
     CompleteMultipartUpload: complete,
     /** Ceph decodes the source's key twice. */
     async UploadPartCopy(_name, input) {

@@ -193,7 +193,7 @@ describe("An external change to a UFS", function () {
 
 describe("A bucket that others write to [needs: s3]", function () {
   this.timeout(600_000);
-  const bucket = "weir-sync";
+  const bucket = `weir-sync-${Date.now()}`;
   let server: S3Server;
   let direct: S3Client;
   let directory: string;

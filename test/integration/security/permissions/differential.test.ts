@@ -2,7 +2,7 @@
  * Runs random operations of three users through Weir, and directly on twins of the mounted
  * directory. After each round and a sync:
  * 1. Nobody can do more with any data or directory on the host than in a twin.
- * 2. Everybody can do the same through Weir as on the host.
+ * 2. Everybody can do the same through Weir as on the host, and reads the same data.
  *
  * Write-back is asynchronous, so there is a twin for each order of the round's steps and its
  * outside change. Set WEIR_TEST_SEED and WEIR_TEST_RUNS to try other histories.
@@ -19,7 +19,14 @@ import { masterApi } from "../../../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { LocalCluster } from "../../../support/local-cluster.ts";
 import { histories, type Round, type Step, team, users, withTokens } from "./steps.ts";
-import { abilitiesInWeir, Host, type HostEntry, performInWeir, succeeds } from "./twins.ts";
+import {
+  abilitiesInWeir,
+  Host,
+  type HostEntry,
+  performInWeir,
+  succeeds,
+  tokensInWeir,
+} from "./twins.ts";
 
 const seed = Number(process.env["WEIR_TEST_SEED"] ?? 1);
 const numRuns = Number(process.env["WEIR_TEST_RUNS"] ?? 20);
@@ -126,6 +133,12 @@ describe("Permissions through Weir and in a direct twin [needs: root]", function
         inWeir,
         onHost,
         `at "${entry.path}", in Weir: ${inWeir.join(", ")}; on the host: ${onHost.join(", ")}`,
+      );
+      if ((await admin.stat(root + entry.path)).kind !== "file") continue;
+      assert.deepEqual(
+        await tokensInWeir(admin, root + entry.path),
+        onHost.filter((ability) => ability.endsWith("read")).map(() => entry.tokens),
+        `users read other data at "${entry.path}" than on the host`,
       );
     }
   }

@@ -10,6 +10,7 @@ import { hasCode } from "../../../../src/lib/errors.ts";
 import { masterApi } from "../../../../src/rpc/protocol/master-api.ts";
 import type { WriteType } from "../../../../src/rpc/protocol/namespace.ts";
 import { type Step, users } from "./steps.ts";
+import { text } from "node:stream/consumers";
 
 export interface HostEntry {
   /** Empty for the root, and otherwise with a leading slash. */
@@ -139,4 +140,14 @@ export async function abilitiesInWeir(admin: WeirClient, path: string): Promise<
     return may.flatMap(([name, isSo]) => (isSo ? `${caller.uid} may ${name}` : []));
   });
   return (await Promise.all(found)).flat();
+}
+
+/** Reads a file as each user, and returns the tokens that each successful read has found. */
+export async function tokensInWeir(admin: WeirClient, path: string): Promise<string[][]> {
+  const found: string[][] = [];
+  for (const user of users) {
+    const read = text(admin.as(user).readFile(path));
+    if (await succeeds(read)) found.push((await read).replaceAll("\0", "").match(/\S+/g) ?? []);
+  }
+  return found;
 }

@@ -2,6 +2,7 @@
 import { WeirError } from "../lib/errors.ts";
 import { type Acl, decodeAcl, modeWithoutAcl } from "../rpc/inode-rules/acl.ts";
 import type { UfsAttributes, UfsStat } from "./types.ts";
+import { limitedTo } from "../rpc/inode-rules/rights.ts";
 
 export type Permissions = Pick<UfsStat, "mode" | "acls">;
 
@@ -26,4 +27,10 @@ export function plainModeOf({ mode, acls }: UfsAttributes): number | undefined {
 /** Returns the attributes that give a copy the owner and permissions of the original. */
 export function rightsOf({ mode, uid, gid, acls = {} }: UfsStat): UfsAttributes {
   return { mode, uid, gid, acls };
+}
+
+/** Returns the widest mode that gives nobody more if the entry has another group than intended. */
+export function modeForOtherGroup({ mode, acls }: Permissions): number {
+  const intended = { mode, acls, uid: 0, gid: 0 };
+  return limitedTo({ ...intended, gid: 1 }, intended).mode;
 }

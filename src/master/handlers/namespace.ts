@@ -81,7 +81,7 @@ import { withProperties } from "./properties.ts";
 import { writableBucketsOf } from "../state/mounts/buckets.ts";
 import { propertyFault } from "../../lib/object-properties.ts";
 import { asObjects, untilClosed } from "./overwritten-files.ts";
-import { beforeOverwrite, previousOf } from "../state/content/previous-content.ts";
+import { beforeOverwrite, hidesPrevious, previousOf } from "../state/content/previous-content.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
 const maxPageSize = 500;
@@ -120,6 +120,9 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       const inode = request.asObject === true ? beforeOverwrite(found.inode) : found.inode;
       checkTrailingSlash(path, inode);
       if (forReading === true) requireOpenable(metastore, caller, inode, permission.read);
+      const readsObject = request.asObject === true || request.withProperties === true;
+      if (forReading === true && readsObject && hidesPrevious(inode, caller))
+        throw new WeirError("Stale", `Cannot read ${quoted(path)}: it is being overwritten`);
       const xattrs = request.xattrs && readableXattrs(metastore, caller, inode, request.xattrs);
       const status = xattrs ? withUfsEtag(metastore, caller, statusOf(inode)) : statusOf(inode);
       const given = request.checkProperties;

@@ -9,7 +9,7 @@ import type { Inode } from "../state/core/model.ts";
 import { inodeOf, may, xattrOf } from "../state/core/queries.ts";
 import { ufsEtagOf } from "../state/mounts/buckets.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
-import { beforeOverwrite } from "../state/content/previous-content.ts";
+import { beforeOverwrite, hidesPrevious } from "../state/content/previous-content.ts";
 
 /** Listings omit larger values, which bounds the size of a page. */
 const maxListedBytes = 1024;
@@ -60,13 +60,14 @@ export function withUfsEtag(
 ): FileStatus {
   const current = inodeOf(reader, status.inode);
   const inode = current && beforeOverwrite(current);
-  if (inode?.version !== status.version) return status;
+  if (inode?.version !== status.version || hidesPrevious(inode, caller)) return status;
   const ufsEtag = ufsEtagOf(reader, inode);
   const isShown = ufsEtag !== undefined && may(reader, caller, inode, permission.read);
   return isShown ? { ...status, ufsEtag } : status;
 }
 
 function readable(reader: PointReader, caller: Caller | undefined, inode: Inode, name: string) {
+  if (name.startsWith("user.s3.") && hidesPrevious(inode, caller)) return undefined;
   const refusal = xattrRefusal(reader, caller, inode, { name, isWrite: false });
   return refusal === undefined ? xattrOf(reader, inode.id, name) : undefined;
 }

@@ -9,7 +9,7 @@ import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
-import { permission } from "../../rpc/inode-rules/access.ts";
+import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import { type BaseVersion, isStoredAs, type ObjectVersion } from "../../rpc/protocol/conflicts.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
@@ -147,7 +147,8 @@ export class NameObserver {
         mode !== "settled" &&
         isLeaf &&
         entry.kind === "file" &&
-        mayReplaceUnloaded(reader, scope.caller, link)
+        mayReplaceUnloaded(reader, scope.caller, link) &&
+        (await this.#mayOverwrite(scope, entry))
       ) {
         return { fingerprint: entry.fingerprint, size: entry.size, mtime: entry.mtime };
       } else if (!isPending) {
@@ -156,6 +157,18 @@ export class NameObserver {
         throw new WeirError("Conflict", `Cannot change "${name}": ${reason}`);
       }
     }
+  }
+
+  /** Checks an object's own rights. That includes reading, since its fingerprint is a hash. */
+  async #mayOverwrite(scope: Scope, listed: UfsEntry): Promise<boolean> {
+    if (scope.caller === undefined) return true;
+    const { name, fingerprint, attributesPending } = listed;
+    const lookUp = (limited: AbortSignal) => this.#lookUp(scope, name, limited);
+    const entry =
+      attributesPending === true ? (await this.#query(scope, lookUp))?.get(name) : listed;
+    if (entry?.fingerprint !== fingerprint) return false;
+    if (entry.hasDefaultRights === true) return true;
+    return mayAccess(scope.caller, entry, permission.read | permission.write, undefined);
   }
 
   /** Returns whether the caller is known to lack search permission on the way to the names. */

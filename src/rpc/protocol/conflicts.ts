@@ -42,6 +42,8 @@ export const baseVersion = struct({
       op: appended(unsigned()),
       version: appended(unsigned()),
       uid: appended(unsigned()),
+      /** When the attempt was recorded, by the leader's clock. */
+      startedAt: appended(timestamp),
     }),
   ),
   /**

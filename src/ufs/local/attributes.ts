@@ -10,6 +10,7 @@ import type { UfsAttributes } from "../types.ts";
 import { writeAcls } from "./acls.ts";
 import { descriptorPath, hasDescriptorPaths, withEntry } from "./anchor.ts";
 import { secondsOf, timestampOf } from "./stat.ts";
+import { modeForOtherGroup } from "../permissions.ts";
 
 const fileBits = 0o1777;
 /**
@@ -36,10 +37,12 @@ export function storedMode(mode: number, { isDirectory }: { isDirectory: boolean
 export async function applyToHandle(handle: FileHandle, attributes: UfsAttributes): Promise<void> {
   const stat = await handle.stat();
   const { uid = stat.uid, gid = stat.gid, mode = 0o644, acls = {}, mtime } = attributes;
-  if (uid !== stat.uid || gid !== stat.gid)
-    await setOwnerOrGroup((id) => handle.chown(id, gid), uid);
+  const isRefused =
+    (uid !== stat.uid || gid !== stat.gid) &&
+    !(await setOwnerOrGroup((id) => handle.chown(id, gid), uid));
+  const granted = isRefused && gid !== stat.gid ? modeForOtherGroup({ mode, acls }) : mode;
   const file = { path: descriptorPath(handle.fd), isDirectory: false };
-  await handle.chmod(await writeAcls(file, storedMode(mode, file), acls));
+  await handle.chmod(await writeAcls(file, storedMode(granted, file), acls));
   if (mtime !== undefined) await handle.utimes(stat.atimeMs / 1000, secondsOf(mtime));
 }
 
@@ -61,39 +64,44 @@ export function applyToEntry(
     check(stat);
     const { uid = Number(stat.uid), gid = Number(stat.gid), mode, acls, mtime } = attributes;
     const bits = stat.isDirectory() ? directoryBits : fileBits;
+    let lacksGroup = false;
     if (uid !== Number(stat.uid) || gid !== Number(stat.gid)) {
       // Clear setuid and setgid before changing the owner, because chown(2) does not clear them in
       // every case or on every file system.
       const before = Number(stat.mode) & 0o7777;
       if ((before & bits) !== before) await ignoreEperm(chmod(path, before & bits));
-      await setOwnerOrGroup((id) => setOwner(path, id, gid), uid);
+      const isSet = await setOwnerOrGroup((id) => setOwner(path, id, gid), uid);
+      lacksGroup = !isSet && gid !== Number(stat.gid);
     }
     const setModeAndTime = async () => {
       if (mode !== undefined && !stat.isSymbolicLink()) {
         const file = { path, isDirectory: stat.isDirectory() };
-        const stored = storedMode(mode, file);
+        const stored = storedMode(lacksGroup ? modeForOtherGroup({ mode, acls }) : mode, file);
         await chmod(path, acls === undefined ? stored : await writeAcls(file, stored, acls));
       }
       if (mtime === undefined) return;
       await setTimes(path, secondsOf(timestampOf(stat.atimeNs)), secondsOf(mtime));
     };
     // Ignore EPERM for a directory: on a shared file system it is often writable but owned by
-    // another user. Failing here would block the write-back of everything below it.
-    await (stat.isDirectory() ? ignoreEperm(setModeAndTime()) : setModeAndTime());
+    // another user. Failing here would block the write-back of everything below it. A chgrp
+    // repeats the mode, which must not make it fail on another user's file.
+    const isChgrp = lacksGroup && mtime === undefined && mode === Number(stat.mode & 0o7777n);
+    await (stat.isDirectory() || isChgrp ? ignoreEperm(setModeAndTime()) : setModeAndTime());
     return statNow();
   });
 }
 
-/**
- * Calls chown(2), and again for the group alone if that is refused. The group's permissions would
- * otherwise go to the worker's primary group.
- */
-async function setOwnerOrGroup(change: (uid: number) => Promise<void>, uid: number): Promise<void> {
-  const isSet = await ignoring(
-    change(uid).then(() => true),
-    "EPERM",
-  );
-  if (isSet !== true) await ignoreEperm(change(-1));
+/** Calls chown(2), and again for the group alone if that is refused. Returns false if both are. */
+async function setOwnerOrGroup(
+  change: (uid: number) => Promise<void>,
+  uid: number,
+): Promise<boolean> {
+  const attempt = (id: number) =>
+    ignoring(
+      change(id).then(() => true),
+      "EPERM",
+    );
+  return (await attempt(uid)) ?? (await attempt(-1)) ?? false;
 }
 
 /** Ignores EPERM, because the data matters more than attributes that this user may not set. */

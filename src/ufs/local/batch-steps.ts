@@ -11,6 +11,7 @@ import { assertRelease } from "../../lib/os/threads.ts";
 import type { NewFile } from "../types.ts";
 import { storedMode } from "./attributes.ts";
 import { fingerprintOf, secondsOf, statMatchesFingerprint } from "./stat.ts";
+import { modeForOtherGroup } from "../permissions.ts";
 
 // A temporary file to write. Its path is a host path in latin1.
 interface HiddenFile {
@@ -81,6 +82,7 @@ function fill(fd: number, { content, attributes: { mode, uid, gid, mtime } }: Hi
     if (uid !== Number(stat.uid)) fs.fchownSync(fd, uid, -1);
   } catch (thrown) {
     if ((thrown as NodeJS.ErrnoException).code !== "EPERM") throw thrown;
+    if (fs.fstatSync(fd).gid !== gid) mode = modeForOtherGroup({ mode });
   }
   fs.fchmodSync(fd, storedMode(mode, { isDirectory: false }));
   return fingerprintOf(stat);

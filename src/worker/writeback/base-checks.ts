@@ -24,6 +24,7 @@ import {
 } from "./rights-checks.ts";
 import { pickRights, type Rights, withoutAcls } from "../../rpc/inode-rules/rights.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import { birthSecondsOf, secondsOf } from "../../ufs/local/stat.ts";
 
 /** A UFS object's path and the result of a recent `stat`. */
 export interface Seen extends UfsStat {
@@ -31,6 +32,8 @@ export interface Seen extends UfsStat {
 }
 
 const pageLength = 1000;
+/** Allows for coarse file times, and for a UFS whose clock is behind the leader's. */
+const clockSlackSeconds = 2;
 
 export class BaseChecks {
   readonly #ufs: UnderFileSystem;
@@ -68,7 +71,10 @@ export class BaseChecks {
     if (seen.kind === "symlink" && seen.target === target) return true;
     if (observed?.includes(seen.fingerprint) === true) return true;
     // A user can copy the size and mtime of another user's file, but not its owner.
-    for (const { size, mtime, uid } of uploads) {
+    for (const { size, mtime, uid, startedAt } of uploads) {
+      // The worker's own account proves nothing, but an imitated file is older than the attempt.
+      const birth = seen.uid === uid ? undefined : birthSecondsOf(seen.fingerprint);
+      if (startedAt && (birth ?? Infinity) < secondsOf(startedAt) - clockSlackSeconds) continue;
       const isAlike = size === seen.size && isStoredAs(mtime, seen.mtime);
       if (isAlike && (await this.mayBelongTo(seen, uid))) return true;
     }

@@ -550,7 +550,7 @@ function withTime(base: BaseVersion, { mtime, uid }: UfsAttributes): BaseVersion
     ...base,
     uploads: [
       ...base.uploads,
-      ...versions.map((each) => ({ size: each.size, mtime, uid: uid ?? each.uid })),
+      ...versions.map((each) => ({ ...each, mtime, uid: uid ?? each.uid })),
     ],
   };
 }

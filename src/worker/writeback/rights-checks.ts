@@ -11,6 +11,7 @@ import {
 } from "../../rpc/inode-rules/rights.ts";
 import { storedMode, unfinishedDirectoryMode } from "../../ufs/local/attributes.ts";
 import type { UfsAttributes, UfsStat } from "../../ufs/types.ts";
+import { modeForOtherGroup } from "../../ufs/permissions.ts";
 
 /** The owner of what root creates on NFS with `root_squash`, and an unknown HDFS user. */
 const nobody = 65_534;
@@ -30,8 +31,11 @@ export function isStoredForm(seen: UfsStat, wanted: Rights): boolean {
 function hasPermissions(seen: UfsStat, wanted: Rights): boolean {
   if (seen.kind === "symlink") return true;
   const storable = seen.acls === undefined ? withoutAcls(wanted) : wanted;
-  const local = storedMode(storable.mode, { isDirectory: seen.kind === "directory" });
-  return [storable.mode, local].some((mode) => haveSamePermissions(seen, withMode(storable, mode)));
+  const granted = [storable.mode, ...(seen.gid === wanted.gid ? [] : [modeForOtherGroup(wanted)])];
+  const local = granted.map((mode) => storedMode(mode, { isDirectory: seen.kind === "directory" }));
+  return [storable.mode, ...local].some((mode) =>
+    haveSamePermissions(seen, withMode(storable, mode)),
+  );
 }
 
 /** Returns `rights` after a change of some of them. */

@@ -237,7 +237,11 @@ function withUnstoredOwner(
   // New permissions for the worker's group are not meant for the user's.
   const group = gid === theirs.gid ? 0o70 : (ours.mode | (theirs.mode << 3)) & 0o70;
   const allowed = (kind === "file" ? 0o1707 : 0o3707) | group;
-  return withMode({ ...theirs, uid, gid }, theirs.mode & allowed);
+  // What the worker withheld because it could not set the group was not revoked outside Weir.
+  const hasSameEntries = haveSamePermissions(withMode(ours, theirs.mode), theirs);
+  const keepsWithheld = gid !== theirs.gid && !isRestricted && hasSameEntries;
+  const withheld = keepsWithheld ? ours.mode & ~base.mode & 0o77 : 0;
+  return withMode({ ...theirs, uid, gid }, (theirs.mode & allowed) | withheld);
 }
 
 /**

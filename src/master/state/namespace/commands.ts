@@ -65,6 +65,7 @@ import {
 } from "../core/queries.ts";
 import { requireStorableName } from "../writeback/ufs-limits.ts";
 import {
+  modeDependsOnGroup,
   persistByWriteType,
   queueAttributes,
   queueDelete,
@@ -84,6 +85,7 @@ import { preserveRights } from "../writeback/markers.ts";
 import { hasReservedEntries } from "../writeback/reserved-entries.ts";
 import { acceptObserved, markObserved } from "../writeback/observed-objects.ts";
 import { patchPrevious } from "../content/previous-content.ts";
+import { protectPrevious } from "../access/moved-drafts.ts";
 
 /** Returns a successful result with the inode's current status. */
 export function statusResult(context: Context, id: InodeId, writeId?: WriteId): CommandResult {
@@ -295,6 +297,7 @@ export function link(context: Context, command: CommandOf<"link">): CommandResul
   if (child.nlink >= maxLinks) refuse("TooManyLinks", `the file already has ${maxLinks} links`);
   const name: Link = { parent: parent.id, name: command.name };
   requireStorableName(context.state, child, name);
+  protectPrevious(context, child.id, primaryLinkOf(context.state, child.id)!.parent, parent.id);
   addLink(context, child, name);
   countHardLink(context, child.mountId, 1);
   const linked = patchInode(context, child.id, {
@@ -396,6 +399,7 @@ export function rename(context: Context, command: CommandOf<"rename">): CommandR
   }
   requireMovable(context, { sourceParent, source, targetParent, target });
   if (target !== undefined) requireReplaceable(context, source, target, to.name);
+  protectPrevious(context, source.id, from.parent, to.parent);
   if (source.conflictIndex !== undefined)
     patchInode(context, source.id, { conflictIndex: undefined });
   const replacedProperties = passOnProperties(context, source, target);
@@ -506,6 +510,7 @@ export function setAttributes(
     gid: changed.gid === inode.gid && !mustResend ? undefined : gid,
     mtime: isSameTime(changed.mtime, inode.mtime) ? undefined : changed.mtime,
   };
+  if (changed.gid !== inode.gid && modeDependsOnGroup(context, inode)) updates.mode = changed.mode;
   if (Object.values(updates).some((each) => each !== undefined)) {
     queueAttributes(context, changed, updates);
   }

@@ -125,7 +125,10 @@ export function ufsAttempt(
   if (op?.action.kind !== "persist") refuse("NotFound", `no upload ${id} is queued`);
   const link = targetNameOf(op);
   const base = baseOf(context.state, link);
-  const uploads = [...base.uploads, { size, mtime, op: id, version, uid }];
+  const uploads = [
+    ...base.uploads,
+    { size, mtime, op: id, version, uid, startedAt: context.wallTime },
+  ];
   if (uploads.length > 2 * rememberedUploads) uploads.splice(rememberedUploads, 1);
   putBase(context, link, { ...base, uploads });
   return { ok: true };

@@ -3,7 +3,7 @@
  * had unpersisted changes. Such an object cannot be loaded, so the command itself names it.
  */
 import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
-import { permission } from "../../../rpc/inode-rules/access.ts";
+import { isDeniedBySticky, permission } from "../../../rpc/inode-rules/access.ts";
 import type { ObjectVersion } from "../../../rpc/protocol/conflicts.ts";
 import type { Caller } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -23,7 +23,8 @@ const maxFingerprintLength = 1024;
 
 /**
  * Returns whether the caller may replace an object at `link` without loading it. In a file system
- * that takes the superuser, because the object has an owner and mode of its own.
+ * that takes the superuser, because the object has an owner and mode of its own. In a bucket, the
+ * caller must be allowed to remove it whoever owns it.
  */
 export function mayReplaceUnloaded(
   reader: PointReader,
@@ -40,6 +41,7 @@ export function mayReplaceUnloaded(
     caller === undefined ||
     (isObjectStoreUri(mountOf(reader, file.mountId)?.uri ?? "") &&
       mayTraverse(reader, caller, parent) &&
+      !isDeniedBySticky(caller, inodeOf(reader, parent)!, { ...file, ...superuserOnly }) &&
       may(reader, caller, file, permission.read | permission.write))
   );
 }

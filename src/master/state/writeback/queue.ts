@@ -417,15 +417,27 @@ export function queueAttributes(
     paths.push([ufsPathOfLink(context.state, link), link]);
   }
   const acls = attributes.mode === undefined ? {} : aclsFieldOf(context.state, inode);
+  const isPaired = attributes.mode !== undefined && modeDependsOnGroup(context, inode);
+  const gid = attributes.gid ?? (isPaired ? inode.gid : undefined);
   for (const [path, link] of paths) {
     if (path === undefined) continue;
     const op = queue(context, {
       mountId: inode.mountId,
-      action: { kind: "setAttributes", path, inode: inode.id, ...attributes, ...acls },
+      action: { kind: "setAttributes", path, inode: inode.id, ...attributes, gid, ...acls },
       directories: link === undefined || inode.mountPoint ? [] : [link.parent],
     });
     patchInternal(context, inode.id, { attributesOp: op });
   }
+}
+
+/**
+ * Returns whether the mode and group must be written back together. A worker that cannot set the
+ * group of a local file stores a narrower mode.
+ */
+export function modeDependsOnGroup({ state }: Context, { kind, mountId }: Inode): boolean {
+  const mount = mountOf(state, mountId);
+  if (kind === "symlink" || mount === undefined) return false;
+  return [mount, ...(mount.layers ?? [])].some(({ uri }) => uri.startsWith("file:"));
 }
 
 /** Returns whether the inode is the root of a shared mount whose UFS has shown rights for it. */

@@ -6,6 +6,7 @@ import { workOf } from "../../../../src/master/writeback/task-builder.ts";
 import type { UfsEntry } from "../../../../src/rpc/protocol/leader-commands.ts";
 import { checkInvariants } from "../invariants.ts";
 import { createCommand, entryOf, Machine, pageOf } from "../machine-fixture.ts";
+import { readableXattrs } from "../../../../src/master/reads/xattrs.ts";
 
 describe("the rights of a UFS entry", () => {
   let machine: Machine;
@@ -93,6 +94,10 @@ describe("the rights of a UFS entry", () => {
     store(0o644);
     list(entryOf("g", { mode: 0o4660 }));
     assert.equal(shown("/g"), "1000 640", "only the worker's group was given write permission");
+    machine.create("/h", { mode: 0o640 });
+    store(0o600);
+    for (const mode of [0o600, 0o700]) list(entryOf("h", { mode, fingerprint: "print of g" }));
+    assert.equal(shown("/h"), "1000 740", "the worker withheld the group's permission");
     machine.mkdir("/d", { mode: 0o555 });
     store(0o555);
     // The worker itself makes a read-only directory writable while it adds an entry.
@@ -112,6 +117,60 @@ describe("the rights of a UFS entry", () => {
     assert.deepEqual(await sentModes(), [0o600]);
     machine.done({ kind: "closeSession", session });
     assert.equal(shown("/f"), "7 600");
+  });
+
+  for (const kind of ["rename", "link"] as const) {
+    it(`keep old content private after a ${kind} out of a private directory`, async () => {
+      list(entryOf("d", home));
+      const sourceParent = machine.at("/d").id;
+      machine.done(pageOf(sourceParent, [entryOf("g", { ...secret, mode: 0o644 })]));
+      const [inode, session, name] = [
+        machine.at("/d/g").id,
+        machine.openSession(),
+        "user.s3.digest",
+      ];
+      machine.done({ kind: "setXattr", inode, name, value: Buffer.from("md5"), how: "set" });
+      machine.done({ kind: "truncate", inode, size: 0, draft: true }, session);
+      machine.done(
+        kind === "link"
+          ? { kind, inode, parent: rootInodeId, name: "g" }
+          : {
+              kind,
+              sourceParent,
+              sourceName: "g",
+              targetParent: rootInodeId,
+              targetName: "g",
+              noReplace: false,
+            },
+      );
+      assert.equal(machine.at("/g").draft!.previous!.isReadable, false);
+      const stranger = { uid: 9, gid: 9, groups: [] };
+      assert.deepEqual(readableXattrs(machine.state, stranger, machine.at("/g"), [name]), []);
+      assert.deepEqual(await sentModes(), [0o600]);
+      machine.done({ kind: "closeSession", session });
+      assert.equal(shown("/g"), "7 600");
+    });
+  }
+
+  it("may protect an unloaded object in a sticky directory", () => {
+    machine.done({
+      kind: "mount",
+      parent: rootInodeId,
+      name: "b",
+      uri: "s3://other",
+      readOnly: false,
+      options: {},
+      shared: true,
+    });
+    machine.done(pageOf(machine.at("/b").id, []));
+    const { inode: parent } = machine.mkdir("/b/d", { mode: 0o1777 });
+    machine.create("/b/d/f", { uid: 9, writeType: "MUST_CACHE" });
+    const observed = { fingerprint: "theirs", size: 1, mtime: { sec: 1, nsec: 0 } };
+    const unlink = { kind: "unlink", parent, name: "f", held: false, observed } as const;
+    const user = { uid: 9, gid: 9, groups: [] };
+    assert.equal(machine.runAs(user, unlink).ok, false);
+    chmod("/b/d", 0o777);
+    assert.equal(machine.runAs(user, unlink).ok, true);
   });
 
   it("come with a replacement, out of reach of open handles and a queued chmod", async () => {

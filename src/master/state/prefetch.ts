@@ -13,6 +13,7 @@ import { clearingStep } from "./content/truncation.ts";
 import { decodeExtent } from "./content/extent-rows.ts";
 import {
   allLeasesRange,
+  baseKey,
   clearingKey,
   blockFileKey,
   draftRange,
@@ -136,6 +137,7 @@ export class PrefetchPlan {
       ...Array.from(this.#inodes, inodeKey),
       ...this.#blockFiles.slice(known).map(keyOf),
       ...this.#locked.map(lockKey),
+      ...this.#commands.flatMap((command) => listedBases(state, command)),
       ...this.#commands.flatMap((command) => movedBy(state, command)),
     ];
     yield [
@@ -203,4 +205,12 @@ function relatedKeys(reader: PointReader, id: InodeId): string[] {
   if (inode.policies !== undefined) keys.push(policyRowKey(id));
   if (inode.persistOp !== undefined) keys.push(writebackOpKey(inode.mountId, inode.persistOp));
   return keys;
+}
+
+/** Returns the keys of the base versions with which a listing compares the names that Weir knows. */
+function listedBases(reader: PointReader, command: Command): string[] {
+  if (command.kind !== "loadPage") return [];
+  const { directory, entries } = command;
+  const known = entries.filter(({ name }) => edgeOf(reader, directory, name) !== undefined);
+  return known.map(({ name }) => baseKey(directory, name));
 }

@@ -17,7 +17,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import { hasDiverged } from "../state/writeback/hard-links.ts";
-import { arrivalKey } from "../state/core/keys.ts";
+import { arrivalKey, baseKey, inodeKey } from "../state/core/keys.ts";
 import {
   isCacheDirectory,
   isRefreshable,
@@ -205,6 +205,9 @@ export class DirectorySync {
     const difference: Difference = { entries: [], missing: [] };
     // Changed entries whose mtime or rights are needed, which a bucket listing does not include.
     const inexact: string[] = [];
+    await reader.readAhead(
+      known.flatMap(({ name, child }) => [inodeKey(child), baseKey(run.directory, name)]),
+    );
     for (const { name, child } of known) {
       let entry = listed.get(name);
       // A name that is escaped in its S3 key may appear on another page of the listing, so look it

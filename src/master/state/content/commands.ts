@@ -116,7 +116,7 @@ export function commit(context: Context, command: CommandOf<"commit">): CommandR
     if (!isWhole) return recordPartialCommit(context, inode.id, command.baseVersion);
   }
   if (command.mtime !== undefined) patchInode(context, inode.id, { mtime: command.mtime });
-  noteCommit(context, inode.id, command.release);
+  if (inode.draft ?? inode.pendingRestore) noteCommit(context, inode.id, command.release);
   if (command.release) endLease(context, inode.id);
   return statusResult(context, inode.id);
 }

@@ -24,7 +24,7 @@ import { type Inode, presence } from "../core/model.ts";
 import { inodeOf, isOpen } from "../core/queries.ts";
 import { isEntryFull, persistByWriteType } from "../writeback/queue.ts";
 import { nearestValue } from "../policies/path-policies.ts";
-import { patchPrevious } from "./previous-content.ts";
+import { patchPrevious, previousOf } from "./previous-content.ts";
 
 /** Rejects the command unless the inode is a regular file. */
 export function requireFile(inode: Inode): void {
@@ -108,12 +108,13 @@ export function endLease(
   id: InodeId,
   { continues }: { readonly continues?: boolean | undefined } = {},
 ): void {
-  const { lease } = inodeOf(context.state, id)!;
+  const file = inodeOf(context.state, id)!;
+  const { lease } = file;
   if (lease === undefined) return;
   context.state.delete(leaseKey(lease.session, id));
   if (lease.recalledAtMs !== undefined) context.state.delete(recallKey(id));
   patchInternal(context, id, { lease: undefined });
-  patchPrevious(context, id, { flushedAt: context.wallTime });
+  if (previousOf(file) !== undefined) patchPrevious(context, id, { flushedAt: context.wallTime });
   retireBlockFile(context, id, lease.writeId);
   // Workers keep a leased block file even if it has spilled.
   const { writeId, sealedOn: holders } = lease;

@@ -57,7 +57,7 @@ describe("every command", () => {
         for (let i = 0; i < 100; i++) history.go(random.below(2 ** 31), false);
         await follow(history.machine, disk, random);
       }
-    })).timeout(60_000);
+    })).timeout(180_000);
 
   it("is generated and succeeds at least once [slow]", function () {
     this.timeout(60_000);

@@ -207,8 +207,9 @@ describe("holders", () => {
         }
         const found = checkRows(machine.state.all(), { index: machine.index, buckets: 16 });
         const lost = found.filter((each) => each.check === "lost").map(({ inode }) => inode);
-        const isLost = ({ hasContent, holders }: File) =>
-          hasContent && holders.every((each) => !live.has(each));
+        // A file that only awaits deletion is not reported.
+        const isLost = ({ hasContent, hasName, isOpen, holders }: File) =>
+          hasContent && (hasName || isOpen) && holders.every((each) => !live.has(each));
         assert.deepEqual(
           lost,
           files.filter(isLost).map(({ inode }) => inode),

@@ -324,6 +324,13 @@ export class InodeClient implements FileSystem {
     return untilPersisted(inode, { clock, version, conflictIndex, attemptTimeoutMs, progress });
   }
 
+  /** Returns whether a directory's path policy, or else this client's default, is write-through. */
+  async writesThrough(directory: InodeId): Promise<boolean> {
+    const { policyWriteType } = await this.#metadata.persistProgress(directory);
+    const type = policyWriteType ?? this.#options.config.client.writeType;
+    return type === "CACHE_THROUGH" || type === "THROUGH";
+  }
+
   /** See `untilTagged`. */
   waitTagged(status: FileStatus): Promise<void> {
     const { clock, config } = this.#options;

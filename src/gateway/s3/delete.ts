@@ -9,6 +9,7 @@ import { S3Error, toS3Error } from "./errors.ts";
 import { modifiedAt } from "./listing/parameters.ts";
 import { findsMarker } from "./markers.ts";
 import { asMatched, preconditionFailed, validatorsOf } from "./objects/conditions.ts";
+import { findObject } from "./objects/describe.ts";
 import { digestXattr, etagOf } from "./objects/record.ts";
 import { objectPath, requireBucket, bucketPath } from "./paths.ts";
 import type { S3Operation, S3Reply, S3Request } from "./request.ts";
@@ -191,6 +192,13 @@ async function deleteCurrent(
     observed,
     whenEmpty: isMarker,
   });
+  if (isConditional(object) && isMarker) {
+    await client.removals.observe([path], { beneath: bucketPath(bucket), mode: "settled" });
+    if ((await findObject(client, path)) !== undefined) {
+      const reason = "the UFS has kept it, or it was written again; see `weir writeback ls`";
+      throw new S3Error("SlowDown", `Cannot delete "${key}": ${reason}`);
+    }
+  }
   return true;
 }
 

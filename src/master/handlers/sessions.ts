@@ -20,6 +20,7 @@ import { postOpAttributesOf } from "../reads/post-op-attributes.ts";
 import { checkUfs, ufsToCheck } from "../ufs-sync/mount-check.ts";
 import { isFresh, type MasterParts, readBarrier } from "./context.ts";
 import type { Outcome } from "../runtime/proposer.ts";
+import { inheritedChanges, preservePrefixRights } from "./prefix-rights.ts";
 import { checkDescendantKeys, lengthenedDirectories } from "./rename-check.ts";
 import { hasRole } from "../../security/principal.ts";
 import { isKnownOwner, ownsSession, sessionOwnerOf } from "../auth/session-owners.ts";
@@ -105,6 +106,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
       !deletesJob(request) &&
       directoriesOf(parts, request.commands).length === 0 &&
       pendingAttributesOf(metastore, request.commands).length === 0 &&
+      inheritedChanges(metastore, request).length === 0 &&
       !queriesUfs(parts, request);
     const outcome = isReady
       ? proposer.enqueue(request, call)
@@ -215,6 +217,7 @@ async function mutateWhenReady(
   }
   if (endsWriteback(received)) await finishDelayedUploads(parts, signal);
   const absent = await loadForCommands(parts, received.commands, signal);
+  await preservePrefixRights(parts, received, signal);
   const request = absent.length === 0 ? received : { ...received, absent };
   const checked = queriesUfs(parts, request)
     ? await checkAgainstUfs(parts, request, signal)

@@ -90,6 +90,8 @@ export function serveWriteback(server: RpcServer, parts: MasterParts): void {
       ...{ appliedIndex: metastore.appliedIndex, status: statusOf(node), storedVersion },
       error: op?.failed?.error ?? (progress?.isInFlight === true ? undefined : progress?.error),
       quietMs: op === undefined ? 0 : Math.min(ageMs, queue.quietMs(mountId)),
+      policyWriteType:
+        node.kind === "directory" ? nearestValue(metastore, inode, "writeType") : undefined,
       tagging: tagging && {
         writeType: node.writeType ?? nearestValue(metastore, inode, "writeType"),
         failure: tagging.failed?.error,

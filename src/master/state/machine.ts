@@ -72,6 +72,7 @@ import { type StateClock, stateClock } from "./core/model.ts";
 import { bootstrap, mount, refuseCommand, unmount, updateMount } from "./mounts/commands.ts";
 import { recordDisks } from "./mounts/disks.ts";
 import { create, link, rename, setAttributes } from "./namespace/commands.ts";
+import { markPrefixes } from "./writeback/markers.ts";
 import { putMarker, rmdirAndPrune, unlinkAndPrune } from "./namespace/implicit-directories.ts";
 import { loadAttributes } from "./mounts/pending-attributes.ts";
 import { clockOf, clusterOf } from "./core/queries.ts";
@@ -447,6 +448,7 @@ const leaderHandlers = {
   expireUfsMetadata,
   loadPage,
   loadAttributes,
+  markPrefixes,
   ufsDone,
   recordDisks,
   ufsAttempt,

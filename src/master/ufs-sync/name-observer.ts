@@ -224,7 +224,14 @@ export class NameObserver {
   }
 
   #untilSettled(scope: Scope, name: string): Promise<void> {
-    const isPending = () => this.#isPending(this.#locate(scope, name).link);
+    const isPending = () => {
+      const { link, isLeaf, inode } = this.#locate(scope, name);
+      const isMarking =
+        isLeaf &&
+        inode?.kind === "directory" &&
+        (inode.persistence === "pending" || inode.attributesOp !== undefined);
+      return isMarking || this.#isPending(link);
+    };
     return this.#waitWhile(
       isPending,
       this.#locate(scope, name).inode?.id ?? scope.parent,

@@ -117,8 +117,17 @@ export async function workOf(
       });
     }
     case "mkdir": {
-      const { path, mode, uid, gid, hasMarker, acls } = action;
-      return anywhere({ kind: "mkdir", path, mode, uid, gid, hasMarker, ...(acls && { acls }) });
+      const { path, mode, uid, gid, hasMarker, acls, isExclusive } = action;
+      return anywhere({
+        kind: "mkdir",
+        path,
+        mode,
+        uid,
+        gid,
+        hasMarker,
+        ...(acls && { acls }),
+        ...(isExclusive && { isExclusive }),
+      });
     }
     case "symlink": {
       const link = inodeOf(reader, action.inode);

@@ -41,6 +41,9 @@ export function areSameRights(a: Rights, b: Rights): boolean {
 /** Returns whether `seen` is known to be another directory than `base`, with other rights. */
 export function isReplacement(base: Rights, seen: Rights): boolean {
   if (base.directoryId === undefined || seen.directoryId === undefined) return false;
+  // Weir itself copies a directory to other layers of a union, which does not replace it.
+  const layerOf = (id: string) => id.slice(0, id.indexOf(":") + 1);
+  if (layerOf(base.directoryId) !== layerOf(seen.directoryId)) return false;
   return base.directoryId !== seen.directoryId && !areSameRights(base, seen);
 }
 

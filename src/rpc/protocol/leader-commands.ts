@@ -214,6 +214,8 @@ export const leaderCommands = {
       }),
     ),
   },
+  /** Stores the rights of directories that have no marker, before their parent's change. */
+  markPrefixes: { inodes: list(inode) },
   /** Marks all cached UFS metadata as stale, regardless of the sync interval. */
   expireUfsMetadata: {},
   /** Completes a write-back operation. With `error`, the operation failed and is dropped. */

@@ -156,6 +156,8 @@ export const ufsAction = union({
     acls: appended(encodedAcls),
     /** False if an object store must not get a directory marker. */
     hasMarker: appended(boolean),
+    /** Conflicts with a prefix that has keys and no stored rights, unless it shows this owner. */
+    isExclusive: appended(boolean),
   },
   symlink: {
     path: name,

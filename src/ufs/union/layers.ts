@@ -552,11 +552,11 @@ export function unionFingerprint(layer: UnionLayer, fingerprint: string): string
   return `${layer.name}:${fingerprint}`;
 }
 
-/** Returns the file status with the layer's name prefixed to its fingerprint. */
+/** Returns the file status with the layer's name prefixed to its fingerprint and directory id. */
 export function inUnion<S extends UfsStat>(layer: UnionLayer, stat: S): S {
   const shown = { ...stat, fingerprint: unionFingerprint(layer, stat.fingerprint) };
-  // Creating a directory in an upper layer does not replace it.
-  return stat.directoryId === undefined ? shown : { ...shown, directoryId: undefined };
+  if (stat.directoryId === undefined) return shown;
+  return { ...shown, directoryId: unionFingerprint(layer, stat.directoryId) };
 }
 
 export function parseUnionFingerprint(fingerprint: string): { layer: string; own: string } {

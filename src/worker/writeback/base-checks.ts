@@ -126,15 +126,24 @@ export class BaseChecks {
   }
 
   /** Returns whether `path` is another program's directory, which must not get `wanted`. */
-  async isOthersDirectory(path: string, wanted: Rights): Promise<boolean> {
+  async isOthersDirectory(
+    path: string,
+    wanted: Rights & { readonly isExclusive?: boolean | undefined },
+  ): Promise<boolean> {
     const seen = await this.#ufs.stat(path);
-    if (seen?.kind !== "directory" || seen.hasDefaultRights === true) return false;
-    const { uid, gid } = wanted;
+    if (seen?.kind !== "directory") return false;
+    const { uid, gid, isExclusive = false } = wanted;
+    if (seen.hasDefaultRights === true)
+      return isExclusive && uid !== seen.uid && this.#hasEntries(path);
     if ((uid === seen.uid || uid === 0) && isStoredForm(seen, wanted)) return false;
     // Otherwise it must be what an earlier attempt has left, which is still empty.
     const shown = this.#isHdfs ? { ...seen, uid, gid } : seen;
     if (!isStoredForm(shown, wanted) && !mayBeUnfinished(shown, wanted)) return true;
     if (!hasUnfinishedMode(seen) && !(await this.mayBelongTo(seen, uid))) return true;
+    return this.#hasEntries(path);
+  }
+
+  async #hasEntries(path: string): Promise<boolean> {
     const { entries } = await this.#ufs.list(path, { limit: 1, signal: this.#attempt.signal });
     return entries.length > 0;
   }

@@ -3,11 +3,12 @@
  * Their creators may not be allowed to write there, and its users may not be allowed to read them.
  */
 import { undefinedOn } from "../../lib/errors.ts";
-import { isReplacement } from "../../rpc/inode-rules/rights.ts";
+import { isReplacement, type Rights } from "../../rpc/inode-rules/rights.ts";
 import type { KnownDirectory, UfsObstacle } from "../../rpc/protocol/conflicts.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";
 import { splitPath } from "../../ufs/paths.ts";
-import type { UnderFileSystem } from "../../ufs/types.ts";
+import type { UfsStat, UnderFileSystem } from "../../ufs/types.ts";
+import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { createdPathOf } from "./parents.ts";
 import { isStoredForm, mayBeUnfinished } from "./rights-checks.ts";
 
@@ -18,6 +19,17 @@ const pathErrorCodes = [
   "NameTooLong",
   "InvalidArgument",
 ] as const;
+
+/** Stats a directory. An unreachable lower layer of a union must not hold up write-back. */
+async function lookAt(
+  ufs: UnderFileSystem,
+  path: string,
+  base: Rights,
+): Promise<UfsStat | undefined> {
+  if (!(ufs instanceof UnionFileSystem)) return ufs.stat(path);
+  const written = await ufs.statInLayer(path);
+  return written === undefined || isReplacement(base, written) ? ufs.statToReplace(path) : written;
+}
 
 /**
  * Returns, for each action, the obstacle if a directory above its target has been replaced.
@@ -38,7 +50,7 @@ export async function replacedParents(
     return results.get(directory.path);
   };
   const check = async ({ path, base, rights }: KnownDirectory) => {
-    const seen = await ufs.stat(path).catch(undefinedOn(...pathErrorCodes));
+    const seen = await lookAt(ufs, path, base).catch(undefinedOn(...pathErrorCodes));
     if (seen?.directoryId === base.directoryId) return undefined;
     const above = await replacedAbove(path);
     if (above !== undefined || seen === undefined || !isReplacement(base, seen)) return above;

@@ -248,7 +248,7 @@ export class World {
   readonly mounted: UnderFileSystem = this.ufs;
   readonly layers: readonly MemoryUfs[] = [this.ufs];
   /** Root inode of the mount. */
-  readonly top: InodeId = rootInodeId;
+  top: InodeId = rootInodeId;
   /** In-flight UFS calls, which execute even if their sender dies. */
   #calls: { readonly sinceMs: number; readonly land: () => void }[] = [];
   readonly moves = new PendingMoves(this.machine.state);
@@ -299,6 +299,20 @@ export class World {
       }
     };
     for (const uuid of ["one", "two"]) this.#start(this.machine.worker(uuid));
+  }
+
+  /** Moves `top` to a new mount, which the masters know to be a bucket. */
+  mountAsBucket(): void {
+    const { machine } = this;
+    this.top = machine.done({
+      kind: "mount",
+      parent: rootInodeId,
+      name: "b",
+      uri: "s3://bucket",
+      readOnly: false,
+      options: {},
+    }).status!.inode;
+    machine.done(pageOf(this.top, [], { listedAtIndex: machine.index }));
   }
 
   #mountUnion(): InodeId {

@@ -558,7 +558,21 @@ for (const [title, open] of Object.entries(stores)) {
       });
     }
 
-    if (open === local) {
+    if (open === bucket) {
+      for (const writeType of ["ASYNC_THROUGH", "MUST_CACHE"] as const) {
+        it(`takes over no prefix without metadata with a ${writeType} mkdir`, async () => {
+          world.mountAsBucket();
+          await outside("d/f");
+          const id = make("d", { fileKind: "directory", mode: 0o755, writeType }).status!.inode;
+          await sync();
+          await expect({ "d/f": "theirs" }, ["copy"]);
+          assert.notEqual(inode("d"), id);
+          assert.equal((await rightsAt("d")).uid, 0);
+        });
+      }
+    }
+
+    if (open !== bucket) {
       for (const finder of ["an upload", "a sync", "a chmod"]) {
         it(`keeps new files out of a replaced directory that ${finder} finds [needs: root]`, async () => {
           for (const path of ["d", "d/sub"]) mkdir(path);

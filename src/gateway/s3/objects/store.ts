@@ -4,6 +4,7 @@ import type { ReplaceOptions } from "../../../client/files/whole-files.ts";
 import { undefinedOn } from "../../../lib/errors.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { S3Error } from "../errors.ts";
+import { isMarker } from "../markers.ts";
 import { bucketPath, objectPath } from "../paths.ts";
 import type { S3Request } from "../request.ts";
 import { checkWrite, isConditionalWrite } from "./conditions.ts";
@@ -65,9 +66,26 @@ async function storeMarker(
     checkWrite(request, await findObject(client, path));
   }
   const exclusive = headers["if-none-match"] === "*";
-  return atDeepPlace(client, { path, beneath }, (place) =>
+  const status = await atDeepPlace(client, { path, beneath }, (place) =>
     client.inodes.putMarker(place, { uid: client.owner.uid, exclusive, properties: metadata }),
   );
+  const mustWait =
+    isConditionalWrite(headers) ||
+    (await client.inodes.writesThrough(status.inode).catch(undefinedOn("NotFound")));
+  if (mustWait !== true || status.writeType === "MUST_CACHE") return status;
+  await client.removals.observe([path], { beneath, mode: "settled" });
+  // Unlike `findObject`, this needs no read permission.
+  const found = await client
+    .resolve(path, { noSymlinks: true, asObject: true, xattrs: [digestXattr] })
+    .catch(undefinedOn("NotFound", "NotDirectory"));
+  const stored = found?.status;
+  const hasFailed = status.persistence === "pending" && stored?.persistence === "none";
+  if (stored?.inode !== status.inode || hasFailed || !isMarker(stored)) {
+    const reason = "the UFS refused it, or it was changed meanwhile; see `weir writeback ls`";
+    throw new S3Error("SlowDown", `Cannot store "${key}": ${reason}`);
+  }
+  await client.inodes.waitTagged(status);
+  return status;
 }
 
 /**

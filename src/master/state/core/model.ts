@@ -701,6 +701,8 @@ export const writebackOpAction = union({
     acls: appended(encodedAcls),
     /** False if an object store must not get a directory marker. */
     hasMarker: appended(boolean),
+    /** Conflicts with a prefix that has keys and no stored rights, unless it shows this owner. */
+    isExclusive: appended(boolean),
   },
   symlink: { path: name, inode: inodeId, target: name },
   /** Moves or copies a file version between union layers for a data policy. */

@@ -8,6 +8,7 @@ import { type Context, refuse } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";
 import { moveAside } from "../writeback/conflicts.ts";
 import { ufsMayHold } from "../writeback/queue.ts";
+import { wouldTakePrefix } from "./object-stores.ts";
 import {
   adoptRights,
   mergeOutsideRights,
@@ -28,7 +29,7 @@ export function admitDirectory(
   index: number,
 ): boolean {
   const rights = storedRightsOf(entry);
-  if (rights === undefined) return true;
+  if (rights === undefined) return entry === undefined || admitPrefix(context, directory, entry);
   const seen = { link: directory.link, rights, index };
   if (directory.mountPoint || directory.persistence === "persisted") {
     if (!showsOtherRights(context.state, directory, seen.link, entry!)) return true;
@@ -44,6 +45,15 @@ export function admitDirectory(
   adoptRights(context, directory.id, rights);
   setBaseRights(context, directory, seen);
   return true;
+}
+
+/** Like `admitDirectory`, for an entry that shows no stored rights. */
+function admitPrefix(context: Context, directory: Inode, { uid }: UfsEntry): boolean {
+  if (directory.mountPoint || directory.persistence === "persisted") return true;
+  if (directory.uid === uid || !wouldTakePrefix(context.state, directory)) return true;
+  // A queued mkdir will either find its own result or conflict.
+  if (!ufsMayHold(directory)) moveAside(context, directory, "copy");
+  return false;
 }
 
 /**

@@ -1,6 +1,8 @@
 /** Recognizes the mounts that write to an object store, which has no real directories. */
 import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
-import type { Mount } from "../core/model.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import type { Inode, Mount } from "../core/model.ts";
+import { inodeOf, mountOf, writebackOpOf } from "../core/queries.ts";
 
 export function isObjectStore(mount: Mount | undefined): boolean {
   return mount !== undefined && isObjectStoreUri(writeLayerOf(mount).uri);
@@ -9,6 +11,19 @@ export function isObjectStore(mount: Mount | undefined): boolean {
 /** Returns whether a directory's mode and owner are stored in its marker. */
 export function storesRightsInMarkers(mount: Mount | undefined): boolean {
   return isObjectStore(mount) && writeLayerOf(mount!).options["attributes"] !== "false";
+}
+
+/**
+ * Returns whether a directory from mkdir would give its owner an existing prefix of that name. One
+ * from an S3 request has its parent's rights, and shares its prefix with outside writers.
+ */
+export function wouldTakePrefix(reader: PointReader, directory: Inode): boolean {
+  const { uid, link, mountId, hasMarker, persistOp } = directory;
+  if (uid === 0 || link === undefined || !isObjectStore(mountOf(reader, mountId))) return false;
+  const queued = persistOp && writebackOpOf(reader, persistOp)?.action;
+  if (queued?.kind === "mkdir") return queued.isExclusive === true;
+  const parent = inodeOf(reader, link.parent)!;
+  return hasMarker === undefined && (parent.mountPoint || parent.uid !== uid);
 }
 
 function writeLayerOf(mount: Mount): Pick<Mount, "uri" | "options"> {

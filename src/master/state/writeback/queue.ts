@@ -48,7 +48,7 @@ import {
 } from "../core/queries.ts";
 import { ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import type { ClientProperties } from "../../../lib/object-properties.ts";
-import { isObjectStore, storesRightsInMarkers } from "../mounts/object-stores.ts";
+import { isObjectStore, storesRightsInMarkers, wouldTakePrefix } from "../mounts/object-stores.ts";
 
 /** Returns whether the UFS has, had or is queued to get an object under the inode's name. */
 export function ufsMayHold(inode: Inode): boolean {
@@ -276,6 +276,7 @@ export function queueCreate(context: Context, node: Inode): void {
           uid,
           gid,
           hasMarker,
+          ...(wouldTakePrefix(context.state, node) && { isExclusive: true }),
           ...aclsFieldOf(context.state, node),
         }
       : { kind: "symlink", path, inode, target: node.target! };

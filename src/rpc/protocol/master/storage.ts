@@ -135,6 +135,8 @@ export const storageMethods = {
        * if the change has failed permanently.
        */
       tagging: appended(struct({ writeType: optional(writeType), failure: optional(text) })),
+      /** For a directory: the write type that a path policy sets. */
+      policyWriteType: appended(writeType),
     }),
   ),
   /** Lists write-back operations by mount and id, starting after `after`. */

@@ -160,6 +160,42 @@ describe("S3 API: directory markers and prefixes [needs: s3]", () => {
     await assertKeys();
   });
 
+  it("keeps the rights of prefixes when their parent is given away or opened", async () => {
+    const { admin } = parts;
+    await plant("given/a/b/1");
+    await mount();
+    await admin.setAttributes(at("given"), { uid: 3001 });
+    assert.equal(await rightsOf("given/a/b"), "755 0:0");
+    await admin.mkdir(at("opened"));
+    await admin.setAttributes(at("opened"), { mode: 0o700, uid: 3001, gid: 3002 });
+    await put("opened/a/b/1");
+    await admin.setAttributes(at("opened"), { mode: 0o755 });
+    await remount();
+    assert.equal(await rightsOf("given/a/b"), "755 0:0");
+    assert.equal(await rightsOf("opened/a/b"), "700 3001:3002");
+  });
+
+  it("acknowledges conditional and write-through changes of markers after the bucket", async () => {
+    const { admin, weir, direct } = parts;
+    const assertStored = async (...keys: string[]) => {
+      assert.equal(await admin.writeback.count(), 0);
+      assert.deepEqual(await keysOf(direct, Bucket), keys.sort());
+    };
+    await plant("a/1");
+    await mount();
+    for (const Key of ["a/", "b/c/"]) {
+      const { ETag } = await weir.putObject({ Bucket, Key, Body: Buffer.of(), IfNoneMatch: "*" });
+      await assertStored(Key, "a/1");
+      await weir.deleteObject({ Bucket, Key, IfMatch: ETag });
+      await assertStored("a/1");
+    }
+    await admin.policies.set(`/${Bucket}`, { ...noPolicy, writeType: "CACHE_THROUGH" });
+    await put("a/");
+    await assertStored("a/", "a/1");
+    await put("d/");
+    await assertStored("a/", "a/1", "d/");
+  });
+
   it("does not share the existing prefixes of a directory that is made writable", async () => {
     await plant("a/b/1");
     await mount();

@@ -149,6 +149,10 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
       inodes: [{ inode, mode: 0o755, uid: 0, gid: 0, mtime: { sec: 1, nsec: 0 } }],
     };
   },
+  markPrefixes: (present) => ({
+    kind: "markPrefixes",
+    inodes: [present.id(present.inodes((inode) => inode.hasMarker === false))],
+  }),
   ufsDone: (present) => {
     const op = present.writebackEntry(false);
     const action = present.machine.pending().find(({ id }) => id === op)?.action;

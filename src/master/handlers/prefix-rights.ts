@@ -1,0 +1,85 @@
+/**
+ * Keeps a chmod, chown or ACL change of a bucket's directory from reaching its subdirectories.
+ * Those without a marker inherit their rights when they are loaded (state/access/prefix-rights.ts),
+ * so they are loaded first, and get a marker if they would be more open after a remount.
+ */
+import { timeoutSignal } from "../../lib/clock.ts";
+import { accessAclName, defaultAclName } from "../../rpc/inode-rules/acl.ts";
+import type { Request } from "../../rpc/protocol/commands.ts";
+import type { PointReader } from "../metastore/types.ts";
+import { namesBelow } from "../reads/listings.ts";
+import { isStricterThan } from "../state/access/prefix-rights.ts";
+import type { Inode } from "../state/core/model.ts";
+import { inodeOf, mountOf } from "../state/core/queries.ts";
+import { storesRightsInMarkers } from "../state/mounts/object-stores.ts";
+import type { MasterParts } from "./context.ts";
+
+const pageLength = 500;
+
+interface RightsChange {
+  /** The directory with the widest rights that it can have after the change. */
+  readonly after: Inode;
+  readonly mayOpen: boolean;
+}
+
+/** Returns the request's changes of rights that prefixes would inherit. */
+export function inheritedChanges(
+  reader: PointReader,
+  { commands, caller }: Request,
+): RightsChange[] {
+  return commands.flatMap((command) => {
+    const isAcl =
+      (command.kind === "setXattr" || command.kind === "removeXattr") &&
+      (command.name === accessAclName || command.name === defaultAclName);
+    if (!isAcl && command.kind !== "setAttributes") return [];
+    const before = inodeOf(reader, command.inode);
+    if (before?.kind !== "directory" || (before.loaded && before.childCount === 0)) return [];
+    const mount = mountOf(reader, before.mountId);
+    if (mount?.readOnly !== false || !storesRightsInMarkers(mount)) return [];
+    if (caller !== undefined && caller.uid !== before.uid) return [];
+    if (command.kind !== "setAttributes")
+      return [{ after: { ...before, mode: before.mode | 0o055 }, mayOpen: true }];
+    const { mode = before.mode, uid = before.uid, gid = before.gid } = command;
+    const isGiven = uid !== before.uid || gid !== before.gid;
+    if (!isGiven && ((mode ^ before.mode) & 0o755) === 0) return [];
+    const mayOpen = isGiven || (mode & ~before.mode & 0o755) !== 0;
+    return [{ after: { ...before, mode, uid, gid }, mayOpen }];
+  });
+}
+
+/** Prepares for the request's `inheritedChanges`. @throws WeirError the UFS's error */
+export async function preservePrefixRights(
+  parts: MasterParts,
+  request: Request,
+  signal: AbortSignal,
+): Promise<void> {
+  for (const change of inheritedChanges(parts.metastore, request)) {
+    if (change.mayOpen) await preserveBelow(parts, change.after, signal);
+    else {
+      // Revoking access must not depend on the bucket.
+      const limited = AbortSignal.any([signal, timeoutSignal(parts.config.master.syncWaitMs)]);
+      await preserveBelow(parts, change.after, limited).catch(() => undefined);
+    }
+  }
+}
+
+async function preserveBelow(parts: MasterParts, after: Inode, signal: AbortSignal): Promise<void> {
+  const { metastore, proposer } = parts;
+  const { loader, attributes } = await parts.leader(signal);
+  // Prefixes at the top level inherit nothing when they are loaded. They get mode 0755.
+  const inherits = !after.mountPoint;
+  if (inherits) await loader.load(after.id, signal);
+  for (let last: string | undefined; ; ) {
+    const page = await namesBelow(metastore, after.id, pageLength, last);
+    const directories = page.filter(({ kind }) => kind === "directory").map(({ child }) => child);
+    if (inherits) await attributes.load(directories, signal);
+    const inodes = directories.filter((id) => {
+      const child = inodeOf(metastore, id);
+      if (child?.hasMarker !== false) return false;
+      return isStricterThan(child, after) && (inherits || (child.mode & 0o055) !== 0o055);
+    });
+    if (inodes.length > 0) await proposer.propose([{ kind: "markPrefixes", inodes }], signal);
+    if (page.length < pageLength) return;
+    last = page.at(-1)!.name;
+  }
+}

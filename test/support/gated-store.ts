@@ -1,6 +1,6 @@
 /**
  * Preloaded into a worker, so that its local UFS calls wait at a test's gate (store-gate.ts) before
- * opening a directory and after changing a name. On request, the process pauses between two
+ * creating a file and after changing a name. On request, the process pauses between two
  * changes, because no worker can revoke a call that has already passed its permission check.
  */
 import { constants, readlinkSync } from "node:fs";
@@ -87,15 +87,14 @@ gate("rename", 2);
 gate("rmdir", 1);
 gate("unlink", 1);
 
-/** The open(2) flag with which Weir opens a directory before changing it. */
-const O_PATH = 0o10000000;
+// Other opens are not gated: they also serve lookups, for which the test's own client waits.
 const open = files.open as Call;
 const gatedOpen = async (...args: never[]) => {
   const [path, flags] = args as unknown[];
-  const has = (flag: number) => typeof flags === "number" && (flags & flag) !== 0;
-  if (has(O_PATH)) await meet("open", false, [path]);
+  const creates = typeof flags === "number" && (flags & constants.O_CREAT) !== 0;
+  if (creates) await meet("open", false, [path]);
   const handle = await open(...args);
-  if (has(constants.O_CREAT)) await meet("create", true, [path]);
+  if (creates) await meet("create", true, [path]);
   return handle;
 };
 Object.assign(files, { open: gatedOpen });

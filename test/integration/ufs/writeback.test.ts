@@ -35,6 +35,8 @@ import { TreeWorkload } from "../support/tree-workload.ts";
 const seed = Number(process.env["WRITEBACK_SEED"] ?? Date.now() % 1_000_000);
 /** Number of changes per client before a fault, and again during recovery. */
 const changesAtOnce = 6;
+/** Shorter than the test's timeout, so that a step that is never reached is reported by name. */
+const reachTimeoutMs = 120_000;
 
 interface Told {
   readonly gate: StoreGate;
@@ -68,7 +70,9 @@ async function keepsItsWord(cluster: LocalCluster, client: WeirClient, told: Tol
       if (fault.step === "handed over") await faults.quiet();
       let isReached = false;
       const reached = faults.reach(fault.step).finally(() => (isReached = true));
-      await act(() => isReached);
+      const deadline = AbortSignal.timeout(reachTimeoutMs);
+      await act(() => isReached || deadline.aborted);
+      assert.ok(!deadline.aborted, "the gate saw no UFS call that marks this step");
       const call = await reached;
       for (const each of workloads) await each.disturb(`${at}/${call.paths.at(-1)!}`);
       await Promise.all([faults.inflict(fault, call), act(() => true)]);

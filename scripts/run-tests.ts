@@ -68,6 +68,12 @@ for (const signal of ["SIGINT", "SIGTERM"] as const) {
 
 let total: Tally = emptyTally;
 const notRun: Job[] = [];
+/** Repeated at the end, because a long log is often cut to its last lines. */
+const failures: string[] = [];
+const print = (text: string) => {
+  if (text.startsWith("  ✗ ")) failures.push(text);
+  process.stdout.write(text);
+};
 const processors = availableParallelism();
 // A worker pool already occupies every core, so it runs alone.
 for (const suite of chosen.filter((each) => each.sharesProcesses)) await runJob(jobsOf(suite)[0]!);
@@ -90,6 +96,7 @@ if (notRun.length > 0) {
   process.stdout.write(`\nLeft out by the time limit: ${skipped}\n`);
   total = addTally(total, { ...emptyTally, skipped });
 }
+if (failures.length > 0) process.stdout.write(`\nFailures:\n${failures.join("")}`);
 process.stdout.write(`\n${totalsLine(total)}\n`);
 if (interruptedBy !== undefined) {
   process.stdout.write(`Interrupted by ${interruptedBy}\n`);
@@ -143,7 +150,7 @@ async function runAlone(suite: Suite): Promise<void> {
   // Jobs that are left out need no set-up, but still report themselves.
   if (suite.wrapper === undefined || isLeftOut) return runJobs();
   if (await withEnvironment(suite.wrapper, runJobs)) return;
-  process.stdout.write(`  ✗ ${suite.name}: the set-up or the clean-up failed\n`);
+  print(`  ✗ ${suite.name}: the set-up or the clean-up failed\n`);
   total = addTally(total, { ...emptyTally, failed: 1 });
 }
 
@@ -164,14 +171,14 @@ async function runJob(job: Job): Promise<void> {
 function jobsOf(suite: Suite, environment?: NodeJS.ProcessEnv): Job[] {
   const { name, command, speed } = suite;
   if (command !== undefined) {
-    return [{ name, suite, files: [], run: () => runCommand({ name, command, budgetMs }) }];
+    return [{ name, suite, files: [], run: () => runCommand({ name, command, budgetMs, print }) }];
   }
   const files = testFilesOf(suite);
   const job = (title: string, specs: string[], jobs = 1): Job => ({
     name: title,
     suite,
     files: specs,
-    run: () => runMocha({ without: off, budgetMs, speed, specs, jobs, environment }),
+    run: () => runMocha({ without: off, budgetMs, speed, specs, jobs, environment, print }),
   });
   if (suite.sharesProcesses) return [job(name, files, processors)];
   if (speed !== "slow") return files.map((file) => job(`${name}: ${file}`, [file]));

@@ -206,12 +206,13 @@ export function knownDirectoriesOf(
   for (const op of ops) {
     const names = targetPathOf(op).split("/");
     let directory = inodeOf(reader, targetNameOf(op).parent);
-    for (let level = 1; level < names.length && level <= maxParents; level++) {
+    for (let level = 1; level <= Math.min(names.length, maxParents); level++) {
       const path = names.slice(0, -level).join("/");
       const base = directory?.baseRights?.rights;
-      if (directory?.link === undefined || base?.directoryId === undefined || known.has(path))
-        break;
+      if (directory === undefined || base?.directoryId === undefined || known.has(path)) break;
+      if (directory.mountPoint ? path !== "" : path === "" || directory.link === undefined) break;
       known.set(path, { path, base, rights: rightsOf(reader, directory) });
+      if (directory.mountPoint || directory.link === undefined) break;
       // After a later rename, the inode's ancestors are not those of the path.
       if (level === 1 && ufsPathOfLink(reader, directory.link) !== path) break;
       directory = inodeOf(reader, directory.link.parent);

@@ -42,10 +42,20 @@ export function areSameRights(a: Rights, b: Rights): boolean {
 export function isReplacement(base: Rights, seen: Rights): boolean {
   if (base.directoryId === undefined || seen.directoryId === undefined) return false;
   // Weir itself copies a directory to other layers of a union, which does not replace it.
-  const layerOf = (id: string) => id.slice(0, id.indexOf(":") + 1);
-  if (layerOf(base.directoryId) !== layerOf(seen.directoryId)) return false;
+  if (isInOtherLayer(base, seen)) return false;
   return base.directoryId !== seen.directoryId && !areSameRights(base, seen);
 }
+
+/** Returns whether two directories are known to be in different layers of a union. */
+export function isInOtherLayer({ directoryId: a }: Rights, { directoryId: b }: Rights): boolean {
+  const layerOf = (id: string) => id.slice(0, id.indexOf(":") + 1);
+  return a !== undefined && b !== undefined && layerOf(a) !== layerOf(b);
+}
+
+/** Explains why a mount is unavailable after `isReplacement` held for its root. */
+export const replacedRootReason =
+  "the mounted directory was replaced by one with another owner or mode while changes were " +
+  "unpersisted; put it back, or accept it with: weir fs update-mount PATH --accept-disks";
 
 /** Compares the ACLs and the modes, apart from setuid and setgid. */
 export function haveSamePermissions(a: Rights, b: Rights): boolean {

@@ -101,7 +101,10 @@ export class TaskExecutor {
       case "writebackOp": {
         const ufs = this.#options.mounts.use(task.mount);
         const actions = [task, ...(task.others ?? [])].map(({ action }) => action);
-        const obstacles = await replacedParents(ufs, actions, task.directories);
+        const obstacles = await replacedParents(ufs, actions, {
+          directories: task.directories,
+          attempt,
+        });
         if (task.others !== undefined) {
           const free = actions.filter((_, i) => obstacles[i] === undefined);
           const outcomes = await performBatch(free, ufs, this.#options, attempt);

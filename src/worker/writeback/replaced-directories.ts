@@ -2,13 +2,20 @@
  * Keeps new entries out of a directory that has replaced theirs outside Weir and has other rights.
  * Their creators may not be allowed to write there, and its users may not be allowed to read them.
  */
-import { undefinedOn } from "../../lib/errors.ts";
-import { isReplacement, type Rights } from "../../rpc/inode-rules/rights.ts";
+import { undefinedOn, WeirError } from "../../lib/errors.ts";
+import {
+  isInOtherLayer,
+  isReplacement,
+  replacedRootReason,
+  type Rights,
+} from "../../rpc/inode-rules/rights.ts";
 import type { KnownDirectory, UfsObstacle } from "../../rpc/protocol/conflicts.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";
-import { splitPath } from "../../ufs/paths.ts";
-import type { UfsStat, UnderFileSystem } from "../../ufs/types.ts";
+import { quoteUfsPath, splitPath } from "../../ufs/paths.ts";
+import type { OperationControl, UfsStat, UnderFileSystem } from "../../ufs/types.ts";
+import { isPublic } from "../../ufs/union/directory-rights.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
+import { BaseChecks } from "./base-checks.ts";
 import { createdPathOf } from "./parents.ts";
 import { isStoredForm, mayBeUnfinished } from "./rights-checks.ts";
 
@@ -19,6 +26,49 @@ const pathErrorCodes = [
   "NameTooLong",
   "InvalidArgument",
 ] as const;
+
+/**
+ * Returns, for each action, the obstacle if a directory above its target has been replaced.
+ * @throws WeirError `Unavailable` if it is the UFS's root; `PermissionDenied` if a private directory
+ * belongs to another user in a union's write layer; any from the UFS
+ */
+export async function replacedParents(
+  ufs: UnderFileSystem,
+  actions: readonly UfsAction[],
+  {
+    directories = [],
+    attempt,
+  }: { directories: readonly KnownDirectory[] | undefined; attempt: OperationControl },
+): Promise<(UfsObstacle | undefined)[]> {
+  const known = new Map(directories.map((each) => [each.path, each]));
+  const results = new Map<string, string | undefined>();
+  /** Returns the topmost replaced directory above `below`. */
+  const replacedAbove = async (below: string): Promise<string | undefined> => {
+    const directory = below === "" ? undefined : known.get(splitPath(below).parent);
+    if (directory === undefined) return undefined;
+    if (!results.has(directory.path)) results.set(directory.path, await check(directory));
+    return results.get(directory.path);
+  };
+  const check = async (directory: KnownDirectory) => {
+    const { path, base, rights } = directory;
+    const seen = await lookAt(ufs, path, base).catch(undefinedOn(...pathErrorCodes));
+    if (seen?.directoryId === base.directoryId) return undefined;
+    const above = await replacedAbove(path);
+    if (above !== undefined || seen === undefined) return above;
+    if (isInOtherLayer(base, seen)) await requireOwnCopy(ufs, directory, seen, attempt);
+    if (!isReplacement(base, seen)) return undefined;
+    // Write-back recreates a missing directory itself, possibly at this moment.
+    if (isStoredForm(seen, rights) || mayBeUnfinished(seen, rights)) return undefined;
+    if (path !== "") return path;
+    throw new WeirError("Unavailable", `Cannot write to ${ufs.uri}: ${replacedRootReason}`);
+  };
+  const obstacles: (UfsObstacle | undefined)[] = [];
+  for (const action of actions) {
+    const path = await replacedAbove(createdPathOf(action) ?? "");
+    obstacles.push(path === undefined ? undefined : { reason: "occupied", path });
+  }
+  return obstacles;
+}
 
 /** Stats a directory. An unreachable lower layer of a union must not hold up write-back. */
 async function lookAt(
@@ -31,37 +81,21 @@ async function lookAt(
   return written === undefined || isReplacement(base, written) ? ufs.statToReplace(path) : written;
 }
 
-/**
- * Returns, for each action, the obstacle if a directory above its target has been replaced.
- * @throws WeirError from the UFS
- */
-export async function replacedParents(
+/** Throws unless `seen`, the directory in another layer of a union, may hold its private entries. */
+async function requireOwnCopy(
   ufs: UnderFileSystem,
-  actions: readonly UfsAction[],
-  directories: readonly KnownDirectory[] = [],
-): Promise<(UfsObstacle | undefined)[]> {
-  const known = new Map(directories.map((each) => [each.path, each]));
-  const results = new Map<string, string | undefined>();
-  /** Returns the topmost replaced directory above `below`. */
-  const replacedAbove = async (below: string): Promise<string | undefined> => {
-    const directory = known.get(splitPath(below).parent);
-    if (directory === undefined) return undefined;
-    if (!results.has(directory.path)) results.set(directory.path, await check(directory));
-    return results.get(directory.path);
-  };
-  const check = async ({ path, base, rights }: KnownDirectory) => {
-    const seen = await lookAt(ufs, path, base).catch(undefinedOn(...pathErrorCodes));
-    if (seen?.directoryId === base.directoryId) return undefined;
-    const above = await replacedAbove(path);
-    if (above !== undefined || seen === undefined || !isReplacement(base, seen)) return above;
-    // Write-back recreates a missing directory itself, possibly at this moment.
-    const isRestored = isStoredForm(seen, rights) || mayBeUnfinished(seen, rights);
-    return isRestored ? undefined : path;
-  };
-  const obstacles: (UfsObstacle | undefined)[] = [];
-  for (const action of actions) {
-    const path = await replacedAbove(createdPathOf(action) ?? "");
-    obstacles.push(path === undefined ? undefined : { reason: "occupied", path });
-  }
-  return obstacles;
+  { path, base, rights }: KnownDirectory,
+  seen: UfsStat,
+  attempt: OperationControl,
+): Promise<void> {
+  // An administrator chose the roots of the layers.
+  if (path === "" || isPublic(rights) || seen.uid === 0 || seen.uid === base.uid) return;
+  if (await new BaseChecks(ufs, attempt).mayBelongTo(seen, rights.uid)) return;
+  // The union shows this owner only if all layers that restrict the directory agree on it.
+  if ((await ufs.stat(path))?.uid === seen.uid) return;
+  throw new WeirError(
+    "PermissionDenied",
+    `Cannot write to ${quoteUfsPath(path)}: it is private, but belongs to uid ${seen.uid} in ` +
+      "another layer of the union; remove it there, or give it the same owner",
+  );
 }

@@ -33,7 +33,8 @@ import { layerNames, World } from "../support/writeback-world.ts";
 
 let directory: string;
 
-/** Lower layer of the most recently created union. */
+/** The layers of the most recently created union. */
+let writeLayer: UnderFileSystem;
 let lowerLayer: UnderFileSystem;
 
 async function local(): Promise<UnderFileSystem> {
@@ -56,7 +57,7 @@ async function bucket(): Promise<UnderFileSystem> {
 
 async function union(): Promise<UnderFileSystem> {
   const layers = await Promise.all(layerNames.map(async (name) => ({ name, ufs: await local() })));
-  lowerLayer = layers[1]!.ufs;
+  [writeLayer, lowerLayer] = [layers[0]!.ufs, layers[1]!.ufs];
   return new UnionFileSystem({ uri: "union", layers, writeLayer: layerNames[0] });
 }
 
@@ -606,6 +607,28 @@ for (const [title, open] of Object.entries(stores)) {
     }
 
     if (open === union) {
+      for (const finder of ["an upload", "a sync"]) {
+        it(`keeps private files out of another's directory in the write layer that ${finder} finds [needs: root]`, async () => {
+          await lowerLayer.mkdir("d", { mode: 0o700, uid: 1000, gid: 1000 });
+          await sync();
+          world.machine.done(pageOf(inode("d"), [], { listedAtIndex: world.machine.index }));
+          make("d/f", { lease: true, draft: true });
+          await writeLayer.mkdir("d", { ...theirRights, mode: 0o777 });
+          if (finder === "a sync") await sync();
+          world.writeEnd(inode("d/f"), { from: 0, to: 9, release: true });
+          const f = world.contentOf(inode("d/f"));
+          let attempts = 0;
+          isLost = () => {
+            attempts++;
+            return false;
+          };
+          await world.runUntil(() => attempts > 0);
+          assert.equal(await writeLayer.stat("d/f"), undefined);
+          await writeLayer.delete("d", { of: "emptyDirectory" });
+          await expect({ "d/f": f }, []);
+        });
+      }
+
       it("does not open a private directory of a lower layer", async () => {
         await ufs.mkdir("d", { mode: 0o755 });
         await lowerLayer.mkdir("d", { mode: 0o700 });

@@ -34,6 +34,7 @@ import { trackChange } from "../lineage/output-rows.ts";
 import { queueAttributes } from "../writeback/queue.ts";
 import { xattrRefusal } from "./xattr-permissions.ts";
 import { putXattr } from "./xattrs.ts";
+import { protectBelow } from "./exposed-drafts.ts";
 
 /** Returns the inode after checking that the caller may change the attribute. */
 function requireChangeable(
@@ -126,6 +127,7 @@ function setAcl(context: Context, inode: Inode, name: string, acl: Acl | undefin
   const setsMode = isAccess && acl !== undefined;
   const mode = setsMode ? chmodMode(caller, modeOfAcl(acl, inode.mode), inode.gid) : inode.mode;
   if (setsMode) requirePrivate(context, inode, mode);
+  if (isAccess) protectBelow(context, inode.id);
   const isStored = acl !== undefined && !(isAccess && isEquivalentToMode(acl));
   const fields = putXattr(context, inode, name, isStored ? encodeAcl(acl) : undefined);
   const changed = patchInode(context, inode.id, { ...fields, mode, ctime });

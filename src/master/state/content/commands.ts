@@ -51,6 +51,7 @@ import {
   ufsMayHold,
 } from "../writeback/queue.ts";
 import { previousOf } from "./previous-content.ts";
+import { noteOverwrite } from "../access/exposed-drafts.ts";
 
 /**
  * Grants the write lease. Returns the file's status and the write id that identifies the data
@@ -217,6 +218,7 @@ export function truncate(context: Context, command: CommandOf<"truncate">): Comm
   });
   if (isReplaced) patchInode(context, inode.id, { pendingRestore: undefined });
   if (isDraft) beginDraft(context, inode.id, previous ?? previousOf(inode));
+  if (previous !== undefined) noteOverwrite(context, inode.id);
   dropSetId(context, inode);
   if (inode.lease === undefined) persistByWriteType(context, inode.id);
   return statusResult(context, inode.id);

@@ -307,6 +307,7 @@ export function patchInternal(
       | "unpublished"
       | "draft"
       | "pendingRestore"
+      | "overwrites"
     >
   >,
 ): void {

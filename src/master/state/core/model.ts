@@ -461,6 +461,8 @@ export const inode = struct({
   rightsFromOp: appended(unsigned<WritebackOpId>()),
   /** The last version whose object got default headers, because it had none to inherit. */
   plainVersion: appended(unsigned()),
+  /** For a private directory, files below it that are being overwritten (access/exposed-drafts.ts). */
+  overwrites: appended(list(unsigned<InodeId>())),
 });
 export type Inode = Infer<typeof inode>;
 

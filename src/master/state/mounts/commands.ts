@@ -84,8 +84,9 @@ import { moveToTrash } from "../tree-ops/removal.ts";
 import { forgetOp } from "../writeback/completion.ts";
 import { updateAclForMode } from "../access/xattrs.ts";
 import { noteSyncOption } from "./sync-interval.ts";
-import { adoptRights, rightsOf, setBaseRights } from "./ufs-rights.ts";
+import { forgetDirectoryId, adoptRights, rightsOf, setBaseRights } from "./ufs-rights.ts";
 import { pickRights, type Rights, withMode, withoutAcls } from "../../../rpc/inode-rules/rights.ts";
+import { protectBelow } from "../access/exposed-drafts.ts";
 
 /** Initializes the cluster with the root mount at "/" and the trash directory. */
 export function bootstrap(context: Context, command: CommandOf<"bootstrap">): CommandResult {
@@ -224,6 +225,7 @@ export function updateMount(context: Context, command: CommandOf<"updateMount">)
     ...spec,
     disks: disksWith({ ...spec, disks: kept }, command.disks),
   });
+  if (command.acceptDisks === true) forgetDirectoryId(context, mount.root);
   noteSyncOption(context, spec);
   if (command.shared !== undefined) share(context, mount, command.shared);
   context.notes.events.push({ kind: "mountUpdated", mount: mount.id });
@@ -266,6 +268,7 @@ function share(context: Context, mount: Mount, isShared: boolean): void {
   if (isShared !== isPrivate) return;
   const root = inodeOf(context.state, mount.root)!;
   const mode = isShared ? mount.sharedMode! : privateMode(root.mode);
+  if (isShared) protectBelow(context, root.id);
   updateAclForMode(context, root, mode);
   patchInode(context, root.id, { mode, ctime: context.wallTime });
   patchMount(context, mount.id, { sharedMode: isShared ? undefined : root.mode });

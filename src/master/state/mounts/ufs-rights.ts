@@ -18,16 +18,25 @@ import { accessAclName, defaultAclName } from "../../../rpc/inode-rules/acl.ts";
 import {
   areSameRights,
   haveSamePermissions,
+  isInOtherLayer,
   isReplacement,
   limitedTo,
   pickRights,
+  replacedRootReason,
   type Rights,
   withMode,
 } from "../../../rpc/inode-rules/rights.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { putXattr } from "../access/xattrs.ts";
-import { type Context, patchInode, patchInternal, patchMount, Refusal } from "../core/context.ts";
+import {
+  type Context,
+  patchInode,
+  patchInternal,
+  patchMount,
+  Refusal,
+  refuse,
+} from "../core/context.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
 import { inodeOf, mountOf, nextId, aclsFieldOf } from "../core/queries.ts";
 import { baseOf, patchBase, sourceNameOf } from "../writeback/base-versions.ts";
@@ -140,6 +149,14 @@ export function setBaseRights(
   else if (link !== undefined) patchBase(context, link, { rights });
 }
 
+/** Makes the next sighting of a directory count as the same directory, whichever it is. */
+export function forgetDirectoryId(context: Context, id: InodeId): void {
+  const { baseRights } = inodeOf(context.state, id)!;
+  if (baseRights === undefined) return;
+  const rights = pickRights({ ...baseRights.rights, directoryId: undefined });
+  patchInternal(context, id, { baseRights: { ...baseRights, rights } });
+}
+
 /**
  * Returns whether a listing shows that the rights of the inode's entry were changed outside Weir.
  * While Weir's own change is queued, the listing cannot tell, and the worker checks instead.
@@ -168,7 +185,8 @@ export function showsOtherRights(
 /**
  * Applies an outside change of an entry's rights to its inode. Returns false if the entry has a new
  * owner while the file has unpersisted bytes. The base rights then stay, so the upload conflicts.
- * The same goes for a directory that was replaced while it has unpersisted entries.
+ * The same goes for a directory that was replaced while it has unpersisted entries. If that is a
+ * mount's root, fails with `Unavailable`.
  */
 export function mergeOutsideRights(context: Context, inode: Inode, seen: Sighting): boolean {
   const { state } = context;
@@ -180,11 +198,10 @@ export function mergeOutsideRights(context: Context, inode: Inode, seen: Sightin
     setBaseRights(context, inode, seen);
     return true;
   }
-  if (
-    isReplacement(base, theirs) &&
-    !inode.mountPoint &&
-    context.usage.totalOf(inode).unpersistedInodes > 0
-  ) {
+  const hasUnpersisted = () => context.usage.totalOf(inode).unpersistedInodes > 0;
+  if (isReplacement(base, theirs) && hasUnpersisted()) {
+    // A mount's root cannot be moved aside.
+    if (inode.mountPoint) refuse("Unavailable", replacedRootReason);
     // The mkdir conflicts, which moves the directory aside in all queued operations too.
     if (inode.persistOp === undefined) queueCreate(context, inode);
     if (inodeOf(state, id)!.persistOp !== undefined) return false;
@@ -211,7 +228,9 @@ export function mergeOutsideRights(context: Context, inode: Inode, seen: Sightin
   adoptRights(context, id, merged);
   if (!areSameRights(ours, merged)) patchInode(context, id, { ctime: context.wallTime });
   if (isDirty && isGivenAway) return false;
-  setBaseRights(context, inode, seen);
+  // Only a worker can tell whether Weir made the directory in the other layer, so let it check.
+  const { directoryId } = isInOtherLayer(base, theirs) && hasUnpersisted() ? base : theirs;
+  setBaseRights(context, inode, { ...seen, rights: pickRights({ ...theirs, directoryId }) });
   // An upload in flight and the objects of other hard links still have the earlier rights.
   const hasCopies = inode.kind === "file" && (inode.nlink > 1 || inode.persistOp !== undefined);
   const isStored =

@@ -85,7 +85,7 @@ import { preserveRights } from "../writeback/markers.ts";
 import { hasReservedEntries } from "../writeback/reserved-entries.ts";
 import { acceptObserved, markObserved } from "../writeback/observed-objects.ts";
 import { patchPrevious } from "../content/previous-content.ts";
-import { protectPrevious } from "../access/moved-drafts.ts";
+import { protectBelow, protectMoved } from "../access/exposed-drafts.ts";
 
 /** Returns a successful result with the inode's current status. */
 export function statusResult(context: Context, id: InodeId, writeId?: WriteId): CommandResult {
@@ -297,7 +297,7 @@ export function link(context: Context, command: CommandOf<"link">): CommandResul
   if (child.nlink >= maxLinks) refuse("TooManyLinks", `the file already has ${maxLinks} links`);
   const name: Link = { parent: parent.id, name: command.name };
   requireStorableName(context.state, child, name);
-  protectPrevious(context, child.id, primaryLinkOf(context.state, child.id)!.parent, parent.id);
+  protectMoved(context, child.id, primaryLinkOf(context.state, child.id)!.parent, parent.id);
   addLink(context, child, name);
   countHardLink(context, child.mountId, 1);
   const linked = patchInode(context, child.id, {
@@ -399,7 +399,7 @@ export function rename(context: Context, command: CommandOf<"rename">): CommandR
   }
   requireMovable(context, { sourceParent, source, targetParent, target });
   if (target !== undefined) requireReplaceable(context, source, target, to.name);
-  protectPrevious(context, source.id, from.parent, to.parent);
+  protectMoved(context, source.id, from.parent, to.parent);
   if (source.conflictIndex !== undefined)
     patchInode(context, source.id, { conflictIndex: undefined });
   const replacedProperties = passOnProperties(context, source, target);
@@ -496,13 +496,10 @@ export function setAttributes(
     ctime: context.seenAt ?? context.wallTime,
   });
   // New permissions are meant for the new content, and must not reveal the old.
-  if (
-    (changed.mode & ~inode.mode & 0o444) !== 0 ||
-    changed.uid !== inode.uid ||
-    changed.gid !== inode.gid
-  ) {
-    patchPrevious(context, inode.id, { isReadable: false });
-  }
+  const added =
+    changed.uid === inode.uid && changed.gid === inode.gid ? changed.mode & ~inode.mode : 0o777;
+  if ((added & 0o444) !== 0) patchPrevious(context, inode.id, { isReadable: false });
+  if ((added & 0o011) !== 0) protectBelow(context, inode.id);
   const mustResend = mayDifferInUfs(context, inode, { mode, uid, gid });
   const updates = {
     mode: changed.mode === inode.mode && !mustResend ? undefined : mode,

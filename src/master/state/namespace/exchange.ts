@@ -9,7 +9,7 @@ import { isInSubtree } from "../core/queries.ts";
 import { requireStorableName } from "../writeback/ufs-limits.ts";
 import { queueExchange, queueRename, ufsMayHold } from "../writeback/queue.ts";
 import { preserveRights } from "../writeback/markers.ts";
-import { protectPrevious } from "../access/moved-drafts.ts";
+import { protectMoved } from "../access/exposed-drafts.ts";
 
 /** A directory entry with its inode and parent. */
 interface Entry {
@@ -32,8 +32,8 @@ export function exchange(context: Context, first: Entry, second: Entry): void {
   requireStorableName(context.state, first.inode, { ...first.link, name: longestExchangeName });
   requireMovable(context, moveOf(first, second));
   requireMovable(context, moveOf(second, first));
-  protectPrevious(context, first.inode.id, first.directory.id, second.directory.id);
-  protectPrevious(context, second.inode.id, second.directory.id, first.directory.id);
+  protectMoved(context, first.inode.id, first.directory.id, second.directory.id);
+  protectMoved(context, second.inode.id, second.directory.id, first.directory.id);
   preserveRights(context, first.inode, second.directory);
   preserveRights(context, second.inode, first.directory);
   const [holdsFirst, holdsSecond] = [ufsMayHold(first.inode), ufsMayHold(second.inode)];

@@ -1,12 +1,14 @@
 /** Tests the routes by which an inode comes to expose an existing UFS entry. */
 import assert from "node:assert/strict";
-import { rootInodeId } from "../../../../src/lib/ids.ts";
+import { rootInodeId, type SessionId } from "../../../../src/lib/ids.ts";
 import { beforeOverwrite } from "../../../../src/master/state/content/previous-content.ts";
 import { workOf } from "../../../../src/master/writeback/task-builder.ts";
 import type { UfsEntry } from "../../../../src/rpc/protocol/leader-commands.ts";
 import { checkInvariants } from "../invariants.ts";
 import { createCommand, entryOf, Machine, pageOf } from "../machine-fixture.ts";
 import { readableXattrs } from "../../../../src/master/reads/xattrs.ts";
+import { accessAclName, encodeAcl } from "../../../../src/rpc/inode-rules/acl.ts";
+import { aclOf } from "../../../support/host-acls.ts";
 
 describe("the rights of a UFS entry", () => {
   let machine: Machine;
@@ -151,6 +153,80 @@ describe("the rights of a UFS entry", () => {
       assert.equal(shown("/g"), "7 600");
     });
   }
+
+  describe("below a private directory", () => {
+    let session: SessionId;
+    const move = (name: string, from: string, to: string) =>
+      machine.done({
+        kind: "rename",
+        sourceParent: machine.at(from).id,
+        sourceName: name,
+        targetParent: machine.at(to).id,
+        targetName: name,
+        noReplace: false,
+      });
+    const overwrite = (path: string) =>
+      machine.done({ kind: "truncate", inode: machine.at(path).id, size: 0, draft: true }, session);
+    const isReadable = (path: string) => machine.at(path).draft!.previous!.isReadable;
+
+    beforeEach(() => {
+      const [directory, file] = [
+        { ...home, mode: 0o755 },
+        { ...secret, mode: 0o644 },
+      ];
+      const load = (path: string, ...entries: UfsEntry[]) =>
+        machine.done(pageOf(machine.at(path).id, entries));
+      list(entryOf("d", home));
+      load("/d", entryOf("sub", directory), entryOf("other", directory), entryOf("h", file));
+      load("/d/sub", entryOf("g", file));
+      load("/d/other");
+      session = machine.openSession();
+      for (const path of ["/d/sub/g", "/d/h"]) overwrite(path);
+    });
+
+    const openings: Record<string, () => unknown> = {
+      "a chmod": () => chmod("/d", 0o755),
+      "an ACL": () =>
+        machine.done({
+          kind: "setXattr",
+          inode: machine.at("/d").id,
+          name: accessAclName,
+          value: encodeAcl(aclOf("u::rwx,u:9:r-x,g::---,m::r-x,o::---")),
+          how: "set",
+        }),
+    };
+    for (const [change, open] of Object.entries(openings)) {
+      it(`keep old content private after ${change} opens the directory`, async () => {
+        open();
+        assert.deepEqual(["/d/sub/g", "/d/h"].map(isReadable), [false, false]);
+        assert.deepEqual((await sentModes()).slice(0, 2), [0o600, 0o600], "before the directory");
+        machine.done({ kind: "closeSession", session });
+        assert.equal(shown("/d/sub/g"), "7 600");
+      });
+    }
+
+    it("keep old content private after its directory is moved out", async () => {
+      move("sub", "/d", "/");
+      assert.deepEqual(["/sub/g", "/d/h"].map(isReadable), [false, true]);
+      assert.deepEqual(await sentModes(), [0o600]);
+    });
+
+    it("keep old content readable while the directory still protects it", () => {
+      move("sub", "/d", "/d/other");
+      chmod("/d", 0o740);
+      assert.deepEqual(["/d/other/sub/g", "/d/h"].map(isReadable), [true, true]);
+    });
+
+    it("are not listed in the directory for long after their overwrite", () => {
+      machine.done({ kind: "closeSession", session });
+      session = machine.openSession();
+      overwrite("/d/sub/g");
+      machine.done(pageOf(machine.at("/d/other").id, [entryOf("i", { ...secret, mode: 0o644 })]));
+      overwrite("/d/other/i");
+      const open = ["/d/sub/g", "/d/other/i"].map((path) => machine.at(path).id);
+      assert.deepEqual(machine.at("/d").overwrites, open);
+    });
+  });
 
   it("may protect an unloaded object in a sticky directory", () => {
     machine.done({

@@ -1,0 +1,98 @@
+/**
+ * Keeps the previous content of a file private when the directories above it stop doing so. A new
+ * name or wider permissions are meant for the new content, but the old UFS object stays until the
+ * overwrite ends, and returns if it fails.
+ *
+ * Invariant: every private directory that was above a file when its overwrite began lists the file
+ * in `overwrites`, unless the previous content is its owner's alone. Lists may have stale entries.
+ */
+import type { InodeId } from "../../../lib/ids.ts";
+import { type Rights, withMode, withoutAcls } from "../../../rpc/inode-rules/rights.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { patchPrevious, previousOf } from "../content/previous-content.ts";
+import { type Context, patchInternal } from "../core/context.ts";
+import { ancestorsOf, inodeOf, linksOf } from "../core/queries.ts";
+import { queueRights, rightsOf } from "../mounts/ufs-rights.ts";
+
+/** Beyond these limits, previous content is protected at once instead of being listed. */
+const maxListed = 4096;
+const maxPrivateAncestors = 64;
+const maxAncestors = 4096;
+
+/** Call when the overwrite of a file begins. */
+export function noteOverwrite(context: Context, id: InodeId): void {
+  if (isExposable(context.state, id) && !listInGuards(context, id)) protect(context, id);
+}
+
+/** Lists a file in the private directories above it. Returns false if that exceeds a limit. */
+function listInGuards(context: Context, id: InodeId): boolean {
+  const { state } = context;
+  const ancestors = directoriesAbove(state, id);
+  const guards = [...ancestors].filter((each) => isPrivate(state, each));
+  if (ancestors.size > maxAncestors || guards.length > maxPrivateAncestors) return false;
+  for (const guard of guards) {
+    let { overwrites = [] } = inodeOf(state, guard)!;
+    if (overwrites.includes(id)) continue;
+    // Pruning at powers of two keeps its average cost constant.
+    if (Number.isInteger(Math.log2(overwrites.length)))
+      overwrites = overwrites.filter((each) => previousOf(inodeOf(state, each)) !== undefined);
+    if (overwrites.length >= maxListed) return false;
+    patchInternal(context, guard, { overwrites: [...overwrites, id] });
+  }
+  return true;
+}
+
+/** Call before a file or directory in the directory `from` gets a name in `to`. */
+export function protectMoved(context: Context, id: InodeId, from: InodeId, to: InodeId): void {
+  const { state } = context;
+  const moved = inodeOf(state, id)!;
+  if (from === to || (moved.kind !== "directory" && previousOf(moved) === undefined)) return;
+  const staying = new Set(ancestorsOf(state, to));
+  const left = [...ancestorsOf(state, from)].filter((each) => !staying.has(each));
+  if (moved.kind !== "directory") {
+    if (left.some((each) => isPrivate(state, each))) protect(context, id);
+    return;
+  }
+  const files = new Set(left.flatMap((each) => inodeOf(state, each)!.overwrites ?? []));
+  for (const file of files) {
+    if (isExposable(state, file) && directoriesAbove(state, file).has(id)) protect(context, file);
+  }
+}
+
+/** Call before a change that may let more users search the directory `id` is queued. */
+export function protectBelow(context: Context, id: InodeId): void {
+  const { overwrites } = inodeOf(context.state, id)!;
+  if (overwrites === undefined) return;
+  for (const file of overwrites) if (isExposable(context.state, file)) protect(context, file);
+  patchInternal(context, id, { overwrites: undefined });
+}
+
+function protect(context: Context, id: InodeId): void {
+  const file = inodeOf(context.state, id)!;
+  const forOwner = (rights: Rights) => withMode(rights, rights.mode & 0o700);
+  patchPrevious(context, id, { isReadable: false, rights: forOwner(previousOf(file)!.rights) });
+  const { oldObject } = file;
+  if (oldObject?.inode === id)
+    patchInternal(context, id, { oldObject: { ...oldObject, rights: forOwner(oldObject.rights) } });
+  queueRights(context, id);
+}
+
+function isExposable(reader: PointReader, file: InodeId): boolean {
+  return ((previousOf(inodeOf(reader, file))?.rights.mode ?? 0) & 0o77) !== 0;
+}
+
+function isPrivate(reader: PointReader, directory: InodeId): boolean {
+  return (withoutAcls(rightsOf(reader, inodeOf(reader, directory)!)).mode & 0o11) !== 0o11;
+}
+
+/** Returns the directories above a file's names. Stops once there are more than `maxAncestors`. */
+function directoriesAbove(reader: PointReader, file: InodeId): Set<InodeId> {
+  const found = new Set<InodeId>();
+  for (const { parent } of linksOf(reader, file)) {
+    for (const directory of ancestorsOf(reader, parent)) {
+      if (found.has(directory) || found.size > maxAncestors) break;
+      found.add(directory);
+    }
+  }
+  return found;
+}

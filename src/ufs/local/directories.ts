@@ -2,19 +2,22 @@
  * Runs operations inside open directories of a local UFS, so that symbolic links cannot escape the
  * root (anchor.ts). System errors become WeirErrors prefixed with `operation`.
  */
-import { lstat, mkdir } from "node:fs/promises";
+import { lstat, mkdir, open, stat, unlink } from "node:fs/promises";
 import { syncPath } from "../../lib/os/file-io.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Anchor } from "./anchor.ts";
 import type { LocalDisks } from "./disks.ts";
 import { BatchThreads } from "./batch-threads.ts";
+import { temporaryName } from "./content.ts";
 import { requirePermit } from "../errors.ts";
 import type { LocalChanges } from "./removal.ts";
 import { OwnedDirectories } from "./owned-directories.ts";
 import { internalComponentsOf, splitPath } from "../paths.ts";
 import type { OperationControl } from "../types.ts";
-import { stagingDirectory } from "../../lib/reserved-names.ts";
+import { stagingDirectory, unlinkedDirectory } from "../../lib/reserved-names.ts";
 import { isWithin } from "./boundary.ts";
+
+const privateDirectories = [unlinkedDirectory, stagingDirectory];
 
 export class LocalDirectories {
   readonly disks: LocalDisks;
@@ -22,6 +25,8 @@ export class LocalDirectories {
   readonly #threads = new BatchThreads();
   /** Paths below the root that must be neither shown nor changed. */
   readonly #hidden: readonly string[];
+  /** The devices, owners and modes that `#requirePrivate` has accepted after a probe. */
+  readonly #privateRights = new Set<string>();
 
   constructor(disks: LocalDisks, hidden: readonly string[]) {
     this.disks = disks;
@@ -63,11 +68,34 @@ export class LocalDirectories {
     }
   }
 
-  /** Like `within`, but temporarily makes the directory writable if the process owns it. */
+  /**
+   * Like `within`, but temporarily makes the directory writable if the process owns it.
+   * @throws WeirError `PermissionDenied` for a hidden directory that is not private to the worker
+   */
   changing<T>(path: string, operation: string, use: (anchor: Anchor) => Promise<T>): Promise<T> {
-    return this.within(path, operation, (anchor) =>
-      this.#owned.changing(path, anchor, () => use(anchor)),
-    );
+    return this.within(path, operation, async (anchor) => {
+      if (privateDirectories.includes(path)) await this.#requirePrivate(path, anchor, operation);
+      return this.#owned.changing(path, anchor, () => use(anchor));
+    });
+  }
+
+  /** Anyone who may write to the root can create a hidden directory, to take what is put there. */
+  async #requirePrivate(path: string, anchor: Anchor, operation: string): Promise<void> {
+    const { dev, uid, mode } = await stat(anchor.self);
+    const isClosed = (mode & 0o77) === 0;
+    const rights = `${dev}-${uid}-${mode}`;
+    if ((isClosed && uid === process.geteuid?.()) || this.#privateRights.has(rights)) return;
+    // NFS can map the worker to another user, and FAT has one owner and mode for all files. A new
+    // file shows what a private entry looks like here.
+    const probe = anchor.child(temporaryName());
+    const handle = await open(probe, "wx", 0o600);
+    const own = await handle.stat().finally(() => handle.close());
+    await unlink(probe);
+    if (own.uid !== uid || (!isClosed && (own.mode & 0o77) === 0)) {
+      const reason = `"${path}" is not private to the worker; check its owner, mode and content`;
+      throw new WeirError("PermissionDenied", `${operation}: ${reason}`);
+    }
+    this.#privateRights.add(rights);
   }
 
   /**
@@ -115,7 +143,7 @@ export class LocalDirectories {
       const host = anchor.child(name);
       requirePermit(control, operation);
       try {
-        await mkdir(host, control.mode ?? (path === stagingDirectory ? 0o700 : 0o755));
+        await mkdir(host, control.mode ?? (privateDirectories.includes(path) ? 0o700 : 0o755));
         await syncPath(anchor.self);
       } catch (thrown) {
         const exists = (thrown as NodeJS.ErrnoException).code === "EEXIST";

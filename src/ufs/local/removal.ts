@@ -7,7 +7,7 @@
  * 2. `removeEmpty` never deletes a user's files.
  */
 import { link, lstat, mkdir, rename, rmdir, unlink } from "node:fs/promises";
-import { WeirError } from "../../lib/errors.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { type Anchor, namesIn } from "./anchor.ts";
 import type { BatchThreads } from "./batch-threads.ts";
@@ -130,7 +130,7 @@ export async function retainRenameTarget(
 export async function isPresent(changes: LocalChanges, path: string): Promise<boolean> {
   const { parent, name } = splitPath(path);
   const stat = changes.changing(parent, (anchor) => lstatIfAny(anchor.child(name)));
-  return (await stat.catch(ignoreCodes("NotFound"))) !== undefined;
+  return (await stat.catch(ignoreCodes("NotFound", "PermissionDenied"))) !== undefined;
 }
 
 /** Keeps a deleted file at a hidden path for open handles. Returns false if not permitted. */
@@ -148,6 +148,8 @@ async function putAside(changes: LocalChanges, path: string, put: PutAway): Prom
 export async function createUnlinkedDirectory(changes: LocalChanges, path: string): Promise<void> {
   // Only Weir's own user may read deleted data.
   await changes.changing("", (root) => ignoring(mkdir(root.child(path), 0o700), "EEXIST"));
+  // Opening it fails if it is somebody else's.
+  await changes.changing(path, () => Promise.resolve());
 }
 
 export async function tryIfPermitted(change: () => Promise<void>): Promise<boolean> {
@@ -156,6 +158,7 @@ export async function tryIfPermitted(change: () => Promise<void>): Promise<boole
     return true;
   } catch (thrown) {
     if (cannotRetainCodes.has(systemCode(thrown) ?? "")) return false;
+    if (hasCode(thrown, "PermissionDenied")) return false;
     throw thrown;
   }
 }

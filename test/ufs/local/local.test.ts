@@ -287,7 +287,8 @@ describe("a local directory as UFS", () => {
         assert.equal(await modeOf("f"), 0o755);
       }
       await store.mkdir("d", { uid: other, gid: other, mode: 0o2775 });
-      assert.equal(await modeOf("d"), 0o2775);`;
+      // The directory keeps setgid, but its group is the worker's, which must not get write access.
+      assert.equal(await modeOf("d"), 0o2755);`;
     await chmod(directory, 0o777);
     const args = ["--import=tsx", "--input-type=module", "--eval", script];
     const ended = spawnSync(process.execPath, args, { encoding: "utf8" });

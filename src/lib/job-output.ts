@@ -4,6 +4,8 @@
  *
  * Invariant: a quotation extends to the end of its string, so no output can end it early.
  */
+import { shortened } from "./truncate-text.ts";
+
 const opening = "(; its standard (?:error|output) ended with: )";
 const inMessage = new RegExp(`${opening}.*`, "s");
 const inJson = new RegExp(String.raw`${opening}(?:[^"\\]|\\.)*`, "g");
@@ -12,6 +14,14 @@ const replacement = "$1[not logged]";
 /** Returns text for the end of an error message, or "" if the job printed nothing. */
 export function quoteJobOutput(stream: "error" | "output", tail: string): string {
   return tail.trim() === "" ? "" : `; its standard ${stream} ended with: ${tail.trim()}`;
+}
+
+/** Like `shortened`, but never cuts the words that open a quotation. */
+export function shortenedWithJobOutput(message: string, length: number): string {
+  const match = message.length > length ? inMessage.exec(message) : null;
+  if (match === null) return shortened(message, length);
+  const start = shortened(message.slice(0, match.index), length / 2) + match[1]!;
+  return start + shortened(match[0].slice(match[1]!.length), length - start.length);
 }
 
 /** Removes quoted output from a message. */

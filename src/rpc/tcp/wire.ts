@@ -9,7 +9,7 @@ import { knownCode, type Outcome, WeirError } from "../../lib/errors.ts";
 import { Reader, needsSlowPath, Writer } from "../../lib/codec/msgpack.ts";
 import { checked } from "../../lib/codec/msgpack-limits.ts";
 import type { Schema } from "../../lib/codec/schema.ts";
-import { shortened } from "../../lib/truncate-text.ts";
+import { shortenedWithJobOutput } from "../../lib/job-output.ts";
 
 /** Maximum message size. Bulk data is paged to stay below it. */
 export const maxMessageBytes = 16 * 1024 * 1024;
@@ -242,7 +242,7 @@ function fieldsOf(frame: Frame): unknown[] {
       return [packr.unpack(frame.body)];
     case "error": {
       const { code, outcome } = frame.error;
-      const message = shortened(frame.error.message, longestMessage);
+      const message = shortenedWithJobOutput(frame.error.message, longestMessage);
       return [code, message, outcome, leaderAddressOf(frame.error) ?? null];
     }
     case "credit":

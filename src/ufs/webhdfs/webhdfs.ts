@@ -13,7 +13,12 @@ import { randomUUID } from "node:crypto";
 import { Readable } from "node:stream";
 import { userInfo } from "node:os";
 import { WeirError } from "../../lib/errors.ts";
-import { isUnlinkedPath, temporaryPrefix, unlinkedDirectory } from "../../lib/reserved-names.ts";
+import {
+  isUnlinkedPath,
+  stagingDirectory,
+  temporaryPrefix,
+  unlinkedDirectory,
+} from "../../lib/reserved-names.ts";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
 import { requireExpected } from "../conditions.ts";
 import {
@@ -99,6 +104,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
   readonly #users: HostUsers;
   readonly #sweeps: boolean;
   readonly #maxHoleBytes: number;
+  #ownUser: string | undefined;
 
   constructor(options: {
     readonly uri: string;
@@ -190,6 +196,11 @@ class WebHdfsFileSystem implements UnderFileSystem {
     rejectExchangePath(path, operation);
     const place = this.#targetOf(path, operation);
     await requireHolesWithinLimit(options, this.#maxHoleBytes, operation);
+    const isStaged = splitPath(path).parent === stagingDirectory;
+    if (isStaged && !(await this.#makePrivate(stagingDirectory, operation))) {
+      const reason = `"${stagingDirectory}" is not private to the mount's user; check its owner, mode and content`;
+      throw new WeirError("PermissionDenied", `${operation}: ${reason}`);
+    }
     const hidden = `${parentOf(place)}/${writePrefix}${randomUUID()}`;
     const { size, keeps, signal } = options;
     requirePermit(options, operation);
@@ -241,8 +252,9 @@ class WebHdfsFileSystem implements UnderFileSystem {
     if (present !== undefined && !isDirectory && !isOther) {
       requirePermit(options, operation);
       await this.#hdfs.remove(replacedPath(place), operation);
-      if (options.aside === undefined) await this.#hdfs.remove(place, operation);
-      else await this.#putAside(place, options.aside.path, options, operation);
+      const { aside } = options;
+      if (aside === undefined || !(await this.#putAside(place, aside.path, options, operation)))
+        await this.#hdfs.remove(place, operation);
     }
     const end = await this.#asideOf(options.aside?.path, operation);
     return present !== undefined && isOther ? { ...end, isChanged: true } : end;
@@ -420,24 +432,47 @@ class WebHdfsFileSystem implements UnderFileSystem {
       : new WeirError("Stale", `${operation}: the file was replaced by another one`);
   }
 
+  /** Moves a file to a hidden path. Returns false, and leaves it, if others could read it there. */
   async #putAside(
     place: string,
     retainedPath: string,
     control: OperationControl,
     operation: string,
-  ): Promise<void> {
-    await this.#hdfs.makeDirectory(`${this.#root}/${unlinkedDirectory}`, operation, {
-      isPrivate: true,
-    });
+  ): Promise<boolean> {
+    if (!(await this.#makePrivate(unlinkedDirectory, operation))) return false;
     requirePermit(control, operation);
     await this.#hdfs.rename(place, this.#hdfsPathOf(retainedPath, operation), operation);
+    return true;
+  }
+
+  /**
+   * Creates a hidden directory, and returns whether it is private to the mount's user. Anyone who
+   * may write to the root can create it first, to take what is put there.
+   */
+  async #makePrivate(name: string, operation: string): Promise<boolean> {
+    const place = `${this.#root}/${name}`;
+    await this.#hdfs.makeDirectory(place, operation, { isPrivate: true });
+    const { owner, permission } = await this.#requireStatus(place, operation);
+    if ((Number.parseInt(permission, 8) & 0o77) !== 0) return false;
+    this.#ownUser ??= await this.#newOwnerIn(place, operation).catch(
+      ignoreCodes("PermissionDenied"),
+    );
+    return owner === this.#ownUser;
+  }
+
+  /** Returns the owner of new entries. A delegation token does not tell its user. */
+  async #newOwnerIn(directory: string, operation: string): Promise<string> {
+    const probe = `${directory}/${writePrefix}${randomUUID()}`;
+    await this.#hdfs.makeDirectory(probe, operation);
+    const { owner } = await this.#requireStatus(probe, operation);
+    await this.#hdfs.remove(probe, operation);
+    return owner;
   }
 
   async #asideOf(path: string | undefined, operation: string): Promise<{ aside: boolean }> {
     if (path === undefined) return { aside: false };
-    return {
-      aside: (await this.#hdfs.status(this.#hdfsPathOf(path, operation), operation)) !== undefined,
-    };
+    const status = this.#hdfs.status(this.#hdfsPathOf(path, operation), operation);
+    return { aside: (await status.catch(ignoreCodes("PermissionDenied"))) !== undefined };
   }
 
   /** Deletes the directory if it contains only Weir's hidden files. */

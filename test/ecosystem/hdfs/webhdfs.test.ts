@@ -4,6 +4,11 @@ import { once } from "node:events";
 import { createServer, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { Readable } from "node:stream";
+import {
+  stagingDirectory,
+  stagingPath,
+  unlinkedDirectory,
+} from "../../../src/lib/reserved-names.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { BaseChecks } from "../../../src/worker/writeback/base-checks.ts";
@@ -85,6 +90,27 @@ describe("An HDFS directory as UFS [needs: maven]", function () {
           writer === mounted,
         );
       }
+    });
+  }
+
+  for (const [user, permission] of [
+    ["weir", "777"],
+    ["weir", "700"],
+    ["hdfs", "700"],
+  ] as const) {
+    it(`puts nothing in another user's ${permission} hidden directories as the user ${user}`, async () => {
+      const mounted = await open({ user });
+      for (const name of [unlinkedDirectory, stagingDirectory]) {
+        await call("PUT", name, `MKDIRS&permission=${permission}`);
+        await call("PUT", name, "SETOWNER&owner=eve");
+      }
+      await put(mounted, "f", "secret");
+      const aside = { path: `${unlinkedDirectory}/1`, must: true };
+      assert.deepEqual(await mounted.delete("f", { of: "file", aside }), { aside: false });
+      assert.equal(await mounted.stat("f"), undefined);
+      await assert.rejects(put(mounted, stagingPath("1"), "secret"), { code: "PermissionDenied" });
+      for (const name of [unlinkedDirectory, stagingDirectory])
+        assert.doesNotMatch(await call("GET", name, "LISTSTATUS"), /pathSuffix/);
     });
   }
 

@@ -167,6 +167,11 @@ export type Removal =
        * not lost.
        */
       readonly fingerprint?: string | undefined;
+      /**
+       * In an object store, also require this mtime or time of writing, because writing the same
+       * bytes again can give the same fingerprint.
+       */
+      readonly mtime?: UfsTimestamp | undefined;
       readonly aside?: RetainOptions | undefined;
     }
   | { readonly of: "emptyDirectory" };

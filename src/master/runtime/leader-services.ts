@@ -51,6 +51,7 @@ import type { RecallTimers } from "../directory-leases/recall-timers.ts";
 import { LeaseRecalls } from "../directory-leases/recalls.ts";
 import { PropertyLoader } from "../ufs-sync/property-loader.ts";
 import { NameObserver } from "../ufs-sync/name-observer.ts";
+import { FoundObjects } from "../ufs-sync/found-objects.ts";
 
 /** Polling interval while waiting for a worker's first heartbeat. */
 const heartbeatPollMs = 200;
@@ -161,8 +162,10 @@ export class LeaderServices {
       syncWaitMs: config.master.syncWaitMs,
     });
     this.revalidation = new Revalidation({ ...shared, loader: this.loader, config: config.master });
+    const found = new FoundObjects(clock);
     this.names = new NameObserver({
       ...shared,
+      found,
       loader: this.loader,
       revalidation: this.revalidation,
       renamesOf: (mount) => moves.renamesOf(mount),
@@ -247,6 +250,7 @@ export class LeaderServices {
     this.writeback = new WritebackQueue({
       ...shared,
       pacer,
+      foundAt: (mount, path) => found.at(mount, path),
       resync: (mountId, path) =>
         resync({ reader, loader: this.loader }, { mountId, path }, leaderTerm.signal),
       layoutOf: (op) => layouts.layoutToPersist(op),

@@ -27,6 +27,8 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { DirectoryLoader } from "./directory-loader.ts";
 import type { Revalidation } from "./revalidation.ts";
 import { failureOf, isMissing, pageLength } from "./ufs-lister.ts";
+import type { FoundObjects } from "./found-objects.ts";
+import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 
 /** A page of a listing is cheaper than looking up this many names. */
 const minNamesPerPage = 8;
@@ -38,6 +40,7 @@ interface NameObserverOptions {
   readonly dispatcher: TaskDispatcher;
   readonly loader: DirectoryLoader;
   readonly revalidation: Revalidation;
+  readonly found: FoundObjects;
   readonly renamesOf: (mount: MountId) => readonly WritebackOp[];
   readonly latestOpAt: (mount: MountId, path: string) => WritebackOp | undefined;
   /** Ends the delays of a file's write-back. */
@@ -79,7 +82,7 @@ export class NameObserver {
     request: Observation,
     signal: AbortSignal,
   ): Promise<{ name: string; object: ObjectVersion }[]> {
-    const { reader, renamesOf } = this.#options;
+    const { reader, renamesOf, found } = this.#options;
     const parent = inodeOf(reader, request.parent);
     const above = parent && ufsPathOf(reader, parent);
     if (parent?.kind !== "directory" || above === undefined) {
@@ -88,6 +91,9 @@ export class NameObserver {
     const mount = mountOf(reader, parent.mountId);
     if (mount?.readOnly !== false) return [];
     const scope = { ...request, mount, path: join(above, ...request.below), signal };
+    for (const name of request.names) found.forget(mount.id, join(scope.path, name));
+    // Weir's own write-back can change an object's time, so names that await any are left out.
+    const settled = new Set(request.names.filter((name) => this.#isSettled(scope, name)));
     const isMoving = () => renamesOf(mount.id).some((op) => movesPath(op, scope.path));
     const listed = await this.#query(scope, async (limited) => {
       await this.#waitWhile(isMoving, parent.id, limited);
@@ -96,11 +102,16 @@ export class NameObserver {
     if (listed === undefined) return [];
     const observe = async (name: string) => {
       const object = await this.#observeName(scope, name, listed);
+      const entry = listed.get(name);
+      const isObject = entry?.kind === "file" && isObjectStoreUri(mount.uri);
+      if (isObject && scope.mode !== "settled" && settled.has(name) && this.#isSettled(scope, name))
+        await found.remember(mount.id, join(scope.path, name), entry, signal);
       return object === undefined ? [] : [{ name, object }];
     };
     return (await pMap(request.names, observe, { concurrency })).flat();
   }
 
+  /** Leaves the name's latest entry in `listed`. */
   async #observeName(
     scope: Scope,
     name: string,
@@ -118,6 +129,7 @@ export class NameObserver {
           : await this.#query(scope, (limited) => this.#lookUp(scope, name, limited));
       if (entries === undefined) return undefined;
       const entry = entries.get(name);
+      listed.set(name, entry);
       const { link, isLeaf, inode } = this.#locate(scope, name);
       if (
         inode?.hasMarker !== undefined &&
@@ -216,6 +228,11 @@ export class NameObserver {
     if (op?.action.kind === "delete") return baseOf(reader, sourceNameOf(op));
     const { link, isLeaf, inode } = this.#locate(scope, name);
     return isLeaf && (inode ?? op) !== undefined ? baseOf(reader, link) : undefined;
+  }
+
+  #isSettled(scope: Scope, name: string): boolean {
+    const op = this.#options.latestOpAt(scope.mount.id, join(scope.path, name));
+    return op === undefined && !this.#isPending(this.#locate(scope, name).link);
   }
 
   #isPending(link: Link): boolean {

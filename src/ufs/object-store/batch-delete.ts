@@ -5,15 +5,17 @@
 import pMap from "p-map";
 import { deleteResultOf, requireNoBatchError } from "../batch-delete.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
-import type { FileDeleteResult, OperationControl } from "../types.ts";
+import type { FileDeleteResult, OperationControl, UfsTimestamp } from "../types.ts";
 import { compareKeys, noteKey, replacedKey } from "./keys.ts";
 import { removeObject } from "./removal.ts";
-import { listedFingerprint, objectMatchesFingerprint } from "./responses.ts";
+import { hasTime, listedFingerprint, objectMatchesFingerprint } from "./responses.ts";
 import { type ObjectStore, pageLimit } from "./store.ts";
 
 export interface ObjectToRemove {
   readonly key: string;
   readonly fingerprint: string | undefined;
+  /** See `Removal`. */
+  readonly mtime?: UfsTimestamp | undefined;
   readonly aside: { readonly key: string; readonly must: boolean } | undefined;
   /** Prefix of error messages about this object. */
   readonly operation: string;
@@ -97,13 +99,17 @@ async function removeKnown(
     const limit = 2 * (known.length - next);
     const range = { prefix, startAfter: keyBefore(known[next]!.key), limit };
     const page = await store.list(range, operation, control.signal);
-    const prints = new Map(page.keys.map((object) => [object.key, listedFingerprint(object)]));
+    const listed = new Map(page.keys.map((object) => [object.key, object]));
     // Always advance by at least one object, even if unrelated keys fill the page.
     const from = next++;
     while (next < known.length && compareKeys(known[next]!.key, page.lastKey) <= 0) next++;
-    const expected = known.slice(from, next).filter(({ key, fingerprint }) => {
-      const print = prints.get(key);
-      return print !== undefined && objectMatchesFingerprint(print, fingerprint!);
+    const expected = known.slice(from, next).filter(({ key, fingerprint, mtime }) => {
+      const object = listed.get(key);
+      return (
+        object !== undefined &&
+        objectMatchesFingerprint(listedFingerprint(object), fingerprint!) &&
+        hasTime({ LastModified: object.modified }, mtime)
+      );
     });
     for (const each of await removeExpected(store, expected, control, operation)) removed.add(each);
   }

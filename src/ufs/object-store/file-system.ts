@@ -355,10 +355,10 @@ export class ObjectFileSystem implements UnderFileSystem {
     );
   }
 
-  async #objectOf({ path, fingerprint, aside }: FileToRemove): Promise<ObjectToRemove> {
+  async #objectOf({ path, fingerprint, mtime, aside }: FileToRemove): Promise<ObjectToRemove> {
     const operation = cannot(this, "delete", path);
     const { key } = await this.#locateForDelete(path, operation);
-    return { key, fingerprint, aside: await this.#asideOf(aside, operation), operation };
+    return { key, fingerprint, mtime, aside: await this.#asideOf(aside, operation), operation };
   }
 
   /**

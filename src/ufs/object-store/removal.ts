@@ -1,10 +1,10 @@
 /** Deletes objects, optionally retaining a hidden copy for clients that have the file open. */
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { requirePermit } from "../errors.ts";
-import type { FileDeleteResult, OperationControl } from "../types.ts";
+import type { FileDeleteResult, OperationControl, UfsTimestamp } from "../types.ts";
 import { below, noteKey, replacedKey } from "./keys.ts";
 import { isKnownAs, retainHiddenCopy } from "./previous-fingerprints.ts";
-import { type ListedObject, objectFingerprint } from "./responses.ts";
+import { hasTime, type ListedObject, objectFingerprint } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
 
 /**
@@ -18,6 +18,8 @@ interface FileRemoval extends OperationControl {
    * Delete the object only if it has this fingerprint, or had it before Weir copied or renamed it.
    */
   readonly fingerprint?: string | undefined;
+  /** See `Removal`. */
+  readonly mtime?: UfsTimestamp | undefined;
   readonly aside?: { readonly key: string; readonly must: boolean } | undefined;
 }
 
@@ -41,7 +43,9 @@ export async function removeObject(
     const isOther =
       head !== undefined &&
       fingerprint !== undefined &&
-      !(await isKnownAs(store, { key, head }, fingerprint, operation));
+      !(
+        hasTime(head, what.mtime) && (await isKnownAs(store, { key, head }, fingerprint, operation))
+      );
     if (head === undefined || isOther) {
       const end = { aside: keeps && (await store.head(aside, operation)) !== undefined };
       return isOther ? { ...end, isChanged: true } : end;

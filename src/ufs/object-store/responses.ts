@@ -1,6 +1,6 @@
 /** Converts the responses of an object store to UFS types and fingerprints. */
 import type { HeadObjectCommandOutput } from "@aws-sdk/client-s3";
-import type { UfsListEntry, UfsStat } from "../types.ts";
+import type { UfsListEntry, UfsStat, UfsTimestamp } from "../types.ts";
 import { defaultFileMode, fromMetadata, targetOf, timestampOf, toMetadata } from "./keys.ts";
 
 /** The description of an object. Other stores translate theirs to S3's field names. */
@@ -99,6 +99,16 @@ export function objectMatchesFingerprint(print: string, fingerprint: string): bo
   return (
     print === fingerprint || (!isUsableEtag(fingerprint) && print.startsWith(`${fingerprint}-`))
   );
+}
+
+/** Returns whether `mtime`, if given, is an object's stored mtime or its time in whole seconds. */
+export function hasTime(
+  { LastModified, Metadata = {} }: Pick<Head, "LastModified" | "Metadata">,
+  mtime: UfsTimestamp | undefined,
+): boolean {
+  if (mtime === undefined) return true;
+  const times = [fromMetadata(Metadata).mtime, { sec: timestampOf(LastModified).sec, nsec: 0 }];
+  return times.some((each) => each?.sec === mtime.sec && each.nsec === mtime.nsec);
 }
 
 /** Returns the If-Match value for a fingerprint, or undefined if it is based on a dummy ETag. */

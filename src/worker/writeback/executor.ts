@@ -20,6 +20,7 @@ import {
   defaultDirectory,
   type Expected,
   type FileDeleteResult,
+  type FileToRemove,
   type OperationControl,
   type UfsAttributes,
   type UnderFileSystem,
@@ -32,6 +33,7 @@ import { pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { conflictError } from "../../ufs/conditions.ts";
 import { restoreParents } from "./parents.ts";
+import { isReplaced } from "./replaced-directories.ts";
 
 type ActionOf<K extends UfsAction["kind"]> = Extract<UfsAction, { kind: K }>;
 type Outcome = Partial<Omit<Extract<TaskResult, { kind: "ufsDone" }>, "kind" | "taskId" | "op">>;
@@ -185,13 +187,13 @@ export class WritebackExecutor {
     path: string,
     base: BaseVersion | undefined,
     isIdentical: (seen: Seen) => boolean | Promise<boolean>,
+    found?: ObjectVersion,
   ): Promise<Expected | false> {
     if (base === undefined) return undefined;
     const seen = await this.#checks.lookAtTarget(path);
     if (seen === undefined) return null;
-    return (
-      ((await this.#checks.isOurs(seen, base)) || (await isIdentical(seen))) && seen.fingerprint
-    );
+    const isOurs = !isRewritten(seen, found, base) && (await this.#checks.isOurs(seen, base));
+    return (isOurs || (await isIdentical(seen))) && seen.fingerprint;
   }
 
   async #findUpload({ path, uid, wanted, others }: ActionOf<"findUpload">): Promise<Outcome> {
@@ -283,7 +285,7 @@ export class WritebackExecutor {
           const { fingerprint } = seen;
           return { fingerprint, stored: { fingerprint, size, mtime }, rights: pickRights(seen) };
         }
-      } else expected = await this.#replaceable(path, base, isIdentical);
+      } else expected = await this.#replaceable(path, base, isIdentical, action.found);
       if (expected === false) return occupied(path);
       const changedRights = () => this.#changedRights(action, expected);
       const changed = await changedRights();
@@ -345,8 +347,10 @@ export class WritebackExecutor {
     return known ?? { aside: false, isChanged: true };
   }
 
-  async #delete({ path, of, base, aside, keepsMarker }: ActionOf<"delete">): Promise<Outcome> {
+  async #delete(action: ActionOf<"delete">): Promise<Outcome> {
+    const { path, of, base, aside, keepsMarker, directory } = action;
     if (of !== "file") {
+      if (isReplaced(directory, directory && (await this.#ufs.stat(path)))) return skipped;
       if (keepsMarker === true && (await this.#checks.hasMarker(path))) return skipped;
       await this.#ufs.delete(path, { of, ...this.#attempt });
       // If the directory still exists, it contains files written outside Weir. Report the delete as
@@ -357,17 +361,23 @@ export class WritebackExecutor {
     const end =
       typeof fingerprint === "object"
         ? fingerprint
-        : await this.#ufs.delete(path, { of, fingerprint, aside, ...this.#attempt });
+        : await this.#ufs.delete(path, {
+            of,
+            fingerprint,
+            aside,
+            ...timeOf(action.found, fingerprint),
+            ...this.#attempt,
+          });
     return { aside: end.aside, ...(end.isChanged && skipped) };
   }
 
   async #deleteFiles({ files }: ActionOf<"deleteFiles">): Promise<Outcome> {
     const ends = new Map<number, FileDeleteResult>();
-    const batch = [];
-    for (const { op, path, base, aside } of files) {
+    const batch: (FileToRemove & { readonly op: number })[] = [];
+    for (const { op, path, base, aside, found } of files) {
       const fingerprint = await this.#deletable(path, base);
       if (typeof fingerprint === "object") ends.set(op, fingerprint);
-      else batch.push({ op, path, fingerprint, aside });
+      else batch.push({ op, path, fingerprint, aside, ...timeOf(found, fingerprint) });
     }
     const done = await this.#ufs.deleteFiles(batch, this.#attempt);
     for (const [i, { op }] of batch.entries()) ends.set(op, done[i]!);
@@ -424,10 +434,13 @@ export class WritebackExecutor {
   }
 
   /** Renames a directory, including any files that were created in it outside Weir. */
-  async #renameDirectory({ from, to }: ActionOf<"rename">): Promise<Outcome> {
+  async #renameDirectory({ from, to, directory }: ActionOf<"rename">): Promise<Outcome> {
     const checks = this.#checks;
     const [source, target] = await Promise.all([checks.look(from), checks.look(to)]);
     if ((source ?? target)?.kind !== "directory") return skipped;
+    // If Weir's directory is at the target, an earlier attempt has moved it.
+    if (isReplaced(directory, source))
+      return target?.directoryId === directory?.base.directoryId ? {} : skipped;
     if (source && target && (await checks.wouldOverwrite(source, target))) return occupied(to);
     await this.#ufs.rename(from, to, { of: "directory", expected: null, ...this.#attempt });
     return {};
@@ -522,6 +535,17 @@ export class WritebackExecutor {
 function withExplicitAcls(action: UfsAction): UfsAction {
   if (!("mode" in action)) return action;
   return { ...action, acls: action.mode === undefined ? undefined : (action.acls ?? {}) };
+}
+
+/** Returns whether another program has written the bytes of `found` again. */
+function isRewritten(seen: Seen, found: ObjectVersion | undefined, base: BaseVersion): boolean {
+  if (found?.fingerprint !== seen.fingerprint) return false;
+  const known = [found, ...base.uploads, ...(base.object ? [base.object] : [])];
+  return known.every(({ mtime }) => !isStoredAs(mtime, seen.mtime));
+}
+
+function timeOf(found: ObjectVersion | undefined, fingerprint: string | undefined) {
+  return found !== undefined && found.fingerprint === fingerprint ? { mtime: found.mtime } : {};
 }
 
 function occupied(path: string): Outcome {

@@ -50,15 +50,13 @@ export async function replacedParents(
     return results.get(directory.path);
   };
   const check = async (directory: KnownDirectory) => {
-    const { path, base, rights } = directory;
+    const { path, base } = directory;
     const seen = await lookAt(ufs, path, base).catch(undefinedOn(...pathErrorCodes));
     if (seen?.directoryId === base.directoryId) return undefined;
     const above = await replacedAbove(path);
     if (above !== undefined || seen === undefined) return above;
     if (isInOtherLayer(base, seen)) await requireOwnCopy(ufs, directory, seen, attempt);
-    if (!isReplacement(base, seen)) return undefined;
-    // Write-back recreates a missing directory itself, possibly at this moment.
-    if (isStoredForm(seen, rights) || mayBeUnfinished(seen, rights)) return undefined;
+    if (!isReplaced(directory, seen)) return undefined;
     if (path !== "") return path;
     throw new WeirError("Unavailable", `Cannot write to ${ufs.uri}: ${replacedRootReason}`);
   };
@@ -68,6 +66,13 @@ export async function replacedParents(
     obstacles.push(path === undefined ? undefined : { reason: "occupied", path });
   }
   return obstacles;
+}
+
+/** Returns whether `seen` is another program's directory in the place of a known one. */
+export function isReplaced(known: KnownDirectory | undefined, seen: UfsStat | undefined): boolean {
+  if (known === undefined || seen === undefined || !isReplacement(known.base, seen)) return false;
+  // Write-back recreates a missing directory itself, possibly at this moment.
+  return !isStoredForm(seen, known.rights) && !mayBeUnfinished(seen, known.rights);
 }
 
 /** Stats a directory. An unreachable lower layer of a union must not hold up write-back. */

@@ -596,6 +596,19 @@ for (const [title, open] of Object.entries(stores)) {
         });
       }
 
+      it("neither removes nor moves a directory that has replaced its own [needs: root]", async () => {
+        for (const path of ["d", "e"]) mkdir(path);
+        await world.settle();
+        world.machine.done({ kind: "rmdir", ...link("d") });
+        rename("e", "moved");
+        for (const path of ["d", "e"]) {
+          await ufs.rename(path, `old-${path}`, { of: "directory" });
+          await ufs.mkdir(path, theirRights);
+        }
+        await world.settle();
+        for (const path of ["d", "e"]) assert.deepEqual(await rightsAt(path), theirRights);
+      });
+
       it("writes to a directory that was only restricted, or recreated alike [needs: root]", async () => {
         for (const path of ["d", "e"]) mkdir(path);
         await world.settle();

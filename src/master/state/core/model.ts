@@ -58,7 +58,11 @@ import {
   writeType,
 } from "../../../rpc/protocol/namespace.ts";
 import { commandResult } from "../../../rpc/protocol/command-result.ts";
-import { conflictKind, conditionalOutcome } from "../../../rpc/protocol/conflicts.ts";
+import {
+  knownDirectory,
+  conflictKind,
+  conditionalOutcome,
+} from "../../../rpc/protocol/conflicts.ts";
 import { inodeId, mountId, sessionId, workerId, writeId } from "../../../rpc/protocol/ids.ts";
 import { fileLock } from "../../../rpc/inode-rules/locks.ts";
 import { mountTarget } from "../../../rpc/protocol/tasks.ts";
@@ -678,6 +682,8 @@ export const writebackOpAction = union({
     inode: appended(inodeId),
     /** Keep the directory if it has a marker, which another program must have written. */
     keepsMarker: appended(boolean),
+    /** For a directory: what tells it from another one that has taken its path. */
+    directory: appended(knownDirectory),
   },
   rename: {
     from: name,

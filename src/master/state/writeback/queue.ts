@@ -49,6 +49,8 @@ import {
 import { ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import type { ClientProperties } from "../../../lib/object-properties.ts";
 import { isObjectStore, storesRightsInMarkers, wouldTakePrefix } from "../mounts/object-stores.ts";
+import type { KnownDirectory } from "../../../rpc/protocol/conflicts.ts";
+import type { PointReader } from "../../metastore/types.ts";
 
 /** Returns whether the UFS has, had or is queued to get an object under the inode's name. */
 export function ufsMayHold(inode: Inode): boolean {
@@ -137,12 +139,25 @@ export function queueDelete(
       of,
       inode,
       ...(child.hasMarker === false && { keepsMarker: true }),
+      ...knownDirectoryOf(context.state, child, path),
     },
     directories: [link.parent],
     tombstone: link,
     moves: child.kind === "directory",
   });
   if (inode !== undefined) patchInternal(context, inode, { removeOp: op });
+}
+
+/** Describes a directory that is to be removed or moved, if its replacement can be detected. */
+export function knownDirectoryOf(
+  reader: PointReader,
+  inode: Inode | undefined,
+  path: string,
+): { directory?: KnownDirectory } {
+  const base = inode?.baseRights?.rights;
+  if (inode === undefined || base?.directoryId === undefined) return {};
+  const { mode, uid, gid } = inode;
+  return { directory: { path, base, rights: { mode, uid, gid, ...aclsFieldOf(reader, inode) } } };
 }
 
 function isOnlyName(context: Context, inode: Inode, { parent, name }: Link): boolean {

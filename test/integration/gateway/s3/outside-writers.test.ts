@@ -343,6 +343,44 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
     }
   }
 
+  for (const [writer, count] of [
+    ["direct", 1],
+    ["weir", 1],
+    ["direct", 12],
+    ["weir", 12],
+  ] as const) {
+    it(`spares the same bytes that follow a delete of ${count} of the ${writer} client's objects`, async () => {
+      const prefix = `again-${writer}-${count}/`;
+      const Objects = Array.from({ length: count }, (_, n) => ({ Key: `${prefix}${n}` }));
+      await Promise.all(Objects.map(({ Key }) => put({ direct, weir }[writer], Key, "")));
+      await drained();
+      refused = /^(DELETE|POST) /;
+      await weir.deleteObjects({ Bucket, Delete: { Objects } });
+      const { Key } = Objects.at(-1)!;
+      await put(direct, Key, "");
+      refused = undefined;
+      await drained();
+      assert.deepEqual(await keys(direct, prefix), [Key]);
+    });
+  }
+
+  it("spares the old bytes if they are written again after an upload", async () => {
+    await put(direct, "restored", "old");
+    // The first attempt fails, so that the next one sees the outside write.
+    refused = /^PUT .*restored/;
+    await put(weir, "restored", "new");
+    await eventually("a failed attempt", async () => {
+      const queued = await parts.admin.writeback.list({ onlyFailed: false });
+      return queued.some(({ error }) => error !== undefined);
+    });
+    await put(direct, "restored", "old");
+    refused = undefined;
+    await drained();
+    const versions = await keys(direct, "restored");
+    assert.deepEqual(await Promise.all(versions.map((key) => get(direct, key))), ["old", "new"]);
+    await parts.admin.writeFile(pathOf(versions[1]!), [Buffer.from("merged")]);
+  });
+
   it("deletes a batch of unknown keys without a lookup for each", async () => {
     const Objects = Array.from({ length: 40 }, (_, n) => ({ Key: `batch/key-${n}` }));
     await put(weir, "batch/stays", "");

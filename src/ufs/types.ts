@@ -171,7 +171,7 @@ export type Removal =
        * In an object store, also require this mtime or time of writing, because writing the same
        * bytes again can give the same fingerprint.
        */
-      readonly mtime?: UfsTimestamp | undefined;
+      readonly expectedTime?: UfsTimestamp | undefined;
       readonly aside?: RetainOptions | undefined;
     }
   | { readonly of: "emptyDirectory" };

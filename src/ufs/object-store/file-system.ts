@@ -355,10 +355,21 @@ export class ObjectFileSystem implements UnderFileSystem {
     );
   }
 
-  async #objectOf({ path, fingerprint, mtime, aside }: FileToRemove): Promise<ObjectToRemove> {
+  async #objectOf({
+    path,
+    fingerprint,
+    expectedTime,
+    aside,
+  }: FileToRemove): Promise<ObjectToRemove> {
     const operation = cannot(this, "delete", path);
     const { key } = await this.#locateForDelete(path, operation);
-    return { key, fingerprint, mtime, aside: await this.#asideOf(aside, operation), operation };
+    return {
+      key,
+      fingerprint,
+      expectedTime,
+      aside: await this.#asideOf(aside, operation),
+      operation,
+    };
   }
 
   /**

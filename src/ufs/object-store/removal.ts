@@ -19,7 +19,7 @@ interface FileRemoval extends OperationControl {
    */
   readonly fingerprint?: string | undefined;
   /** See `Removal`. */
-  readonly mtime?: UfsTimestamp | undefined;
+  readonly expectedTime?: UfsTimestamp | undefined;
   readonly aside?: { readonly key: string; readonly must: boolean } | undefined;
 }
 
@@ -44,7 +44,8 @@ export async function removeObject(
       head !== undefined &&
       fingerprint !== undefined &&
       !(
-        hasTime(head, what.mtime) && (await isKnownAs(store, { key, head }, fingerprint, operation))
+        hasTime(head, what.expectedTime) &&
+        (await isKnownAs(store, { key, head }, fingerprint, operation))
       );
     if (head === undefined || isOther) {
       const end = { aside: keeps && (await store.head(aside, operation)) !== undefined };

@@ -545,7 +545,9 @@ function isRewritten(seen: Seen, found: ObjectVersion | undefined, base: BaseVer
 }
 
 function timeOf(found: ObjectVersion | undefined, fingerprint: string | undefined) {
-  return found !== undefined && found.fingerprint === fingerprint ? { mtime: found.mtime } : {};
+  return found !== undefined && found.fingerprint === fingerprint
+    ? { expectedTime: found.mtime }
+    : {};
 }
 
 function occupied(path: string): Outcome {

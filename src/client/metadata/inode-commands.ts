@@ -201,12 +201,12 @@ export class InodeCommands {
       this.#files.size === 0
         ? undefined
         : this.#files.get((await this.#metadata.lookup(parent, name)).inode);
-    const { index } = await this.#session.execute(
+    const { index, status } = await this.#session.execute(
       { kind: "unlink", parent, name, held: file !== undefined },
       `Cannot remove "${name}" from directory ${parent}`,
     );
     if (file !== undefined) file.unlinked = true;
-    this.#invalidateName(parent, name, index);
+    this.#invalidateName(parent, name, index, status?.inode);
   }
 
   async rmdir(parent: InodeId, name: string): Promise<void> {
@@ -223,7 +223,7 @@ export class InodeCommands {
     const file = this.#files.get(inode);
     // The masters retain an open file, which must not apply to a file that has replaced it.
     const expected = file !== undefined ? { inode, version } : undefined;
-    const { index } = await this.#session.execute(
+    const { index, status } = await this.#session.execute(
       kind === "directory"
         ? { kind: "rmdir", parent, name, prune: true, whenEmpty: options.whenEmpty }
         : {
@@ -238,7 +238,7 @@ export class InodeCommands {
       `Cannot remove "${name}"`,
     );
     if (file !== undefined) file.unlinked = true;
-    this.#invalidateName(parent, name, index);
+    this.#invalidateName(parent, name, index, status?.inode);
   }
 
   /**
@@ -329,7 +329,7 @@ export class InodeCommands {
   }
 
   async #renameOnce(source: PathPlace, target: PathPlace, options: RenameOptions): Promise<void> {
-    const { index } = await this.#session.execute(
+    const { index, status, id } = await this.#session.execute(
       {
         kind: "rename",
         sourceParent: source.parent,
@@ -341,8 +341,8 @@ export class InodeCommands {
       },
       `Cannot rename "${source.name}" to "${target.name}"`,
     );
-    this.#invalidateName(source.parent, source.name, index);
-    this.#invalidateName(target.parent, target.name, index);
+    this.#invalidateName(source.parent, source.name, index, status?.inode);
+    this.#invalidateName(target.parent, target.name, index, id as InodeId | undefined);
   }
 
   async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
@@ -400,9 +400,9 @@ export class InodeCommands {
     if (command.kind === "create" || command.kind === "createFile") {
       this.#cacheNewName(command.parent, command.name, status, at);
     } else if (command.kind === "unlink" || command.kind === "rmdir") {
-      this.#invalidateName(command.parent, command.name, at.index);
+      this.#invalidateName(command.parent, command.name, at.index, status?.inode);
     } else if (command.kind === "rename") {
-      this.#invalidateName(command.sourceParent, command.sourceName, at.index);
+      this.#invalidateName(command.sourceParent, command.sourceName, at.index, status?.inode);
       this.#invalidateName(command.targetParent, command.targetName, at.index);
     } else if (status !== undefined) this.#cache.putResult(status, at);
   }
@@ -426,9 +426,12 @@ export class InodeCommands {
     return status;
   }
 
-  /** Updates the cache after a command removed or replaced `name`. */
-  #invalidateName(parent: InodeId, name: string, index: number): void {
-    const inode = this.#cache.name(parent, name);
+  /**
+   * Updates the cache after a command removed or replaced `name`. `former` is the inode that had the
+   * name. Its status may be cached without the name, and is still in use if it has other links.
+   */
+  #invalidateName(parent: InodeId, name: string, index: number, former?: InodeId): void {
+    const inode = former ?? this.#cache.name(parent, name);
     if (inode !== undefined && inode !== "absent") this.#cache.invalidateStatus(inode, index);
     this.#cache.invalidateStatus(parent, index);
     this.#cache.invalidateName(parent, name, index);

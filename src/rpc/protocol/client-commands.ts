@@ -177,7 +177,10 @@ export const clientCommands = {
    * `id` is that operation, or absent if none was needed.
    */
   deleteTree: { parent: inode, name, inSteps: appended(boolean) },
-  /** rename(2) within one mount. `noReplace` and `exchange` are the renameat2(2) flags. */
+  /**
+   * rename(2) within one mount. `noReplace` and `exchange` are the renameat2(2) flags. Result: the
+   * moved inode's status, and in `id` the inode that had the target name, if any.
+   */
   rename: {
     sourceParent: inode,
     sourceName: name,

@@ -356,7 +356,7 @@ export function dropDirectory(context: Context, child: Inode, name: Link): void 
   forgetDirectory(context, child, name);
 }
 
-/** Implements rename(2). Returns the status of the moved inode. */
+/** Implements rename(2). Returns the moved inode's status, and in `id` the target, if any. */
 export function rename(context: Context, command: CommandOf<"rename">): CommandResult {
   const sourceParent = requireWritableDirectory(context, command.sourceParent);
   const targetParent = requireWritableDirectory(context, command.targetParent);
@@ -392,10 +392,14 @@ export function rename(context: Context, command: CommandOf<"rename">): CommandR
   const target = targetEdge === undefined ? undefined : inodeOf(context.state, targetEdge.child)!;
   requireExpected(source, command.expectedSource);
   requireExpected(target, command.expectedTarget);
+  const result = (id: InodeId) => ({
+    ...statusResult(context, id),
+    ...(target && { id: target.id }),
+  });
   if (exchanges) {
     const first = { directory: sourceParent, inode: source, link: from };
     exchange(context, first, { directory: targetParent, inode: target!, link: to });
-    return statusResult(context, source.id);
+    return result(source.id);
   }
   requireMovable(context, { sourceParent, source, targetParent, target });
   if (target !== undefined) requireReplaceable(context, source, target, to.name);
@@ -407,7 +411,7 @@ export function rename(context: Context, command: CommandOf<"rename">): CommandR
   if (target !== undefined && prepareReplacement(context, source, target)) {
     forgetFileLink(context, target, to);
     moveLink(context, source, { from, to, isShown: true });
-    return statusResult(context, source.id);
+    return result(source.id);
   }
   preserveRights(context, source, targetParent);
   source = inodeOf(context.state, source.id)!;
@@ -435,7 +439,7 @@ export function rename(context: Context, command: CommandOf<"rename">): CommandR
   }
   moveLink(context, source, { from, to, isShown: true });
   if (unwritten !== undefined) queueHardLink(context, inodeOf(context.state, source.id)!, to);
-  return statusResult(context, source.id);
+  return result(source.id);
 }
 
 function requireReplaceable(context: Context, source: Inode, target: Inode, name: string): void {

@@ -9,6 +9,7 @@
  * 3. Cluster time and wall time never decrease.
  * 4. A request that conflicts with another session's directory lease has no effect except to recall
  *    that lease. Its response is not cached, so that it can be proposed again.
+ * 5. A client's request that exceeds its row budget is rolled back as a whole (core/row-budget.ts).
  */
 import { maxCommandsPerEntry, type Position, positionOf } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -50,6 +51,7 @@ import { dropInputs, expandInputs } from "./lineage/input-commands.ts";
 import { deleteDataPolicy, runDataPolicy, setDataPolicy } from "./policies/data-policies.ts";
 import { Depths } from "./namespace/depths.ts";
 import { clockKey } from "./core/keys.ts";
+import { overBudget, RowBudget } from "./core/row-budget.ts";
 import {
   acceptOutputs,
   commitAttempt,
@@ -279,7 +281,35 @@ function executeUnlessLeased(
 }
 
 function executeAll(scope: RequestScope, request: Request): CommandResult[] {
-  return request.atomic ? executeAtomic(scope, request) : executeEach(scope, request);
+  const budget = isCleanup(request) ? undefined : new RowBudget(scope.state);
+  if (request.atomic) return executeAtomic(scope, request, budget);
+  if (budget === undefined) return executeEach(scope, request, undefined);
+  const savepoint = scope.state.savepoint();
+  const undo = markOf(scope);
+  const results = executeEach(scope, request, budget);
+  if (!budget.isExceeded) {
+    savepoint.commit();
+    return results;
+  }
+  savepoint.rollback();
+  undo();
+  return forAll(request.commands, { ok: false, ...overBudget });
+}
+
+/** Commands that only give up what their session holds. Their work is bounded, or done in steps. */
+const cleanupCommands = new Set<Command["kind"]>([
+  "release",
+  "releaseLease",
+  "releaseInodes",
+  "releaseDirectories",
+  "unlock",
+  "endLockWait",
+  "resumeSession",
+]);
+
+/** Returns whether a request has no budget, because refusing it would leave garbage behind. */
+function isCleanup({ session, commands }: Request): boolean {
+  return session === 0 || commands.every(({ kind }) => cleanupCommands.has(kind));
 }
 
 /**
@@ -298,14 +328,21 @@ function markOf({ notes, usage, depths }: RequestScope): () => void {
 }
 
 /** Executes commands independently, so that a failure does not affect the others. */
-function executeEach(scope: RequestScope, request: Request): CommandResult[] {
+function executeEach(
+  scope: RequestScope,
+  request: Request,
+  budget: RowBudget | undefined,
+): CommandResult[] {
   return request.commands.map((command, i) => {
     const savepoint = scope.state.savepoint();
     const mark = scope.notes.mark();
     const charged = scope.usage.mark();
     const moved = scope.depths.mark();
-    const context = contextOf(scope, request, i);
-    const { result, undo, afterwards } = execute(context, command);
+    const { result, undo, afterwards } = execute(
+      contextOf(scope, request, i, budget),
+      command,
+      budget,
+    );
     if (undo) {
       savepoint.rollback();
       scope.notes.undo(mark);
@@ -320,7 +357,7 @@ function executeEach(scope: RequestScope, request: Request): CommandResult[] {
         scope.usage.invalidateAncestors();
         scope.depths.invalidateAncestors();
       }
-      afterwards?.(context);
+      afterwards?.(contextOf(scope, request, i));
     } else {
       savepoint.commit();
     }
@@ -329,17 +366,20 @@ function executeEach(scope: RequestScope, request: Request): CommandResult[] {
 }
 
 /** Executes all commands, or rolls all of them back if one fails. */
-function executeAtomic(scope: RequestScope, request: Request): CommandResult[] {
+function executeAtomic(
+  scope: RequestScope,
+  request: Request,
+  budget: RowBudget | undefined,
+): CommandResult[] {
   const savepoint = scope.state.savepoint();
   const undo = markOf(scope);
   const results: CommandResult[] = [];
   for (const [i, command] of request.commands.entries()) {
-    const context = contextOf(scope, request, i);
-    const { result, afterwards } = execute(context, command);
+    const { result, afterwards } = execute(contextOf(scope, request, i, budget), command, budget);
     if (!result.ok) {
       savepoint.rollback();
       undo();
-      afterwards?.(context);
+      afterwards?.(contextOf(scope, request, i));
       const detail = `command ${i} of the same request was refused: ${result.detail}`;
       const cancelled = forAll(request.commands, { ok: false, code: "Cancelled", detail });
       cancelled[i] = result;
@@ -351,10 +391,10 @@ function executeAtomic(scope: RequestScope, request: Request): CommandResult[] {
   return results;
 }
 
-function contextOf(scope: RequestScope, request: Request, i: number): Context {
+function contextOf(scope: RequestScope, request: Request, i: number, budget?: RowBudget): Context {
   const command = request.commands[i];
   return {
-    state: scope.state,
+    state: budget ?? scope.state,
     index: scope.index,
     position: positionOf(scope.index, scope.place + i),
     session: request.session,
@@ -377,6 +417,7 @@ const maxDetailLength = 1000;
 function execute(
   context: Context,
   command: Command,
+  budget: RowBudget | undefined,
 ): { result: CommandResult; undo: boolean; afterwards?: Refusal["afterwards"] } {
   try {
     if (context.blockSizeBytes === 0 && command.kind !== "bootstrap") {
@@ -393,6 +434,8 @@ function execute(
     if (before !== undefined) requireQuotas(context, before);
     leaseCreated(context, command, result);
     recallMoved(context, command, result);
+    // Some handlers catch refusals, and must not succeed after one for the budget.
+    budget?.spend(0);
     return { result: result.ok ? result : refused(result), undo: false };
   } catch (thrown) {
     if (!(thrown instanceof Refusal)) throw thrown;

@@ -17,6 +17,7 @@ import { RaftNode } from "../raft/host/node.ts";
 import { withSealedCredentials } from "../rpc/protocol/credentials.ts";
 import { RpcServer } from "../rpc/tcp/server.ts";
 import { checkRestored } from "./backup/restore.ts";
+import { readSkippedEntries } from "./backup/skipped-entries.ts";
 import { ChangeFeed } from "./reads/change-feed.ts";
 import { authorize } from "./auth/gate.ts";
 import { isRevoked, verifyToken } from "./auth/tokens.ts";
@@ -179,6 +180,7 @@ async function start(
 
   const machine = new MachineHost({
     metastore,
+    skipped: await readSkippedEntries(directory),
     onApplied: (event: AppliedEvent) => {
       const { index, term, applied } = event;
       leadership.applied(term);

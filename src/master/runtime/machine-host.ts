@@ -19,6 +19,8 @@ import { PrefetchPlan } from "../state/prefetch.ts";
 import { rowsOf } from "../metastore/snapshot/state-snapshot.ts";
 import type { Metastore } from "../metastore/types.ts";
 import { abortError } from "./signals.ts";
+import { toWeirError, WeirError } from "../../lib/errors.ts";
+import type { SkippedEntry } from "../backup/skipped-entries.ts";
 
 /** Emitted after each entry is applied. Only command entries have `payload` and `applied`. */
 export interface AppliedEvent {
@@ -32,6 +34,7 @@ export class MachineHost implements StateMachineHost {
   readonly #metastore: Metastore;
   readonly #onApplied: (event: AppliedEvent) => void;
   readonly #onInstalled: (index: number) => void;
+  readonly #skipped: readonly SkippedEntry[];
   #appliedTerm: number;
   /** Callers waiting for an index to be applied. */
   #waiting: { readonly index: number; readonly resolve: () => void }[] = [];
@@ -42,7 +45,10 @@ export class MachineHost implements StateMachineHost {
     onApplied: (event: AppliedEvent) => void;
     /** The state was replaced by a snapshot at `index`. */
     onInstalled: (index: number) => void;
+    /** Entries whose requests are refused instead of executed. */
+    skipped?: readonly SkippedEntry[];
   }) {
+    this.#skipped = options.skipped ?? [];
     this.#metastore = options.metastore;
     this.#onApplied = options.onApplied;
     this.#onInstalled = options.onInstalled;
@@ -73,18 +79,28 @@ export class MachineHost implements StateMachineHost {
         this.#finish(entry);
         continue;
       }
-      const payload = decode(entryPayload, entry.payload, "entry");
+      const isSkipped = this.#skipped.some(
+        ({ index, term }) => index === entry.index && term === entry.term,
+      );
+      const payload = isSkipped
+        ? asRefused(entry)
+        : naming(entry, () => decode(entryPayload, entry.payload, "entry"));
+      if (payload === undefined) {
+        this.#finish(entry);
+        continue;
+      }
       // Await only if rows must be read from disk. Most entries are applied synchronously.
       const ahead = new PrefetchPlan(payload);
       const reading = this.#metastore.readAhead(ahead.named());
       if (reading !== undefined) await reading;
-      const ranges = rangesOf(payload, this.#metastore);
+      const ranges = naming(entry, () => rangesOf(payload, this.#metastore));
       if (ranges.length > 0) await this.#metastore.load(ranges);
       for (const keys of ahead.following(this.#metastore)) {
         const more = this.#metastore.readAhead(keys);
         if (more !== undefined) await more;
       }
-      this.#finish(entry, payload, applyEntry(this.#metastore, entry.index, payload));
+      const applied = naming(entry, () => applyEntry(this.#metastore, entry.index, payload));
+      this.#finish(entry, payload, applied);
       if (ranges.length > 0) this.#metastore.release(ranges);
     }
     this.#wake();
@@ -153,5 +169,39 @@ export class MachineHost implements StateMachineHost {
     if (ready.length === 0) return;
     this.#waiting = this.#waiting.filter((each) => each.index > applied);
     this.#reached.add(ready.map(({ resolve }) => resolve));
+  }
+}
+
+/** Runs a step of applying an entry. A failure ends the master, so its error names the entry. */
+function naming<T>({ index, term }: Entry, step: () => T): T {
+  try {
+    return step();
+  } catch (cause) {
+    const { code, message } = toWeirError(cause, "The state machine failed");
+    const hint = "If every master fails on it, see: weir journal skip --help";
+    throw new WeirError(
+      code,
+      `Cannot apply log entry ${index} of term ${term}: ${message}. ${hint}`,
+      { cause },
+    );
+  }
+}
+
+/**
+ * Returns an entry with every command replaced by a refusal, or undefined if it cannot be decoded.
+ * Sessions remember the refusals, so a client's retry does not bring the same request back.
+ */
+function asRefused({ index, payload }: Entry): EntryPayload | undefined {
+  const detail = `an operator has skipped log entry ${index}`;
+  const refusal = { kind: "refuseCommand", code: "Internal", detail } as const;
+  try {
+    const entry = decode(entryPayload, payload, "entry");
+    const requests = entry.requests.map((each) => ({
+      ...each,
+      commands: each.commands.map(() => refusal),
+    }));
+    return { ...entry, requests };
+  } catch {
+    return undefined;
   }
 }

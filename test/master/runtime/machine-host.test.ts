@@ -23,6 +23,25 @@ function configurationOf(host: MachineHost): [number, ...number[]] | undefined {
 }
 
 describe("the state machine's host", () => {
+  it("refuses the requests of a skipped entry, but not those of another term's", async () => {
+    const outcomes: unknown[] = [];
+    const host = new MachineHost({
+      metastore: new MemoryMetastore(),
+      onApplied: ({ applied }) =>
+        outcomes.push(...applied!.results.flat().map((each) => each.ok || each.detail)),
+      onInstalled: () => undefined,
+      skipped: [
+        { index: 1, term: 99 },
+        { index: 2, term: commandEntry(2, bootstrapCommand).term },
+      ],
+    });
+    await host.apply([
+      commandEntry(1, bootstrapCommand),
+      commandEntry(2, createCommand(rootInodeId, "f")),
+    ]);
+    assert.deepEqual(outcomes, [true, "an operator has skipped log entry 2"]);
+  });
+
   it("keeps the last committed configuration in the state, in its hash and in snapshots", async () => {
     const [first, second] = [hostOf(), hostOf()];
     const entries = [

@@ -1,4 +1,4 @@
-/** `weir journal`: read-only tools for the journal of a stopped master. */
+/** `weir journal`: tools for the journal of a stopped master. */
 import { resolve } from "node:path";
 import { type Command, InvalidArgumentError } from "commander";
 import { openStoppedJournal, verifyJournal } from "../../../journal/inspect.ts";
@@ -16,6 +16,7 @@ import { type CliContext, outputOf, addGroup, examplesText, writeStdout } from "
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { printResult, countOf, countText, sheet, table } from "../../format/output.ts";
 import { decodeConfiguration } from "../../../raft/membership/configuration-codec.ts";
+import { type SkippedEntry, skipEntry } from "../../../master/backup/skipped-entries.ts";
 
 type Entry = ReadableLog["entries"][number];
 
@@ -37,7 +38,7 @@ export function registerJournal(program: Command, context: CliContext): void {
   const journal = addGroup(
     program,
     "journal",
-    "Inspect, verify or export the journal of a stopped master",
+    "Inspect, verify, export or repair the journal of a stopped master",
     ["verify /srv/weir/master", "inspect /srv/weir/master --entries --decode"],
   );
   const command = (name: string, description: string, examples: readonly string[]) =>
@@ -124,6 +125,32 @@ export function registerJournal(program: Command, context: CliContext): void {
       context.stderr.write(`${summary.refusal}. The readable entries were exported\n`);
       context.setExitCode(exitCodeOf.Corrupt);
     });
+
+  journal
+    .command("skip <dir>")
+    .description(
+      "Refuse the requests of a log entry that crashes every master; run it with the same " +
+        "index and term on the data directory of each stopped master, then run weir fsck",
+    )
+    .requiredOption("--index <index>", "Index of the entry, from the master's error", parseIndex)
+    .requiredOption("--term <term>", "Term of the entry, from the master's error", parseIndex)
+    .requiredOption("--backup <dir>", "New directory to which the data directory is copied first")
+    .addHelpText(
+      "after",
+      examplesText(journal, [
+        "skip /srv/weir/master --index 5012 --term 7 --backup /srv/before-skip",
+      ]),
+    )
+    .action(
+      async (directory: string, { index, term, backup }: SkippedEntry & { backup: string }) => {
+        const dataDir = resolve(context.cwd, directory);
+        await skipEntry({ dataDir, backup: resolve(context.cwd, backup) }, { index, term });
+        await writeStdout(
+          context,
+          `Entry ${index} will be skipped. Do the same on all other masters, start them, and run weir fsck\n`,
+        );
+      },
+    );
 }
 
 /** Removes UFS credentials from a payload. An undecodable payload is returned unchanged. */
@@ -200,5 +227,5 @@ function spanText(span: Span): string {
 function parseIndex(text: string): number {
   const index = Number(text);
   if (/^\d{1,15}$/.test(text) && index > 0) return index;
-  throw new InvalidArgumentError("expected a positive log index");
+  throw new InvalidArgumentError("expected a positive integer");
 }

@@ -112,6 +112,23 @@ export async function haveSameProperties(
 }
 
 /**
+ * Returns whether a copy has its source's headers and tags. Grants are set by the request that makes
+ * a copy, so unlike tags they cannot be missing, and are not worth two more requests.
+ */
+export async function hasHeadersAndTags(
+  reader: PropertyRequests,
+  source: ObjectHead,
+  copy: ObjectHead,
+  operation: string,
+): Promise<boolean> {
+  if (!isDeepStrictEqual(pick(source.head, headerFields), pick(copy.head, headerFields)))
+    return false;
+  const tags = await reader.tagsOf(source.key, operation);
+  if (Object.keys(tags ?? {}).length === 0) return true;
+  return isDeepStrictEqual(tags, await reader.tagsOf(copy.key, operation));
+}
+
+/**
  * Returns the properties that an object should have after a rename. Editors, `sed -i` and rsync
  * save a file by renaming a temporary one over it. An object with only default properties
  * therefore inherits those of the object it replaces. If it replaces nothing and its Content-Type

@@ -1,20 +1,22 @@
 /**
  * Renames objects by copying and deleting. This is not atomic; a retry resumes and skips
- * finished copies. If a copy has a new ETag, the old one stays valid (previous-fingerprints.ts).
+ * finished copies (rename-checkpoint.ts). If a copy has a new ETag, the old one stays valid (previous-fingerprints.ts).
  *
  * Readers use the source directory until its rename completes, so nothing is deleted before
  * everything is copied. Objects that are added to the source meanwhile are moved too.
  */
 import { isDeepStrictEqual } from "node:util";
 import pMap from "p-map";
+import { batchesOf } from "../../lib/collections/batches.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { areSameBytes, conflictError, requireExpected } from "../conditions.ts";
 import { requirePermit } from "../errors.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import type { Conditional, Move, OperationControl } from "../types.ts";
-import { below, noteKey, replacedKey } from "./keys.ts";
+import { below, compareKeys, noteKey, replacedKey } from "./keys.ts";
 import { noteFormer, previousFingerprints, retainHiddenCopy } from "./previous-fingerprints.ts";
-import { haveSameProperties, propertiesAfterRename } from "./properties.ts";
+import { hasHeadersAndTags, haveSameProperties, propertiesAfterRename } from "./properties.ts";
+import { objectsPerCheckpoint, RenameCheckpoint } from "./rename-checkpoint.ts";
 import {
   fingerprintOf,
   type Head,
@@ -102,14 +104,25 @@ export async function renameBelow(
   control: Conditional,
   operation: string,
 ): Promise<boolean> {
-  if (!(await store.hasBelow(renameKeys.source, operation))) return false;
+  const checkpoint = new RenameCheckpoint(store, renameKeys, operation);
+  const copiedThrough = await checkpoint.read();
+  if (!(await store.hasBelow(renameKeys.source, operation))) {
+    await checkpoint.remove();
+    return false;
+  }
   const notes = noteKey(store.root, renameKeys.source);
   const hasNotes = notes !== undefined && (await store.hasBelow(notes, operation));
-  const move = new DirectoryRename(store, { ...renameKeys, hasNotes }, control, operation);
-  await move.pass({ deletes: false });
+  const move = new DirectoryRename(
+    store,
+    { ...renameKeys, hasNotes, copiedThrough },
+    control,
+    operation,
+  );
+  await move.pass({ deletes: false, checkpoint });
   do await move.pass({ deletes: true });
   while (await store.hasBelow(renameKeys.source, operation));
   if (hasNotes) await store.deleteBelow(notes, control, operation);
+  await checkpoint.remove();
   return true;
 }
 
@@ -119,6 +132,8 @@ interface DirectoryRenameKeys extends RenameKeys {
    * records must move with the objects.
    */
   readonly hasNotes: boolean;
+  /** The source key up to which an earlier attempt has copied everything. */
+  readonly copiedThrough: string | undefined;
 }
 
 class DirectoryRename {
@@ -153,33 +168,51 @@ class DirectoryRename {
    * Makes one pass over the source directory, copying the objects that the target lacks. With
    * `deletes`, also deletes the source objects that an earlier pass copied.
    */
-  async pass({ deletes }: { readonly deletes: boolean }): Promise<void> {
+  async pass({
+    deletes,
+    checkpoint,
+  }: {
+    readonly deletes: boolean;
+    readonly checkpoint?: RenameCheckpoint;
+  }): Promise<void> {
     const [store, control, operation] = [this.#store, this.#control, this.#operation];
-    const { source, target } = this.#renameKeys;
+    const { source, target, copiedThrough } = this.#renameKeys;
     let startAfter: string | undefined;
+    let movedCount = 0;
     for await (const page of store.pagesBelow(source, operation)) {
       requirePermit(control, operation);
       const range = { prefix: below(target), startAfter, limit: pageLimit };
       const { keys, token } = await store.list(range, operation);
-      const present = new Map(keys.map(({ key, etag }) => [key, fingerprintOf(etag)]));
+      const present = new Map(keys.map((each) => [each.key, each]));
       const isCopied = (object: ListedObject) => {
         const { key, size, etag } = object;
         if (this.#changed.get(key) === listedFingerprint(object)) return true;
+        const copy = present.get(this.#targetOf(key));
+        if (copy === undefined || !isUsableEtag(etag)) return false;
+        if (fingerprintOf(copy.etag) !== fingerprintOf(etag)) return false;
         // Equal ETags do not prove that an empty object was copied: all empty objects, such as
         // directory markers, have the same ETag even if their metadata differs.
-        if (!deletes || size === 0 || !isUsableEtag(etag)) return false;
-        return present.get(this.#targetOf(key)) === fingerprintOf(etag);
+        if (deletes) return size > 0;
+        // A source that is newer than its copy may have other metadata by now.
+        const isOlder = Number(object.modified) < Number(copy.modified);
+        return isOlder && copiedThrough !== undefined && compareKeys(key, copiedThrough) <= 0;
       };
       if (deletes) await this.#deleteCopied(page.filter(isCopied));
       const others = page.filter((each) => !isCopied(each));
-      await pMap(
-        others,
-        async ({ key }) => {
-          const mayBeThere = token !== undefined || present.has(this.#targetOf(key));
-          await this.#move(key, { mayBeThere, deletes });
-        },
-        requestConcurrency,
-      );
+      const move = ({ key }: ListedObject) => {
+        const mayBeThere = token !== undefined || present.has(this.#targetOf(key));
+        return this.#move(key, { mayBeThere, deletes });
+      };
+      for (const batch of batchesOf(others, objectsPerCheckpoint)) {
+        await pMap(batch, move, requestConcurrency);
+        movedCount += batch.length;
+        const last = batch.at(-1)!.key;
+        const isProgress =
+          copiedThrough === undefined
+            ? movedCount >= objectsPerCheckpoint
+            : compareKeys(last, copiedThrough) > 0;
+        if (isProgress) await checkpoint?.write(last, control);
+      }
       startAfter = this.#targetOf(page.at(-1)!.key);
     }
   }
@@ -213,12 +246,12 @@ class DirectoryRename {
       mayBeThere ? store.head(target, operation) : undefined,
     ]);
     if (head === undefined) return;
-    // Compare properties too: an earlier attempt may have copied the object but not its tags.
+    // An earlier attempt may have copied the object but not its tags.
     const isPresent =
       present !== undefined &&
       isCopy(present, head) &&
       (deletes ||
-        (await haveSameProperties(
+        (await hasHeadersAndTags(
           store.properties,
           { key, head },
           { key: target, head: present },

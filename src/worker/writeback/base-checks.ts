@@ -220,8 +220,14 @@ export class BaseChecks {
     if (source.hasDefaultRights !== true && !(await this.hasRights(target, source))) return true;
     const { signal } = this.#attempt;
     for (let after: string | undefined; ; ) {
-      const page = await this.#ufs.list(target.path, { after, limit: pageLength, signal });
+      const range = { after, limit: pageLength, signal };
+      const page = await this.#ufs.list(target.path, range);
+      const sources = await this.#ufs.list(source.path, range).catch(undefinedOn("NotFound"));
+      const prints = new Map(sources?.entries.map(({ name, fingerprint }) => [name, fingerprint]));
       for (const entry of page.entries) {
+        // The listings show most copies of an interrupted rename, without a request for each.
+        if (entry.kind === "file" && prints.get(entry.name) === entry.fingerprint) continue;
+        if (sources?.last === true && after === undefined && !prints.has(entry.name)) continue;
         const ours = await this.look(`${source.path}/${entry.name}`);
         const theirs = { ...entry, path: `${target.path}/${entry.name}` };
         if (ours !== undefined && (await this.wouldOverwrite(ours, theirs))) return true;

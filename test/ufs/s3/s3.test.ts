@@ -15,6 +15,8 @@ import {
   S3Client,
   UploadPartCommand,
 } from "@aws-sdk/client-s3";
+import pMap from "p-map";
+import { BaseChecks } from "../../../src/worker/writeback/base-checks.ts";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { unlinkedPath } from "../../../src/lib/reserved-names.ts";
@@ -240,6 +242,36 @@ describe("a bucket as UFS [needs: s3]", function () {
         assert.equal((await readWhole(ufs, `to/${name}`)).toString(), name);
       }
       assert.equal((await ufs.stat("to/link"))?.target, "a");
+    });
+
+    it("a resumed directory rename examines no copy from before its checkpoint", async () => {
+      const names = Array.from({ length: 150 }, (_, n) => `f${String(n).padStart(3, "0")}`);
+      const write = (name: string, Body: string) =>
+        direct.send(new PutObjectCommand({ Bucket: bucket, Key: `${top}/from/${name}`, Body }));
+      await pMap(names, (name) => write(name, name), { concurrency: 8 });
+      tap.beforeCall = async ({ path }) =>
+        path !== at("to/f149") || { status: 400, code: "Refused" };
+      await assert.rejects(ufs.rename("from", "to", { of: "directory" }));
+      await write("f001", "changed");
+      tap.beforeCall = () => Promise.resolve(true);
+      tap.requests.length = 0;
+
+      const checks = new BaseChecks(ufs, {});
+      await direct.send(new DeleteObjectCommand({ Bucket: bucket, Key: `${top}/to/f001` }));
+      const [from, to] = [await checks.look("from"), await checks.look("to")];
+      assert.equal(await checks.wouldOverwrite(from!, to!), false);
+      await ufs.rename("from", "to", { of: "directory", expected: null });
+      const countFor = (name: string) =>
+        tap.requests.filter(({ path }) => path.endsWith(name)).length;
+      assert.deepEqual(names.slice(2, 128).filter(countFor), []);
+      assert.equal((await readWhole(ufs, "to/f001")).toString(), "changed");
+      const { Contents = [] } = await direct.send(
+        new ListObjectsV2Command({ Bucket: bucket, Prefix: `${top}/` }),
+      );
+      assert.deepEqual(
+        Contents.map(({ Key }) => Key),
+        names.map((name) => `${top}/to/${name}`),
+      );
     });
 
     it("a directory rename loses no concurrent external writes", async () => {

@@ -168,10 +168,10 @@ export type Removal =
        */
       readonly fingerprint?: string | undefined;
       /**
-       * In an object store, also require this mtime or time of writing, because writing the same
-       * bytes again can give the same fingerprint.
+       * In an object store, also require one of these mtimes or times of writing, because writing
+       * the same bytes again can give the same fingerprint.
        */
-      readonly expectedTime?: UfsTimestamp | undefined;
+      readonly expectedTimes?: readonly UfsTimestamp[] | undefined;
       readonly aside?: RetainOptions | undefined;
     }
   | { readonly of: "emptyDirectory" };

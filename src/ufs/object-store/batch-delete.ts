@@ -15,7 +15,7 @@ export interface ObjectToRemove {
   readonly key: string;
   readonly fingerprint: string | undefined;
   /** See `Removal`. */
-  readonly expectedTime?: UfsTimestamp | undefined;
+  readonly expectedTimes?: readonly UfsTimestamp[] | undefined;
   readonly aside: { readonly key: string; readonly must: boolean } | undefined;
   /** Prefix of error messages about this object. */
   readonly operation: string;
@@ -103,12 +103,12 @@ async function removeKnown(
     // Always advance by at least one object, even if unrelated keys fill the page.
     const from = next++;
     while (next < known.length && compareKeys(known[next]!.key, page.lastKey) <= 0) next++;
-    const expected = known.slice(from, next).filter(({ key, fingerprint, expectedTime }) => {
+    const expected = known.slice(from, next).filter(({ key, fingerprint, expectedTimes }) => {
       const object = listed.get(key);
       return (
         object !== undefined &&
         objectMatchesFingerprint(listedFingerprint(object), fingerprint!) &&
-        hasTime({ LastModified: object.modified }, expectedTime)
+        hasTime({ LastModified: object.modified }, expectedTimes)
       );
     });
     for (const each of await removeExpected(store, expected, control, operation)) removed.add(each);

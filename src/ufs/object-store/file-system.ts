@@ -358,7 +358,7 @@ export class ObjectFileSystem implements UnderFileSystem {
   async #objectOf({
     path,
     fingerprint,
-    expectedTime,
+    expectedTimes,
     aside,
   }: FileToRemove): Promise<ObjectToRemove> {
     const operation = cannot(this, "delete", path);
@@ -366,7 +366,7 @@ export class ObjectFileSystem implements UnderFileSystem {
     return {
       key,
       fingerprint,
-      expectedTime,
+      expectedTimes,
       aside: await this.#asideOf(aside, operation),
       operation,
     };

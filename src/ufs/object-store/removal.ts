@@ -19,7 +19,7 @@ interface FileRemoval extends OperationControl {
    */
   readonly fingerprint?: string | undefined;
   /** See `Removal`. */
-  readonly expectedTime?: UfsTimestamp | undefined;
+  readonly expectedTimes?: readonly UfsTimestamp[] | undefined;
   readonly aside?: { readonly key: string; readonly must: boolean } | undefined;
 }
 
@@ -44,7 +44,7 @@ export async function removeObject(
       head !== undefined &&
       fingerprint !== undefined &&
       !(
-        hasTime(head, what.expectedTime) &&
+        hasTime(head, what.expectedTimes) &&
         (await isKnownAs(store, { key, head }, fingerprint, operation))
       );
     if (head === undefined || isOther) {

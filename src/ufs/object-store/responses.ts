@@ -101,14 +101,16 @@ export function objectMatchesFingerprint(print: string, fingerprint: string): bo
   );
 }
 
-/** Returns whether `mtime`, if given, is an object's stored mtime or its time in whole seconds. */
+/** Returns whether `wanted`, if given, has an object's stored mtime or its time in whole seconds. */
 export function hasTime(
   { LastModified, Metadata = {} }: Pick<Head, "LastModified" | "Metadata">,
-  mtime: UfsTimestamp | undefined,
+  wanted: readonly UfsTimestamp[] | undefined,
 ): boolean {
-  if (mtime === undefined) return true;
+  if (wanted === undefined) return true;
   const times = [fromMetadata(Metadata).mtime, { sec: timestampOf(LastModified).sec, nsec: 0 }];
-  return times.some((each) => each?.sec === mtime.sec && each.nsec === mtime.nsec);
+  return wanted.some(({ sec, nsec }) =>
+    times.some((each) => each?.sec === sec && each.nsec === nsec),
+  );
 }
 
 /** Returns the If-Match value for a fingerprint, or undefined if it is based on a dummy ETag. */

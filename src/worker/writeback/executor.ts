@@ -365,7 +365,7 @@ export class WritebackExecutor {
             of,
             fingerprint,
             aside,
-            ...timeOf(action.found, fingerprint),
+            ...timesOf(action.found, fingerprint, base),
             ...this.#attempt,
           });
     return { aside: end.aside, ...(end.isChanged && skipped) };
@@ -377,7 +377,7 @@ export class WritebackExecutor {
     for (const { op, path, base, aside, found } of files) {
       const fingerprint = await this.#deletable(path, base);
       if (typeof fingerprint === "object") ends.set(op, fingerprint);
-      else batch.push({ op, path, fingerprint, aside, ...timeOf(found, fingerprint) });
+      else batch.push({ op, path, fingerprint, aside, ...timesOf(found, fingerprint, base) });
     }
     const done = await this.#ufs.deleteFiles(batch, this.#attempt);
     for (const [i, { op }] of batch.entries()) ends.set(op, done[i]!);
@@ -540,14 +540,22 @@ function withExplicitAcls(action: UfsAction): UfsAction {
 /** Returns whether another program has written the bytes of `found` again. */
 function isRewritten(seen: Seen, found: ObjectVersion | undefined, base: BaseVersion): boolean {
   if (found?.fingerprint !== seen.fingerprint) return false;
-  const known = [found, ...base.uploads, ...(base.object ? [base.object] : [])];
-  return known.every(({ mtime }) => !isStoredAs(mtime, seen.mtime));
+  return knownTimes(found, base).every((mtime) => !isStoredAs(mtime, seen.mtime));
 }
 
-function timeOf(found: ObjectVersion | undefined, fingerprint: string | undefined) {
+function timesOf(
+  found: ObjectVersion | undefined,
+  fingerprint: string | undefined,
+  base: BaseVersion | undefined,
+) {
   return found !== undefined && found.fingerprint === fingerprint
-    ? { expectedTime: found.mtime }
+    ? { expectedTimes: knownTimes(found, base) }
     : {};
+}
+
+/** Weir itself may have uploaded the same bytes between a request's lookup and its command. */
+function knownTimes(found: ObjectVersion, base: BaseVersion | undefined) {
+  return [found, base?.object, ...(base?.uploads ?? [])].flatMap((each) => each?.mtime ?? []);
 }
 
 function occupied(path: string): Outcome {

@@ -1,0 +1,67 @@
+/** Tests that the time which a request found does not keep write-back from a rightful delete. */
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { Readable } from "node:stream";
+import { S3 } from "@aws-sdk/client-s3";
+import type { WritebackOpId } from "../../../src/lib/ids.ts";
+import type { BaseVersion, ObjectVersion } from "../../../src/rpc/protocol/conflicts.ts";
+import { openUfs } from "../../../src/ufs/open.ts";
+import type { UnderFileSystem } from "../../../src/ufs/types.ts";
+import { type FileSources, WritebackExecutor } from "../../../src/worker/writeback/executor.ts";
+import { s3Server } from "../../support/servers/s3-server.ts";
+import { never } from "../tools.ts";
+
+describe("The delete of an object that a request found [needs: s3]", () => {
+  let ufs: UnderFileSystem;
+
+  before(async () => {
+    const { endpoint, accessKey, secretKey } = await s3Server();
+    const credentials = { accessKeyId: accessKey, secretAccessKey: secretKey };
+    const client = new S3({ endpoint, region: "us-east-1", forcePathStyle: true, credentials });
+    const Bucket = `found-${randomUUID()}`;
+    await client.createBucket({ Bucket });
+    client.destroy();
+    const options = { endpoint, accessKey, secretKey };
+    ufs = await openUfs({ uri: `s3://${Bucket}`, readOnly: false, options });
+  });
+  after(() => (ufs as UnderFileSystem | undefined)?.close());
+
+  const write = async (path: string, sec: number): Promise<ObjectVersion> => {
+    const mtime = { sec, nsec: 5 };
+    const options = { size: 0, attributes: { mtime } };
+    return { fingerprint: await ufs.write(path, Readable.from([]), options), size: 0, mtime };
+  };
+
+  type Uploaded = (found: ObjectVersion, ours: ObjectVersion) => Partial<BaseVersion>;
+  const uploads: Record<string, Uploaded> = {
+    finished: (_, ours) => ({ object: ours }),
+    unconfirmed: (found, ours) => ({ object: found, uploads: [ours] }),
+  };
+  for (const [state, baseAfter] of Object.entries(uploads)) {
+    for (const kind of ["delete", "deleteFiles"] as const) {
+      it(`removes Weir's ${state} upload of the same bytes, and no other, with ${kind}`, async () => {
+        const files = [];
+        for (const [op, name] of ["ours", "theirs"].entries()) {
+          const path = `${state}-${kind}/${name}`;
+          const [found, ours] = [await write(path, 1), await write(path, 2)];
+          if (name === "theirs") await write(path, 3);
+          const base = {
+            object: undefined,
+            target: undefined,
+            uploads: [],
+            ...baseAfter(found, ours),
+          };
+          files.push({ op: op as WritebackOpId, path, base, found, aside: undefined });
+        }
+        const executor = new WritebackExecutor(ufs, {} as FileSources, { signal: never });
+        if (kind === "deleteFiles") await executor.perform({ kind, files });
+        else for (const file of files) await executor.perform({ kind, of: "file", ...file });
+        const { entries } = await ufs.list(`${state}-${kind}`, { limit: 9 });
+        assert.deepEqual(
+          entries.map(({ name }) => name),
+          ["theirs"],
+        );
+      });
+    }
+  }
+});

@@ -40,7 +40,10 @@ export async function listBelow(
   const entries = await pMap(
     entriesOf(page, found, store),
     async ({ entry, object }) => {
-      const listed = store.options.attributes ? { ...entry, attributesPending: true } : entry;
+      // A final time must be the one that a HEAD shows, which has no fraction of a second.
+      const listed = store.options.attributes
+        ? { ...entry, attributesPending: true }
+        : { ...entry, mtime: { sec: entry.mtime.sec, nsec: 0 } };
       return object === undefined ? listed : completed(store, listed, object, operation);
     },
     requestConcurrency,

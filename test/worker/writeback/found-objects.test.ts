@@ -13,6 +13,7 @@ import { never } from "../tools.ts";
 
 describe("The delete of an object that a request found [needs: s3]", () => {
   let ufs: UnderFileSystem;
+  let withoutAttributes: UnderFileSystem;
 
   before(async () => {
     const { endpoint, accessKey, secretKey } = await s3Server();
@@ -22,15 +23,30 @@ describe("The delete of an object that a request found [needs: s3]", () => {
     await client.createBucket({ Bucket });
     client.destroy();
     const options = { endpoint, accessKey, secretKey };
-    ufs = await openUfs({ uri: `s3://${Bucket}`, readOnly: false, options });
+    const spec = { uri: `s3://${Bucket}`, readOnly: false, options };
+    ufs = await openUfs(spec);
+    withoutAttributes = await openUfs({ ...spec, options: { ...options, attributes: "false" } });
   });
-  after(() => (ufs as UnderFileSystem | undefined)?.close());
+  after(() => Promise.all([ufs?.close(), withoutAttributes?.close()]));
 
   const write = async (path: string, sec: number): Promise<ObjectVersion> => {
     const mtime = { sec, nsec: 5 };
     const options = { size: 0, attributes: { mtime } };
     return { fingerprint: await ufs.write(path, Readable.from([]), options), size: 0, mtime };
   };
+
+  it("removes the objects of a listing in a mount without attributes", async () => {
+    for (const name of ["a", "b", "c"]) await write(`listed/${name}`, 1);
+    const { entries } = await withoutAttributes.list("listed", { limit: 9 });
+    const files = entries.map(({ name, fingerprint, size, mtime }, op) => {
+      const found = { fingerprint, size, mtime };
+      const base = { object: found, target: undefined, uploads: [] };
+      return { op: op as WritebackOpId, path: `listed/${name}`, base, found, aside: undefined };
+    });
+    const executor = new WritebackExecutor(withoutAttributes, {} as FileSources, { signal: never });
+    await executor.perform({ kind: "deleteFiles", files });
+    assert.equal(await ufs.stat("listed"), undefined);
+  });
 
   type Uploaded = (found: ObjectVersion, ours: ObjectVersion) => Partial<BaseVersion>;
   const uploads: Record<string, Uploaded> = {

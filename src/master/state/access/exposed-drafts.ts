@@ -54,17 +54,24 @@ export function protectMoved(context: Context, id: InodeId, from: InodeId, to: I
     return;
   }
   const files = new Set(left.flatMap((each) => inodeOf(state, each)!.overwrites ?? []));
-  for (const file of files) {
-    if (isExposable(state, file) && directoriesAbove(state, file).has(id)) protect(context, file);
-  }
+  protectListed(context, files, id);
 }
 
 /** Call before a change that may let more users search the directory `id` is queued. */
 export function protectBelow(context: Context, id: InodeId): void {
   const { overwrites } = inodeOf(context.state, id)!;
   if (overwrites === undefined) return;
-  for (const file of overwrites) if (isExposable(context.state, file)) protect(context, file);
+  protectListed(context, overwrites, id);
   patchInternal(context, id, { overwrites: undefined });
+}
+
+/** Protects those of `files` that are below `directory`, or have too many ancestors to tell. */
+function protectListed(context: Context, files: Iterable<InodeId>, directory: InodeId): void {
+  for (const file of files) {
+    if (!isExposable(context.state, file)) continue;
+    const above = directoriesAbove(context.state, file);
+    if (above.has(directory) || above.size > maxAncestors) protect(context, file);
+  }
 }
 
 function protect(context: Context, id: InodeId): void {

@@ -217,6 +217,18 @@ describe("the rights of a UFS entry", () => {
       assert.deepEqual(["/d/other/sub/g", "/d/h"].map(isReadable), [true, true]);
     });
 
+    it("keep old content readable if the file left before its current overwrite", () => {
+      machine.done({ kind: "closeSession", session });
+      machine.settle();
+      move("h", "/d", "/");
+      session = machine.openSession();
+      overwrite("/h");
+      chmod("/d", 0o755);
+      assert.equal(isReadable("/h"), true);
+      machine.done({ kind: "closeSession", session });
+      assert.equal(shown("/h"), "7 644");
+    });
+
     it("are not listed in the directory for long after their overwrite", () => {
       machine.done({ kind: "closeSession", session });
       session = machine.openSession();

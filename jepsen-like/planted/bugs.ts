@@ -162,7 +162,7 @@ export const plantedBugs: readonly PlantedBug[] = [
     bug: {
       name: "overwrites whatever the UFS has, without comparing it with the base version",
       file: "src/worker/writeback/executor.ts",
-      find: "((await this.#checks.isOurs(seen, base)) || (await isIdentical(seen))) && seen.fingerprint",
+      find: "(isOurs || (await isIdentical(seen))) && seen.fingerprint",
       replace: "seen.fingerprint",
     },
     workload: "outside",

@@ -83,7 +83,7 @@ export const sessionMutants: readonly Mutant[] = [
   {
     name: "discards a lease recall when the request is rolled back",
     file: "src/master/state/machine.ts",
-    find: "      afterwards?.(context);\n      const detail",
+    find: "      afterwards?.(contextOf(scope, request, i));\n      const detail",
     replace: "      const detail",
     suites: contentSuites,
   },

@@ -2,8 +2,8 @@
  * Runs operations inside open directories of a local UFS, so that symbolic links cannot escape the
  * root (anchor.ts). System errors become WeirErrors prefixed with `operation`.
  */
-import { lstat, mkdir, open, stat, unlink } from "node:fs/promises";
-import { syncPath } from "../../lib/os/file-io.ts";
+import { chmod, lstat, mkdir, open, stat, unlink } from "node:fs/promises";
+import { ignoring, syncPath } from "../../lib/os/file-io.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Anchor } from "./anchor.ts";
 import type { LocalDisks } from "./disks.ts";
@@ -81,7 +81,12 @@ export class LocalDirectories {
 
   /** Anyone who may write to the root can create a hidden directory, to take what is put there. */
   async #requirePrivate(path: string, anchor: Anchor, operation: string): Promise<void> {
-    const { dev, uid, mode } = await stat(anchor.self);
+    let { dev, uid, mode } = await stat(anchor.self);
+    // A recursive chmod, such as Kubernetes makes for `fsGroup`, opens the worker's own directory.
+    if (uid === process.geteuid?.() && (mode & 0o77) !== 0 && (mode & 0o2) === 0) {
+      await ignoring(chmod(anchor.self, 0o700), "EPERM");
+      ({ dev, uid, mode } = await stat(anchor.self));
+    }
     const isClosed = (mode & 0o77) === 0;
     const rights = `${dev}-${uid}-${mode}`;
     if ((isClosed && uid === process.geteuid?.()) || this.#privateRights.has(rights)) return;

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { chmod, chown, mkdir, readdir, writeFile } from "node:fs/promises";
+import { chmod, chown, mkdir, readdir, stat, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import {
@@ -12,6 +12,17 @@ import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { put } from "../../contract/ufs.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
+
+describe("A hidden directory that a recursive chmod has opened to a group", () => {
+  it("is closed and used again", () =>
+    withTempDir(async (root) => {
+      const ufs = await openUfs({ uri: `file://${root}`, readOnly: false, options: {} });
+      await mkdir(join(root, stagingDirectory));
+      await chmod(join(root, stagingDirectory), 0o770);
+      await put(ufs, stagingPath(crypto.randomUUID()), "private");
+      assert.equal((await stat(join(root, stagingDirectory))).mode & 0o777, 0o700);
+    }));
+});
 
 describe("A hidden directory that a user has put in a local UFS [needs: root]", () => {
   const aside = { path: unlinkedPath(7 as InodeId), must: false };

@@ -108,7 +108,9 @@ describe("An HDFS directory as UFS [needs: maven]", function () {
       const aside = { path: `${unlinkedDirectory}/1`, must: true };
       assert.deepEqual(await mounted.delete("f", { of: "file", aside }), { aside: false });
       assert.equal(await mounted.stat("f"), undefined);
-      await assert.rejects(put(mounted, stagingPath("1"), "secret"), { code: "PermissionDenied" });
+      await assert.rejects(put(mounted, stagingPath(randomUUID()), "secret"), {
+        code: "PermissionDenied",
+      });
       for (const name of [unlinkedDirectory, stagingDirectory])
         assert.doesNotMatch(await call("GET", name, "LISTSTATUS"), /pathSuffix/);
     });

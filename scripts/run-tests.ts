@@ -57,6 +57,8 @@ const chosen = suites.filter(({ name, isDefault = false }) =>
 const off = needsSwitchedOff();
 await setUp();
 // Tests stay on this machine, and every process would spend 0.1 s loading extra certificates.
+// Only a test that installs a package from a registry needs them.
+process.env["WEIR_TEST_EXTRA_CA_CERTS"] = process.env["NODE_EXTRA_CA_CERTS"] ?? "";
 delete process.env["NODE_EXTRA_CA_CERTS"];
 
 let interruptedBy: NodeJS.Signals | undefined;

@@ -54,5 +54,6 @@ function install(): void {
     echo "Installing from npm: azurite@${version} …"
     npm install --prefix . --ignore-scripts --no-audit --no-fund --loglevel=error azurite@${version}
     touch installed.stamp`;
-  execFileSync("flock", [".", "sh", "-ec", script], { cwd: prefix, stdio: ["ignore", 2, 2] });
+  const env = { NODE_EXTRA_CA_CERTS: process.env["WEIR_TEST_EXTRA_CA_CERTS"], ...process.env };
+  execFileSync("flock", [".", "sh", "-ec", script], { cwd: prefix, env, stdio: ["ignore", 2, 2] });
 }

@@ -122,8 +122,11 @@ describe("implicit directories", () => {
   it("allow the deepest key, but only a few of them in one log entry", () => {
     machine.isChecked = false;
     const commands = Array.from({ length: 8 }, (_, n) => upload(`${n}${"/d".repeat(511)}`));
-    const { results } = machine.apply(requestOf(commands, { session, sequence: 16 }));
-    const outcomes = results[0]!.map((result) => result.ok || result.code);
+    const requests = commands.map((each, n) => requestOf([each], { session, sequence: 16 + n }));
+    const outcomes = machine
+      .apply(...requests)
+      .results.flat()
+      .map((result) => result.ok || result.code);
     assert.deepEqual([outcomes[0], outcomes.at(-1)], [true, "Busy"]);
   }).timeout(240_000);
 });

@@ -382,8 +382,9 @@ export function promoteHardLink(context: Context, file: Inode): boolean {
 
 /**
  * Returns whether to keep an inode that is missing from the UFS, for example because it is dirty.
- * Also keeps an S3 directory that vanished because Weir deleted its last object, unless something
- * else now has its name (`isReplaced`). The caller must check for children.
+ * Also keeps an S3 directory that vanished because Weir deleted its last object, or whose marker is
+ * still to be written, unless something else now has its name (`isReplaced`). The caller must check
+ * for children.
  */
 export function survivesUfsRemoval(
   inode: Inode,
@@ -393,7 +394,8 @@ export function survivesUfsRemoval(
   if (inode.mountPoint || inode.persistence !== "persisted" || inode.lease !== undefined)
     return true;
   if (inode.kind !== "directory") return inode.kind === "file" && inode.form !== "source";
-  return inode.hasLostNames === true && !isReplaced && isObjectStore(mount);
+  const awaitsMarker = inode.hasMarker === true && inode.attributesOp !== undefined;
+  return (inode.hasLostNames === true || awaitsMarker) && !isReplaced && isObjectStore(mount);
 }
 
 /** Marks the directory as loaded and in sync with the UFS as of `startedAtMs`. */

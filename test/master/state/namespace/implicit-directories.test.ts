@@ -1,12 +1,14 @@
 import assert from "node:assert/strict";
-import type { SessionId } from "../../../../src/lib/ids.ts";
+import { rootInodeId, type SessionId } from "../../../../src/lib/ids.ts";
 import type { CommandOf } from "../../../../src/rpc/protocol/commands.ts";
 import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 import {
   commitCommand,
   createCommand,
+  entryOf,
   Machine,
   nameOf,
+  pageOf,
   parentOf,
   requestOf,
 } from "../machine-fixture.ts";
@@ -117,6 +119,24 @@ describe("implicit directories", () => {
     for (const name of names)
       machine.done({ ...deletion(`/b/${name}/1`), prune: name !== "plain" });
     assert.equal(machine.at("/b").childCount, 4);
+  });
+
+  it("survive a sync while their marker awaits write-back", () => {
+    const bucket = { uri: "s3://bucket", readOnly: false, options: {} };
+    const parent = machine.done({ kind: "mount", parent: rootInodeId, name: "s3", ...bucket })
+      .status!.inode;
+    machine.done(
+      pageOf(parent, [entryOf("d", { kind: "directory" })], { listedAtIndex: machine.index }),
+    );
+    const marker = { parent, name: "d", below: [], uid: 0, exclusive: false };
+    machine.done({ kind: "putMarker", ...marker, properties: { headers: {}, tags: {} } }, session);
+    const missing = [{ name: "d", inode: machine.at("/s3/d").id }];
+    const sync = () => machine.done(pageOf(parent, [], { listedAtIndex: machine.index, missing }));
+    sync();
+    assert.ok(machine.exists("/s3/d"));
+    machine.settle();
+    sync();
+    assert.ok(!machine.exists("/s3/d"));
   });
 
   it("allow the deepest key, but only a few of them in one log entry", () => {

@@ -320,7 +320,9 @@ function checkInode(
   }
   const isForReaders = inode.isHollow === true && inode.readers !== undefined;
   const isWritten = inode.lease !== undefined || inode.draft !== undefined;
-  if (inode.nlink === 0 && inode.holds === 0 && !isWritten && !isForReaders) {
+  // A conditional upload has no name until the UFS has accepted it.
+  const isQueued = inode.conditional?.state === "pending";
+  if (inode.nlink === 0 && inode.holds === 0 && !isWritten && !isForReaders && !isQueued) {
     assert.ok(garbage.has(garbageOf(inode.id, wholeInode)), "an inode leaks");
   }
   if (inode.lease !== undefined) assert.ok(state.get(leaseKey(inode.lease.session, inode.id)));

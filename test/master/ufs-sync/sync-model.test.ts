@@ -293,10 +293,13 @@ class World {
     this.isQuiet = true;
     for (const { task, answer, result } of this.#asked.splice(0))
       answer(result ?? this.#list(task));
-    while (machine.pending().length > 0 || this.#executed !== undefined) {
-      this.#execute();
-      this.#end();
-    }
+    const writeBack = () => {
+      while (machine.pending().length > 0 || this.#executed !== undefined) {
+        this.#execute();
+        this.#end();
+      }
+    };
+    writeBack();
     const never = new AbortController().signal;
     const syncAll = async () => {
       const done: SyncCounts[] = [];
@@ -313,6 +316,8 @@ class World {
     for (let rounds = 0; ; rounds++) {
       const counts = await syncAll();
       this.check();
+      // A sync that finds new content queues it for the file's other hard links.
+      writeBack();
       if (rounds === 0) continue;
       assert(counts.every(({ added, removed }) => added + removed === 0));
       if (counts.every(({ changed }) => changed === 0)) break;

@@ -17,8 +17,7 @@ if [ -n "$SHARED_CLUSTER" ]; then trap empty EXIT; else trap finish EXIT; fi
 start() { # [FLAG…]
   [ -z "$SHARED_CLUSTER" ] || return 0
   env -u AWS_ACCESS_KEY_ID -u AWS_SECRET_ACCESS_KEY setsid weir start --ports auto "$@" >log 2>&1 </dev/null &
-  within 60 mountpoint -q mnt || { cat log; exit 2; }
-  sleep 2
+  within 90 grep -q 'The cluster stays up' log || { cat log; exit 2; }
 }
 start_small() { # two workers of 64 MiB each
   echo "worker: { blockSizeBytes: 4194304, tiers: [{ medium: SSD, directories: [$work/tier], quotaBytes: 67108864 }] }" >weir.yaml

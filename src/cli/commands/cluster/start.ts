@@ -128,7 +128,11 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
 
   let outcome: TourOutcome = "passed";
   try {
-    const token = options.once ? undefined : await ownerToken(context, cluster, events);
+    // A stop must not wait for the token, which takes long if the masters do not respond.
+    const stopped = signal.aborted ? undefined : once(signal, "abort").then(() => undefined);
+    const token = options.once
+      ? undefined
+      : await Promise.race([ownerToken(context, cluster, events), stopped]);
     // The tour (the --tour demonstration) erases a worker's data to show recovery, so it runs only
     // on a new cluster, which holds no user data.
     if (options.tour === true && cluster.isNew) {

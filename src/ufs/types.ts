@@ -168,7 +168,7 @@ export type Removal =
        */
       readonly fingerprint?: string | undefined;
       /**
-       * In an object store, also require one of these mtimes or times of writing, because writing
+       * In an object store or a union, also require one of these mtimes or times of writing, because writing
        * the same bytes again can give the same fingerprint.
        */
       readonly expectedTimes?: readonly UfsTimestamp[] | undefined;

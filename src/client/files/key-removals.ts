@@ -1,7 +1,7 @@
 /** The steps of removing files as an object store does: in the version that the UFS holds now. */
 import { randomUUID } from "node:crypto";
 import { posix } from "node:path";
-import type { ObjectVersion } from "../../rpc/protocol/conflicts.ts";
+import type { Observation } from "../../rpc/protocol/conflicts.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PathPlace } from "../path-names.ts";
@@ -24,14 +24,14 @@ export class KeyRemovals {
   async observe(
     siblings: readonly string[],
     { beneath, mode }: { readonly beneath: string; readonly mode: "strict" | "settled" },
-  ): Promise<ReadonlyMap<string, ObjectVersion>> {
+  ): Promise<ReadonlyMap<string, Observation>> {
     const paths = this.#paths;
     const names = siblings.map((path) => posix.basename(path));
     const { observed } = await atDeepPlace(paths, { path: siblings[0]!, beneath }, (place) => {
       const below = [place.name, ...place.below].slice(0, -1);
       return paths.read(masterApi.observeNames, { parent: place.parent, below, names, mode });
     });
-    return new Map(observed.map(({ name, object }) => [name, object]));
+    return new Map(observed.map(({ name, observation }) => [name, observation]));
   }
 
   /**

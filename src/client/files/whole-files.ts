@@ -140,7 +140,7 @@ async function observeName(
 ) {
   const names = [name, ...below];
   const request = { parent, below: names.slice(0, -1), names: names.slice(-1), mode };
-  return (await paths.read(masterApi.observeNames, request)).observed[0]?.object;
+  return (await paths.read(masterApi.observeNames, request)).observed[0]?.observation;
 }
 
 /** The path at which a file is being created or replaced. */

@@ -18,7 +18,7 @@ import { untilRemoved } from "./until-removed.ts";
 import { maxLoweredDirectories, type ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
-import type { ObjectVersion } from "../../rpc/protocol/conflicts.ts";
+import type { Observation } from "../../rpc/protocol/conflicts.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { retryWhileBusy } from "../retry-while-busy.ts";
 import { untilApplied } from "../write/until-persisted.ts";
@@ -59,8 +59,8 @@ export interface Published {
 export type MarkerOptions = Pick<CommandOf<"putMarker">, "uid" | "exclusive" | "properties">;
 
 export interface PruneOptions {
-  /** For a file: a further UFS object to delete, as returned by `masterApi.observeNames`. */
-  readonly observed?: ObjectVersion | undefined;
+  /** For a file: the UFS object to delete, as returned by `masterApi.observeNames`. */
+  readonly observed?: Observation | undefined;
   /**
    * For a non-empty directory: instead of failing with `NotEmpty`, mark it as implicit, so that it
    * is pruned with its last entry.

@@ -14,7 +14,7 @@ import { digestXattr, etagOf } from "./objects/record.ts";
 import { objectPath, requireBucket, bucketPath } from "./paths.ts";
 import type { S3Operation, S3Reply, S3Request } from "./request.ts";
 import { readXml, type XmlDocument } from "./xml.ts";
-import type { ObjectVersion } from "../../rpc/protocol/conflicts.ts";
+import type { Observation } from "../../rpc/protocol/conflicts.ts";
 
 const maxAttempts = 20;
 /** How many keys of a batch are deleted concurrently, which lets them share a Raft log entry. */
@@ -95,7 +95,7 @@ function isConditional({ ETag, LastModifiedTime, Size }: Deletion): boolean {
 }
 
 /** Compares a key with the UFS; see `KeyRemovals.observe`. */
-type Observer = (object: Deletion) => Promise<ObjectVersion | undefined>;
+type Observer = (object: Deletion) => Promise<Observation | undefined>;
 
 /** Returns an observer that asks once for all of the `objects` in a directory. */
 function batchObserver({ client, bucket }: S3Request, objects: readonly Deletion[]): Observer {
@@ -108,7 +108,7 @@ function batchObserver({ client, bucket }: S3Request, objects: readonly Deletion
       return [];
     }
   });
-  const answers = new Map<string, Promise<ReadonlyMap<string, ObjectVersion>>>();
+  const answers = new Map<string, Promise<ReadonlyMap<string, Observation>>>();
   const parents = paths.map((path) => posix.dirname(path));
   const pathsIn = (directory: string) => paths.filter((_, index) => parents[index] === directory);
   return async ({ Key: key }) => {
@@ -139,7 +139,7 @@ async function deleteKey(
     throw new S3Error("NotImplemented", "Cannot delete a version: buckets are not versioned");
   }
   for (let attempt = 1; attempt <= maxAttempts; attempt++) {
-    let observed: ObjectVersion | undefined;
+    let observed: Observation | undefined;
     try {
       const observe = (attempt === 1 ? shared : undefined) ?? batchObserver(request, [object]);
       observed = await observe(object);
@@ -148,7 +148,7 @@ async function deleteKey(
       // Check the preconditions against the version that the UFS turned out to hold.
       if (attempt === 1 && hasCode(error, "Conflict")) continue;
       // Write-back has moved Weir's file aside, and the observed object is not loaded yet.
-      if (observed !== undefined && hasCode(error, "NotFound")) continue;
+      if (observed?.unloaded !== undefined && hasCode(error, "NotFound")) continue;
       // The key is gone, or something that is not an object is in its place.
       if (hasCode(error, "NotFound", "NotDirectory", "IsDirectory", "NotEmpty")) return false;
       // `PermissionDenied` can also mean that the parent directory has just been removed. Retry
@@ -163,7 +163,7 @@ async function deleteKey(
 async function deleteCurrent(
   { client, bucket }: S3Request,
   object: Deletion,
-  observed: ObjectVersion | undefined,
+  observed: Observation | undefined,
 ): Promise<boolean> {
   const { Key: key } = object;
   const path = objectPath({ bucket, key });

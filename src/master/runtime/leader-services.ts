@@ -51,7 +51,6 @@ import type { RecallTimers } from "../directory-leases/recall-timers.ts";
 import { LeaseRecalls } from "../directory-leases/recalls.ts";
 import { PropertyLoader } from "../ufs-sync/property-loader.ts";
 import { NameObserver } from "../ufs-sync/name-observer.ts";
-import { FoundObjects } from "../ufs-sync/found-objects.ts";
 
 /** Polling interval while waiting for a worker's first heartbeat. */
 const heartbeatPollMs = 200;
@@ -162,12 +161,11 @@ export class LeaderServices {
       syncWaitMs: config.master.syncWaitMs,
     });
     this.revalidation = new Revalidation({ ...shared, loader: this.loader, config: config.master });
-    const found = new FoundObjects(clock);
     this.names = new NameObserver({
       ...shared,
-      found,
       loader: this.loader,
       revalidation: this.revalidation,
+      attributes: this.attributes,
       renamesOf: (mount) => moves.renamesOf(mount),
       latestOpAt: (mount, path) => this.writeback.latestAt(mount, path),
       hurry: (inode) => void this.hurryWriteback(inode),
@@ -250,7 +248,6 @@ export class LeaderServices {
     this.writeback = new WritebackQueue({
       ...shared,
       pacer,
-      foundAt: (mount, path) => found.at(mount, path),
       resync: (mountId, path) =>
         resync({ reader, loader: this.loader }, { mountId, path }, leaderTerm.signal),
       layoutOf: (op) => layouts.layoutToPersist(op),

@@ -5,14 +5,20 @@
  */
 import pMap from "p-map";
 import { backoffMs } from "../../lib/backoff.ts";
-import { sleep } from "../../lib/clock.ts";
+import { type Clock, sleep, sleepOn } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
-import { type BaseVersion, isStoredAs, type ObjectVersion } from "../../rpc/protocol/conflicts.ts";
+import {
+  type BaseVersion,
+  isRewritten,
+  isStoredAs,
+  type ObjectVersion,
+  type Observation,
+} from "../../rpc/protocol/conflicts.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
-import type { Caller } from "../../rpc/protocol/namespace.ts";
+import type { Caller, Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Link, Mount, WritebackOp } from "../state/core/model.ts";
 import { edgeOf, inodeOf, may, mountOf, mountTargetOf, movesPath } from "../state/core/queries.ts";
@@ -27,8 +33,8 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { DirectoryLoader } from "./directory-loader.ts";
 import type { Revalidation } from "./revalidation.ts";
 import { failureOf, isMissing, pageLength } from "./ufs-lister.ts";
-import type { FoundObjects } from "./found-objects.ts";
-import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import { bucketsOf } from "../state/mounts/buckets.ts";
+import type { AttributeLoader } from "./attribute-loader.ts";
 
 /** A page of a listing is cheaper than looking up this many names. */
 const minNamesPerPage = 8;
@@ -40,7 +46,8 @@ interface NameObserverOptions {
   readonly dispatcher: TaskDispatcher;
   readonly loader: DirectoryLoader;
   readonly revalidation: Revalidation;
-  readonly found: FoundObjects;
+  readonly attributes: AttributeLoader;
+  readonly clock: Clock;
   readonly renamesOf: (mount: MountId) => readonly WritebackOp[];
   readonly latestOpAt: (mount: MountId, path: string) => WritebackOp | undefined;
   /** Ends the delays of a file's write-back. */
@@ -48,7 +55,7 @@ interface NameObserverOptions {
 }
 
 /** See `masterApi.observeNames`. */
-interface Observation {
+interface Lookup {
   readonly parent: InodeId;
   readonly below: readonly string[];
   readonly names: readonly string[];
@@ -56,7 +63,7 @@ interface Observation {
   readonly caller?: Caller | undefined;
 }
 
-interface Scope extends Observation {
+interface Scope extends Lookup {
   readonly mount: Mount;
   /** UFS path of the directory of the names. */
   readonly path: string;
@@ -79,10 +86,10 @@ export class NameObserver {
    *   can be neither loaded nor replaced; the reason of `signal`
    */
   async observe(
-    request: Observation,
+    request: Lookup,
     signal: AbortSignal,
-  ): Promise<{ name: string; object: ObjectVersion }[]> {
-    const { reader, renamesOf, found } = this.#options;
+  ): Promise<{ name: string; observation: Observation }[]> {
+    const { reader, renamesOf } = this.#options;
     const parent = inodeOf(reader, request.parent);
     const above = parent && ufsPathOf(reader, parent);
     if (parent?.kind !== "directory" || above === undefined) {
@@ -91,24 +98,47 @@ export class NameObserver {
     const mount = mountOf(reader, parent.mountId);
     if (mount?.readOnly !== false) return [];
     const scope = { ...request, mount, path: join(above, ...request.below), signal };
-    for (const name of request.names) found.forget(mount.id, join(scope.path, name));
-    // Weir's own write-back can change an object's time, so names that await any are left out.
-    const settled = new Set(request.names.filter((name) => this.#isSettled(scope, name)));
     const isMoving = () => renamesOf(mount.id).some((op) => movesPath(op, scope.path));
     const listed = await this.#query(scope, async (limited) => {
       await this.#waitWhile(isMoving, parent.id, limited);
       return this.#listRange(scope, limited);
     });
-    if (listed === undefined) return [];
+    const hasTimes = bucketsOf(reader, parent).length > 0 && scope.mode !== "settled";
     const observe = async (name: string) => {
-      const object = await this.#observeName(scope, name, listed);
-      const entry = listed.get(name);
-      const isObject = entry?.kind === "file" && isObjectStoreUri(mount.uri);
-      if (isObject && scope.mode !== "settled" && settled.has(name) && this.#isSettled(scope, name))
-        await found.remember(mount.id, join(scope.path, name), entry, signal);
-      return object === undefined ? [] : [{ name, object }];
+      const unloaded = listed && (await this.#observeName(scope, name, listed));
+      if (!hasTimes && unloaded === undefined) return [];
+      const entry = listed?.get(name);
+      const isShown = hasTimes && entry?.kind === "file" && (await this.#mayStat(scope, name));
+      const time = isShown ? await this.#pastTimeOf(entry, signal) : undefined;
+      return [{ name, observation: { unloaded, time } }];
     };
     return (await pMap(request.names, observe, { concurrency })).flat();
+  }
+
+  /** Returns whether the caller may search every directory on the way to the name. */
+  async #mayStat(scope: Scope, name: string): Promise<boolean> {
+    const { reader, attributes } = this.#options;
+    const { link, isLeaf } = this.#locate(scope, name);
+    if (!isLeaf || scope.caller === undefined) return isLeaf;
+    const directories = [link.parent];
+    while (directories.length < scope.below.length) {
+      directories.push(inodeOf(reader, directories.at(-1)!)?.link?.parent ?? scope.parent);
+    }
+    await attributes.load(directories, scope.signal);
+    return !this.#isDenied(scope);
+  }
+
+  /**
+   * Returns an object's time. A bucket reports times in whole seconds, so this resolves only once a
+   * new object would get another time, which takes at most a second.
+   */
+  async #pastTimeOf(entry: UfsEntry, signal: AbortSignal): Promise<Timestamp> {
+    const { clock } = this.#options;
+    const time = timeOf(entry);
+    // A fraction of a second comes from Weir's metadata, which another program's object lacks.
+    const leftMs = time.nsec === 0 ? (time.sec + 1) * 1000 - clock.wallMs() : 0;
+    if (leftMs > 0 && leftMs <= 1000) await sleepOn(clock, leftMs, signal);
+    return time;
   }
 
   /** Leaves the name's latest entry in `listed`. */
@@ -143,9 +173,10 @@ export class NameObserver {
       if (entry === undefined && (inode === undefined || isDirty)) return undefined;
       const isPending = this.#isPending(link);
       // A clean file is reloaded after any change, because its permissions may be different.
+      const bases = [before, this.#baseOf(scope, name)];
       const isKnown =
         isPending || isDirty || inode === undefined
-          ? entry && [before, this.#baseOf(scope, name)].some((base) => isBase(entry, base))
+          ? entry && bases.some((base) => isBase(entry, base, inode === undefined))
           : entry && isLeaf && entry.fingerprint === inode.source?.fingerprint;
       if (isKnown === true) return undefined;
       if (!isPending && !isDirty) {
@@ -230,11 +261,6 @@ export class NameObserver {
     return isLeaf && (inode ?? op) !== undefined ? baseOf(reader, link) : undefined;
   }
 
-  #isSettled(scope: Scope, name: string): boolean {
-    const op = this.#options.latestOpAt(scope.mount.id, join(scope.path, name));
-    return op === undefined && !this.#isPending(this.#locate(scope, name).link);
-  }
-
   #isPending(link: Link): boolean {
     const { reader } = this.#options;
     return hasPendingWriteback(reader, link) || isReserved(reader, link);
@@ -279,6 +305,8 @@ export class NameObserver {
   /** Lists the range that contains the names, for as long as that saves lookups. */
   async #listRange(scope: Scope, signal: AbortSignal): Promise<Entries> {
     const found: Entries = new Map();
+    // A union deletes files one by one anyway, and compares the times that lookups show.
+    if (scope.mount.layers !== undefined) return found;
     let left = scope.names.filter((name) => !mayListOutOfOrder(name)).sort();
     // A listing starts after a name, so the first name is left to a lookup.
     while (left.length > minNamesPerPage) {
@@ -310,8 +338,15 @@ export class NameObserver {
   }
 }
 
-function isBase(entry: UfsEntry, base: BaseVersion | undefined): boolean {
+/** A listing has fractions of a second that a HEAD request does not show. */
+function timeOf({ mtime, attributesPending }: UfsEntry): Timestamp {
+  return attributesPending === true ? { sec: mtime.sec, nsec: 0 } : mtime;
+}
+
+/** A name that `isRemoved` has no file whose removal could add the entry's time to `base`. */
+function isBase(entry: UfsEntry, base: BaseVersion | undefined, isRemoved: boolean): boolean {
   if (base === undefined || entry.kind !== "file") return false;
+  if (isRemoved && isRewritten(base, timeOf(entry))) return false;
   const { object, uploads, observed = [] } = base;
   return (
     (object !== undefined &&

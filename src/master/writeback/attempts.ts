@@ -6,7 +6,7 @@ import { sleepOn } from "../../lib/clock.ts";
 import { toWeirError, type WeirError, type ErrorCode } from "../../lib/errors.ts";
 import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import type { ObjectVersion, UfsObstacle } from "../../rpc/protocol/conflicts.ts";
+import type { UfsObstacle } from "../../rpc/protocol/conflicts.ts";
 import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
@@ -96,8 +96,6 @@ export interface AttemptOptions extends LeaderContext {
   readonly isAwaited: (op: WritebackOp) => boolean;
   /** Whether recorded jobs need the content of a deleted file. */
   readonly isNeeded: (inode: InodeId) => boolean;
-  /** See ufs-sync/found-objects.ts. */
-  readonly foundAt?: ((mount: MountId, path: string) => ObjectVersion | undefined) | undefined;
   /** Starts a background sync of one path with the UFS. */
   readonly resync: (mount: MountId, path: string) => void;
   readonly clusterTimeMs: () => number;

@@ -1,8 +1,8 @@
 /** Builds the worker task for a write-back operation from the current state. */
 import { isDeepStrictEqual } from "node:util";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import type { KnownDirectory, ObjectVersion } from "../../rpc/protocol/conflicts.ts";
-import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
+import type { KnownDirectory } from "../../rpc/protocol/conflicts.ts";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { isExchangePath, isUnlinkedPath, unlinkedPath } from "../../lib/reserved-names.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";
@@ -41,8 +41,6 @@ interface TaskContext {
   readonly reader: StateReader;
   /** Whether recorded jobs need the content of a deleted file. */
   readonly isNeeded: (inode: InodeId) => boolean;
-  /** See ufs-sync/found-objects.ts. */
-  readonly foundAt?: ((mount: MountId, path: string) => ObjectVersion | undefined) | undefined;
 }
 
 /**
@@ -88,7 +86,6 @@ export async function workOf(
           properties: unwrittenProperties(file),
           isConditional: op.isConditional,
           retainAt: retainedInputOf(context, op),
-          ...(unwrittenProperties(file)?.headers && foundBy(context, op)),
           ...(action.primary && replicasOf(reader, file)),
         },
         prefer: holdersOf(layout),
@@ -261,13 +258,7 @@ export function objectOf(context: TaskContext, op: WritebackOp): Omit<DeleteFile
   const path = targetPathOf(op);
   const file = inode === undefined ? undefined : inodeOf(context.reader, inode);
   const base = isUnlinkedPath(path) ? undefined : baseOf(context.reader, sourceNameOf(op));
-  return { path, base, aside: asideOf(context, file), ...(op.isObserved && foundBy(context, op)) };
-}
-
-/** Returns the object that the S3 request behind an operation found at its path, if it is known. */
-function foundBy({ foundAt }: TaskContext, op: WritebackOp): { found?: ObjectVersion } {
-  const found = foundAt?.(op.mountId, targetPathOf(op));
-  return found === undefined ? {} : { found };
+  return { path, base, aside: asideOf(context, file) };
 }
 
 /** Whether a client or a job still needs the file that an operation deletes. */

@@ -39,7 +39,7 @@ import { pathPolicy, policyKey } from "./path-policy.ts";
 import { user } from "./users.ts";
 import { reservedId, reservedInodeCommands } from "./reserved-inodes.ts";
 import { clientProperties } from "../../lib/object-properties.ts";
-import { objectVersion } from "./conflicts.ts";
+import { observation } from "./conflicts.ts";
 import { rights } from "./acls.ts";
 
 /**
@@ -58,8 +58,8 @@ const prune = appended(boolean);
  */
 const seenAt = appended(timestamp);
 
-/** A further UFS object that write-back may replace or delete, as returned by `observeNames`. */
-const observed = appended(objectVersion);
+/** The UFS object that write-back may replace or delete, as returned by `observeNames`. */
+const observed = appended(observation);
 
 /** Maximum number of reads in one `touchAtimes`. */
 export const maxAtimes = 500;

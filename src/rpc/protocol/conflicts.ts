@@ -22,6 +22,15 @@ export const objectVersion = struct({
 });
 export type ObjectVersion = Infer<typeof objectVersion>;
 
+/** The result of looking a name up in the UFS just before it is replaced or deleted. */
+export const observation = struct({
+  /** An object that cannot be loaded, because the name has unpersisted changes. */
+  unloaded: optional(objectVersion),
+  /** The time of the object, if the UFS is a bucket and has one. */
+  time: optional(timestamp),
+});
+export type Observation = Infer<typeof observation>;
+
 /**
  * The object that Weir last saw or wrote at a UFS path. Write-back may replace only this version.
  * All fields are empty if the path did not exist.
@@ -60,6 +69,12 @@ export const baseVersion = struct({
   inode: appended(inodeId),
   /** The rights that Weir last saw or left on `object`. */
   rights: appended(rights),
+  /**
+   * Set in a bucket while a change whose client has looked the name up awaits write-back. An ETag
+   * depends only on the bytes, so an object is another version unless it also has one of these
+   * times, or that of `object` or an upload.
+   */
+  foundTimes: appended(list(timestamp)),
 });
 export type BaseVersion = Infer<typeof baseVersion>;
 
@@ -116,6 +131,19 @@ export type ConflictInfo = Infer<typeof conflictInfo>;
 export function isStoredAs(given: Timestamp, stored: Timestamp): boolean {
   const lostNs = (given.sec - stored.sec) * 1e9 + given.nsec - stored.nsec;
   return Math.abs(lostNs) <= 2000 || lostNs === given.nsec % 1e6;
+}
+
+/** Returns the times that the base version's object can have, or undefined for any time. */
+export function expectedTimesOf({ foundTimes, object, uploads }: BaseVersion) {
+  return foundTimes?.concat(
+    object?.mtime ?? [],
+    uploads.map(({ mtime }) => mtime),
+  );
+}
+
+/** Returns whether an object with this `mtime` was written after the lookups of its name. */
+export function isRewritten(base: BaseVersion, mtime: Timestamp): boolean {
+  return expectedTimesOf(base)?.every((each) => !isStoredAs(each, mtime)) === true;
 }
 
 /**

@@ -70,12 +70,6 @@ const aside = struct({
 });
 
 /**
- * The object that a client's request found at the path. An ETag depends only on the bytes, so only
- * another mtime shows that they were written again since.
- */
-const found = appended(objectVersion);
-
-/**
  * Length of a worker's write-back lease, as a fraction of the timeout after which its tasks are
  * reassigned. The lease starts when the worker sends a heartbeat that the leader acknowledges. The
  * rest of the timeout covers clock drift and the time a deposed leader needs to step down.
@@ -114,7 +108,6 @@ export const ufsAction = union({
     isConditional: appended(boolean),
     /** A hidden path at which to keep the replaced object, which recorded jobs still need. */
     retainAt: appended(name),
-    found,
   },
   /**
    * Looks for the object of an upload whose result was lost, and changes nothing. Returns its
@@ -136,7 +129,6 @@ export const ufsAction = union({
     keepsMarker: appended(boolean),
     /** For a directory: one that has replaced it is left alone. */
     directory: appended(knownDirectory),
-    found,
   },
   /**
    * Moves an object or tree. Succeeds if already moved. With `aside`, an existing target is moved
@@ -210,7 +202,6 @@ export const ufsAction = union({
         path: name,
         base: optional(baseVersion),
         aside: optional(aside),
-        found,
       }),
     ),
   },

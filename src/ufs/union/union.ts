@@ -12,6 +12,7 @@
  * 4. A write needs only the write layer, if that has the parent directory. It assumes that
  *    unreachable layers have the same path.
  */
+import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { deleteEach } from "../batch-delete.ts";
@@ -430,7 +431,12 @@ export class UnionFileSystem implements UnderFileSystem {
     if (fingerprint !== undefined) {
       await layers.repairProvenance(path, found.layer, found.stat, control);
       const isKnown = await layers.isKnownAs(path, fingerprint, found.layer, found.stat);
-      if (!isKnown) return { aside: false, isChanged: true };
+      // Only in an object store can another version have the same fingerprint.
+      const { mtime } = found.stat;
+      const isRewritten =
+        isObjectStoreUri(found.layer.ufs.uri) &&
+        options.expectedTimes?.every(({ sec, nsec }) => sec !== mtime.sec || nsec !== mtime.nsec);
+      if (!isKnown || isRewritten === true) return { aside: false, isChanged: true };
     }
     if (aside?.must === true && found.layer.ufs.readOnly && found.stat.kind === "file") {
       // Clients that have the file open need a hidden copy of it, which a read-only layer cannot

@@ -12,6 +12,8 @@ import {
   type ObjectVersion,
   refusedNameCodes,
   isStoredAs,
+  isRewritten,
+  expectedTimesOf,
 } from "../../rpc/protocol/conflicts.ts";
 import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult, UfsAction } from "../../rpc/protocol/tasks.ts";
@@ -187,12 +189,11 @@ export class WritebackExecutor {
     path: string,
     base: BaseVersion | undefined,
     isIdentical: (seen: Seen) => boolean | Promise<boolean>,
-    found?: ObjectVersion,
   ): Promise<Expected | false> {
     if (base === undefined) return undefined;
     const seen = await this.#checks.lookAtTarget(path);
     if (seen === undefined) return null;
-    const isOurs = !isRewritten(seen, found, base) && (await this.#checks.isOurs(seen, base));
+    const isOurs = !isRewritten(base, seen.mtime) && (await this.#checks.isOurs(seen, base));
     return (isOurs || (await isIdentical(seen))) && seen.fingerprint;
   }
 
@@ -285,7 +286,14 @@ export class WritebackExecutor {
           const { fingerprint } = seen;
           return { fingerprint, stored: { fingerprint, size, mtime }, rights: pickRights(seen) };
         }
-      } else expected = await this.#replaceable(path, base, isIdentical, action.found);
+      } else {
+        // A client's headers would replace those of another program's object.
+        const keepsProperties = async () =>
+          properties?.headers === undefined ||
+          (await this.#ufs.clientPropertiesOf?.(path, "file")) === undefined;
+        const losesNothing = async (seen: Seen) => (await keepsProperties()) && isIdentical(seen);
+        expected = await this.#replaceable(path, base, losesNothing);
+      }
       if (expected === false) return occupied(path);
       const changedRights = () => this.#changedRights(action, expected);
       const changed = await changedRights();
@@ -365,7 +373,7 @@ export class WritebackExecutor {
             of,
             fingerprint,
             aside,
-            ...timesOf(action.found, fingerprint, base),
+            expectedTimes: base && expectedTimesOf(base),
             ...this.#attempt,
           });
     return { aside: end.aside, ...(end.isChanged && skipped) };
@@ -374,10 +382,11 @@ export class WritebackExecutor {
   async #deleteFiles({ files }: ActionOf<"deleteFiles">): Promise<Outcome> {
     const ends = new Map<number, FileDeleteResult>();
     const batch: (FileToRemove & { readonly op: number })[] = [];
-    for (const { op, path, base, aside, found } of files) {
+    for (const { op, path, base, aside } of files) {
       const fingerprint = await this.#deletable(path, base);
       if (typeof fingerprint === "object") ends.set(op, fingerprint);
-      else batch.push({ op, path, fingerprint, aside, ...timesOf(found, fingerprint, base) });
+      else
+        batch.push({ op, path, fingerprint, aside, expectedTimes: base && expectedTimesOf(base) });
     }
     const done = await this.#ufs.deleteFiles(batch, this.#attempt);
     for (const [i, { op }] of batch.entries()) ends.set(op, done[i]!);
@@ -421,7 +430,11 @@ export class WritebackExecutor {
     moved: Seen,
   ): Promise<Outcome> {
     const ufs = this.#ufs;
-    const stored = versionOf(moved);
+    // A copy in a bucket gets a new time unless the old one was saved in its metadata.
+    const mayBeCopy = isObjectStoreUri(ufs.uri) || ufs instanceof UnionFileSystem;
+    const mtime =
+      mayBeCopy && moved.mtime.nsec === 0 ? (await ufs.stat(to, "file"))?.mtime : undefined;
+    const stored = versionOf({ ...moved, mtime: mtime ?? moved.mtime });
     if (ufs instanceof UnionFileSystem) {
       return {
         stored,
@@ -535,27 +548,6 @@ export class WritebackExecutor {
 function withExplicitAcls(action: UfsAction): UfsAction {
   if (!("mode" in action)) return action;
   return { ...action, acls: action.mode === undefined ? undefined : (action.acls ?? {}) };
-}
-
-/** Returns whether another program has written the bytes of `found` again. */
-function isRewritten(seen: Seen, found: ObjectVersion | undefined, base: BaseVersion): boolean {
-  if (found?.fingerprint !== seen.fingerprint) return false;
-  return knownTimes(found, base).every((mtime) => !isStoredAs(mtime, seen.mtime));
-}
-
-function timesOf(
-  found: ObjectVersion | undefined,
-  fingerprint: string | undefined,
-  base: BaseVersion | undefined,
-) {
-  return found !== undefined && found.fingerprint === fingerprint
-    ? { expectedTimes: knownTimes(found, base) }
-    : {};
-}
-
-/** Weir itself may have uploaded the same bytes between a request's lookup and its command. */
-function knownTimes(found: ObjectVersion, base: BaseVersion | undefined) {
-  return [found, base?.object, ...(base?.uploads ?? [])].flatMap((each) => each?.mtime ?? []);
 }
 
 function occupied(path: string): Outcome {

@@ -3,8 +3,6 @@ import assert from "node:assert/strict";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { NameObserver } from "../../../src/master/ufs-sync/name-observer.ts";
 import { cacheOnly, entryOf, Machine } from "../state/machine-fixture.ts";
-import { FoundObjects } from "../../../src/master/ufs-sync/found-objects.ts";
-import { ManualClock } from "../../support/manual-clock.ts";
 
 describe("observing a name in a private directory", () => {
   it("reports a conflict only to those who may search it", async () => {
@@ -14,7 +12,6 @@ describe("observing a name in a private directory", () => {
     const observer = new NameObserver({
       reader: machine.state,
       dispatcher: { run: () => Promise.resolve({ kind: "listed", entries: [entryOf("f")] }) },
-      found: new FoundObjects(new ManualClock()),
       renamesOf: () => [],
       latestOpAt: () => undefined,
     } as unknown as ConstructorParameters<typeof NameObserver>[0]);

@@ -39,9 +39,9 @@ describe("The delete of an object that a request found [needs: s3]", () => {
     for (const name of ["a", "b", "c"]) await write(`listed/${name}`, 1);
     const { entries } = await withoutAttributes.list("listed", { limit: 9 });
     const files = entries.map(({ name, fingerprint, size, mtime }, op) => {
-      const found = { fingerprint, size, mtime };
-      const base = { object: found, target: undefined, uploads: [] };
-      return { op: op as WritebackOpId, path: `listed/${name}`, base, found, aside: undefined };
+      const object = { fingerprint, size, mtime };
+      const base = { object, target: undefined, uploads: [], foundTimes: [mtime] };
+      return { op: op as WritebackOpId, path: `listed/${name}`, base, aside: undefined };
     });
     const executor = new WritebackExecutor(withoutAttributes, {} as FileSources, { signal: never });
     await executor.perform({ kind: "deleteFiles", files });
@@ -65,9 +65,10 @@ describe("The delete of an object that a request found [needs: s3]", () => {
             object: undefined,
             target: undefined,
             uploads: [],
+            foundTimes: [found.mtime],
             ...baseAfter(found, ours),
           };
-          files.push({ op: op as WritebackOpId, path, base, found, aside: undefined });
+          files.push({ op: op as WritebackOpId, path, base, aside: undefined });
         }
         const executor = new WritebackExecutor(ufs, {} as FileSources, { signal: never });
         if (kind === "deleteFiles") await executor.perform({ kind, files });

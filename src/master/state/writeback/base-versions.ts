@@ -16,6 +16,7 @@ import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type BaseVersion, baseVersion } from "../../../rpc/protocol/conflicts.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
+import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../core/context.ts";
 import { baseKey, conflictKey, tombstoneKey } from "../core/keys.ts";
@@ -32,6 +33,15 @@ const noDirectory = 0 as InodeId;
  * because one may have succeeded just before a long UFS outage.
  */
 const rememberedUploads = 8;
+/** Concurrent requests may observe different objects, and be applied in any order. */
+export const rememberedObjects = 8;
+
+/** Returns `BaseVersion.foundTimes` with one more time. */
+export function withFoundTime(times: readonly Timestamp[], time: Timestamp | undefined) {
+  if (time === undefined) return [...times];
+  const others = times.filter(({ sec, nsec }) => sec !== time.sec || nsec !== time.nsec);
+  return [...others, time].slice(-rememberedObjects);
+}
 
 export function baseOf(reader: PointReader, { parent, name }: Link): BaseVersion {
   return reader.read(baseVersion, baseKey(parent, name)) ?? absent;
@@ -152,8 +162,17 @@ export function advanceBase(
   // An object that was observed when this file was replaced may be newer than this operation.
   const isReplaced = action.kind !== "rename" && !inodeOf(context.state, action.inode)?.nlink;
   const observed = isReplaced ? base.observed : undefined;
+  const target = targetNameOf(op);
+  // If the file has lost the name, the times belong to the change that follows. The old object's
+  // time stays valid, because a mount without attributes does not write a new one.
+  const before = baseOf(context.state, target);
+  const isFollowed = edgeOf(context.state, target.parent, target.name)?.child !== action.inode;
+  const foundTimes =
+    isFollowed && before.foundTimes !== undefined
+      ? withFoundTime(before.foundTimes, before.object?.mtime)
+      : undefined;
   const put = (now: Partial<BaseVersion>) =>
-    putBase(context, targetNameOf(op), { ...now, observed });
+    putBase(context, target, { ...now, observed, foundTimes });
   let { copyOf } = base;
   if (action.kind === "persist") copyOf = action.primary ? undefined : action.version;
   const inode = action.kind === "rename" ? base.inode : action.inode;

@@ -1,10 +1,11 @@
 /**
- * Lets a replacement or deletion apply to an object that was written outside Weir while its name
- * had unpersisted changes. Such an object cannot be loaded, so the command itself names it.
+ * Lets a replacement or deletion apply to the object that its client found in the UFS. One that was
+ * written outside Weir while its name had unpersisted changes cannot be loaded, so the command
+ * itself names it.
  */
 import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
 import { isDeniedBySticky, permission } from "../../../rpc/inode-rules/access.ts";
-import type { ObjectVersion } from "../../../rpc/protocol/conflicts.ts";
+import type { ObjectVersion, Observation } from "../../../rpc/protocol/conflicts.ts";
 import type { Caller } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { mayTraverse } from "../access/visibility.ts";
@@ -12,13 +13,12 @@ import { type Context, patchInternal, refuse, requireAtMost } from "../core/cont
 import { arrivalKey, tombstoneKey, writebackOpKey } from "../core/keys.ts";
 import { type Link, storedId, writebackOp } from "../core/model.ts";
 import { edgeOf, inodeOf, may, mountOf, writebackOpOf } from "../core/queries.ts";
-import { baseOf, putBase } from "./base-versions.ts";
+import { baseOf, putBase, rememberedObjects, withFoundTime } from "./base-versions.ts";
 import { ufsMayHold } from "./queue.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
+import { bucketsOf } from "../mounts/buckets.ts";
 import { superuserOnly } from "../mounts/ufs-rights.ts";
 
-/** Concurrent requests may observe different objects, and be applied in any order. */
-const rememberedObjects = 8;
 const maxFingerprintLength = 1024;
 
 /**
@@ -47,15 +47,23 @@ export function mayReplaceUnloaded(
 }
 
 /**
- * Adds an object to the base version of a name whose file the command replaces or removes. Fails
- * with `VersionConflict` if the client must observe the name again.
+ * Adds an observation to the base version of a name whose file the command replaces or removes.
+ * Fails with `VersionConflict` if the client must observe the name again.
  */
-export function acceptObserved(
-  context: Context,
-  link: Link,
-  object: ObjectVersion | undefined,
-): void {
-  if (object === undefined) return;
+export function acceptObserved(context: Context, link: Link, found: Observation | undefined): void {
+  if (found === undefined) return;
+  const { state } = context;
+  if (found.unloaded !== undefined) acceptUnloaded(context, link, found.unloaded);
+  const edge = edgeOf(state, link.parent, link.name);
+  const file = edge && inodeOf(state, edge.child);
+  if (file?.kind !== "file" || !ufsMayHold(file) || bucketsOf(state, file).length === 0) return;
+  const base = baseOf(state, link);
+  // If the UFS did not respond, it presumably has the time that Weir shows.
+  const foundTimes = withFoundTime(base.foundTimes ?? [], found.time ?? file.mtime);
+  putBase(context, link, { ...base, foundTimes });
+}
+
+function acceptUnloaded(context: Context, link: Link, object: ObjectVersion): void {
   const { state, caller } = context;
   const { fingerprint, size, mtime } = object;
   requireAtMost(fingerprint.length, maxFingerprintLength, "characters of fingerprint");

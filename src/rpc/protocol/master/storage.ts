@@ -18,7 +18,7 @@ import { inodeId as inode } from "../ids.ts";
 import { method } from "../../tcp/method.ts";
 import { fileStatus, mountInfo, spaceOutlook, workerInfo, writeType } from "../namespace.ts";
 import { consistency, appliedIndex, nothing, optionalCaller } from "./fields.ts";
-import { conditionalOutcome, objectVersion } from "../conflicts.ts";
+import { conditionalOutcome, observation } from "../conflicts.ts";
 
 const syncCounts = {
   added: unsigned(),
@@ -91,7 +91,7 @@ export const storageMethods = {
   /**
    * Looks up at most 1,000 names in the UFS before they are replaced or deleted, and loads what has
    * changed. Their directory is at the path `below` under `parent`, and need not exist in Weir.
-   * Returns the objects that cannot be loaded because their names have unpersisted changes.
+   * Returns what the commands that change those names must carry as `observed`.
    */
   observeNames: method(
     "observeNames",
@@ -106,7 +106,7 @@ export const storageMethods = {
       mode: word("lenient", "strict", "settled"),
       caller: optionalCaller,
     }),
-    struct({ observed: list(struct({ name, object: objectVersion })) }),
+    struct({ observed: list(struct({ name, observation })) }),
   ),
   /** Returns the outcome of a conditional write, after waiting up to a second for it to end. */
   awaitConditional: method(

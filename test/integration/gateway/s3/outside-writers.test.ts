@@ -364,15 +364,82 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
     });
   }
 
+  /** Weir loads a spared object in the background. */
+  async function assertSpared(key: string, content: string) {
+    await drained();
+    assert.equal(await get(direct, key), content);
+    await eventually("Weir to show the object", async () => (await get(weir, key)) === content);
+    await assertHolds(key, content);
+  }
+
+  const failedAttempt = () =>
+    eventually("a failed attempt", async () => {
+      const queued = await parts.admin.writeback.list({ onlyFailed: false });
+      return queued.some(({ error }) => error !== undefined);
+    });
+
+  it("spares the old bytes after a delete of a key with a pending upload", async () => {
+    await put(direct, "pending", "old");
+    refused = /^(PUT|DELETE|POST) /;
+    await put(weir, "pending", "new");
+    await weir.deleteObject({ Bucket, Key: "pending" });
+    await put(direct, "pending", "old");
+    refused = undefined;
+    await assertSpared("pending", "old");
+  });
+
+  it("spares the bytes of an upload that ends after the delete of its key", async () => {
+    const held = hold("running", true);
+    await put(weir, "running", "same");
+    await held;
+    await weir.deleteObject({ Bucket, Key: "running" });
+    await put(direct, "running", "same");
+    gate.open();
+    await assertSpared("running", "same");
+  });
+
+  it("deletes the same bytes if they were written between two deletes", async () => {
+    await put(direct, "twice", "same");
+    await weir.deleteObject({ Bucket, Key: "twice" });
+    await put(direct, "twice", "same");
+    await weir.deleteObject({ Bucket, Key: "twice" });
+    await assertHolds("twice");
+  });
+
+  it("spares the same bytes when another leader performs the delete", async () => {
+    await put(direct, "restart", "same");
+    refused = /^(DELETE|POST) /;
+    await weir.deleteObject({ Bucket, Key: "restart" });
+    await put(direct, "restart", "same");
+    const master = parts.cluster.masters[0]!;
+    await master.kill();
+    refused = undefined;
+    master.start();
+    await master.ready();
+    await eventually("the gateway to reconnect", () => weir.headBucket({ Bucket }));
+    await assertSpared("restart", "same");
+  });
+
+  it("keeps the metadata of a later object that has an upload's bytes", async () => {
+    refused = /^PUT .*twin/;
+    await put(weir, "twin", "same");
+    await failedAttempt();
+    await put(direct, "twin", "same", { Metadata: { by: "outside" } });
+    refused = undefined;
+    await drained();
+    assert.deepEqual((await direct.headObject({ Bucket, Key: "twin" })).Metadata, {
+      by: "outside",
+    });
+    const versions = await keys(direct, "twin");
+    await parts.admin.writeFile(pathOf(versions[1]!), [Buffer.from("merged")]);
+  });
+
   it("spares the old bytes if they are written again after an upload", async () => {
     await put(direct, "restored", "old");
     // The first attempt fails, so that the next one sees the outside write.
     refused = /^PUT .*restored/;
     await put(weir, "restored", "new");
-    await eventually("a failed attempt", async () => {
-      const queued = await parts.admin.writeback.list({ onlyFailed: false });
-      return queued.some(({ error }) => error !== undefined);
-    });
+    await failedAttempt();
     await put(direct, "restored", "old");
     refused = undefined;
     await drained();

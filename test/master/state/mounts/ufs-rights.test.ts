@@ -253,7 +253,8 @@ describe("the rights of a UFS entry", () => {
     machine.done(pageOf(machine.at("/b").id, []));
     const { inode: parent } = machine.mkdir("/b/d", { mode: 0o1777 });
     machine.create("/b/d/f", { uid: 9, writeType: "MUST_CACHE" });
-    const observed = { fingerprint: "theirs", size: 1, mtime: { sec: 1, nsec: 0 } };
+    const unloaded = { fingerprint: "theirs", size: 1, mtime: { sec: 1, nsec: 0 } };
+    const observed = { unloaded, time: undefined };
     const unlink = { kind: "unlink", parent, name: "f", held: false, observed } as const;
     const user = { uid: 9, gid: 9, groups: [] };
     assert.equal(machine.runAs(user, unlink).ok, false);

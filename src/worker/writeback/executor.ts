@@ -465,7 +465,11 @@ export class WritebackExecutor {
     const of = base === undefined ? "directory" : "file";
     if (seen?.kind !== of || (base && !(await this.#checks.isOurs(seen, base)))) return skipped;
     await this.#ufs.setClientProperties?.(path, properties, { of, ...this.#attempt });
-    return {};
+    if (base === undefined || isRewritten(base, seen.mtime)) return {};
+    // The change can give the object a new time, which a delete or upload that follows must know.
+    const now = await this.#ufs.stat(path, "file");
+    const hasNewTime = now?.fingerprint === seen.fingerprint && !isStoredAs(seen.mtime, now.mtime);
+    return hasNewTime ? { stored: versionOf({ ...seen, mtime: now.mtime }) } : {};
   }
 
   /** Creates or deletes a directory's marker. Its prefix may have no objects yet, or no longer. */

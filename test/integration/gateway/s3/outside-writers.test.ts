@@ -406,6 +406,17 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
     await assertHolds("twice");
   });
 
+  it("deletes an object whose new tags reach the bucket after the request", async () => {
+    const object = { Bucket, Key: "tagged" };
+    await put(direct, object.Key, "same");
+    await assertS3Error(put(weir, object.Key, "", exclusive), 412);
+    const Tagging = { TagSet: [{ Key: "team", Value: "a" }] };
+    await Promise.all([hold(object.Key), weir.putObjectTagging({ ...object, Tagging })]);
+    await weir.deleteObject(object);
+    gate.open();
+    await assertHolds(object.Key);
+  });
+
   it("spares the same bytes when another leader performs the delete", async () => {
     await put(direct, "restart", "same");
     refused = /^(DELETE|POST) /;

@@ -407,8 +407,15 @@ export class WritebackExecutor {
     const isOurs = async (seen: Seen) => base === undefined || (await checks.isOurs(seen, base));
     const source = await checks.look(from);
     if (source !== undefined && (await isOurs(source))) {
-      const expected = await this.#replaceable(to, targetBase, (seen) =>
-        checks.isCopy(seen, source),
+      // A delete or upload that follows would take another program's equal bytes for the copy.
+      const isLater = ({ mtime }: Seen) =>
+        targetBase !== undefined &&
+        isRewritten(targetBase, mtime) &&
+        !isStoredAs(source.mtime, mtime);
+      const expected = await this.#replaceable(
+        to,
+        targetBase,
+        (seen) => !isLater(seen) && checks.isCopy(seen, source),
       );
       if (expected === false) return occupied(to);
       const done = await ufs.rename(from, to, { ...options, expected, source: source.fingerprint });

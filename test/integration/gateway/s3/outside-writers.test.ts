@@ -417,6 +417,23 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
     await assertHolds(object.Key);
   });
 
+  it("spares the same bytes after a delete of a key with a pending rename", async () => {
+    await put(direct, "unmoved", "same");
+    await assertS3Error(put(weir, "unmoved", "", exclusive), 412);
+    refused = /^(PUT|DELETE|POST) /;
+    await parts.admin.rename(pathOf("unmoved"), pathOf("moved"));
+    await weir.deleteObject({ Bucket, Key: "moved" });
+    await failedAttempt();
+    const timeOf = async (Key: string) => (await direct.headObject({ Bucket, Key })).LastModified!;
+    await eventually("an object with a later time", async () => {
+      await put(direct, "moved", "same");
+      return (await timeOf("moved")) > (await timeOf("unmoved"));
+    });
+    refused = undefined;
+    await assertSpared("moved", "same");
+    await assertHolds("unmoved");
+  });
+
   it("spares the same bytes when another leader performs the delete", async () => {
     await put(direct, "restart", "same");
     refused = /^(DELETE|POST) /;

@@ -2,7 +2,7 @@
  * Runs operations inside open directories of a local UFS, so that symbolic links cannot escape the
  * root (anchor.ts). System errors become WeirErrors prefixed with `operation`.
  */
-import { chmod, lstat, mkdir, open, stat, unlink } from "node:fs/promises";
+import { chmod, lstat, mkdir, open, readdir, stat, unlink } from "node:fs/promises";
 import { ignoring, syncPath } from "../../lib/os/file-io.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Anchor } from "./anchor.ts";
@@ -81,12 +81,8 @@ export class LocalDirectories {
 
   /** Anyone who may write to the root can create a hidden directory, to take what is put there. */
   async #requirePrivate(path: string, anchor: Anchor, operation: string): Promise<void> {
-    let { dev, uid, mode } = await stat(anchor.self);
-    // A recursive chmod, such as Kubernetes makes for `fsGroup`, opens the worker's own directory.
-    if (uid === process.geteuid?.() && (mode & 0o77) !== 0 && (mode & 0o2) === 0) {
-      await ignoring(chmod(anchor.self, 0o700), "EPERM");
-      ({ dev, uid, mode } = await stat(anchor.self));
-    }
+    await closeAfterChmod(anchor);
+    const { dev, uid, mode } = await stat(anchor.self);
     const isClosed = (mode & 0o77) === 0;
     const rights = `${dev}-${uid}-${mode}`;
     if ((isClosed && uid === process.geteuid?.()) || this.#privateRights.has(rights)) return;
@@ -165,4 +161,24 @@ export class LocalDirectories {
       threads: this.#threads,
     };
   }
+}
+
+/**
+ * Closes the worker's own hidden directory after a recursive chmod has let a group write to it, as
+ * Kubernetes does for `fsGroup`. One with another user's entries was put there by that user.
+ */
+async function closeAfterChmod(anchor: Anchor): Promise<void> {
+  const { uid, mode } = await stat(anchor.self);
+  if (uid !== process.geteuid?.() || (mode & 0o22) !== 0o20) return;
+  const hasOwnFilesOnly = async () => {
+    for (const name of await readdir(anchor.self, "latin1")) {
+      const entry = await ignoring(lstat(anchor.child(name)), "ENOENT");
+      if (entry !== undefined && (entry.uid !== uid || entry.isDirectory())) return false;
+    }
+    return true;
+  };
+  if (!(await hasOwnFilesOnly())) return;
+  await ignoring(chmod(anchor.self, 0o700), "EPERM");
+  // The group could add entries until the directory was closed.
+  if (!(await hasOwnFilesOnly())) await ignoring(chmod(anchor.self, mode & 0o7777), "EPERM");
 }

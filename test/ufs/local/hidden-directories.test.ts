@@ -30,6 +30,8 @@ describe("A hidden directory that a user has put in a local UFS [needs: root]", 
     "of that user": (path) => mkdir(path, 0o700).then(() => chown(path, 21_002, 21_002)),
     // Whoever may write to the root can rename such a directory.
     "of root that is open to all": (path) => mkdir(path).then(() => chmod(path, 0o777)),
+    "of root that is open to a group": (path) => mkdir(path).then(() => chmod(path, 0o775)),
+    "of root that all may read": (path) => mkdir(path).then(() => chmod(path, 0o755)),
   };
 
   for (const [title, plant] of Object.entries(plantings)) {
@@ -37,6 +39,7 @@ describe("A hidden directory that a user has put in a local UFS [needs: root]", 
       withTempDir(async (root) => {
         await plant(join(root, name));
         await writeFile(join(root, name, "7"), "planted");
+        await chown(join(root, name, "7"), 21_002, 21_002);
         await use(await openUfs({ uri: `file://${root}`, readOnly: false, options: {} }));
         assert.deepEqual(await readdir(join(root, name)), ["7"]);
       });

@@ -40,6 +40,7 @@ import type { AttributeLoader } from "./attribute-loader.ts";
 const minNamesPerPage = 8;
 const concurrency = 32;
 const markerAttempts = 5;
+const copyWaitMs = 2000;
 
 interface NameObserverOptions {
   readonly reader: PointReader;
@@ -98,12 +99,13 @@ export class NameObserver {
     const mount = mountOf(reader, parent.mountId);
     if (mount?.readOnly !== false) return [];
     const scope = { ...request, mount, path: join(above, ...request.below), signal };
+    const hasTimes = bucketsOf(reader, parent).length > 0 && scope.mode !== "settled";
+    if (hasTimes) await this.#awaitCopies(scope);
     const isMoving = () => renamesOf(mount.id).some((op) => movesPath(op, scope.path));
     const listed = await this.#query(scope, async (limited) => {
       await this.#waitWhile(isMoving, parent.id, limited);
       return this.#listRange(scope, limited);
     });
-    const hasTimes = bucketsOf(reader, parent).length > 0 && scope.mode !== "settled";
     const observe = async (name: string) => {
       const unloaded = listed && (await this.#observeName(scope, name, listed));
       if (!hasTimes && unloaded === undefined) return [];
@@ -113,6 +115,22 @@ export class NameObserver {
       return [{ name, observation: { unloaded, time } }];
     };
     return (await pMap(request.names, observe, { concurrency })).flat();
+  }
+
+  /**
+   * Lets write-back finish that gives the names' objects new times, because a running attempt does
+   * not know of this request. One that takes longer is queued or failing, and will learn of it.
+   */
+  async #awaitCopies({ mount, path, names, parent, signal }: Scope): Promise<void> {
+    const { clock, latestOpAt } = this.#options;
+    const endMs = clock.monotonicMs() + copyWaitMs;
+    const isCopying = (name: string) => {
+      const op = latestOpAt(mount.id, join(path, name));
+      const kind = op?.failed === undefined ? op?.action.kind : undefined;
+      return kind === "rename" || kind === "setAttributes";
+    };
+    const isPending = () => clock.monotonicMs() < endMs && names.some(isCopying);
+    await this.#waitWhile(isPending, parent, signal);
   }
 
   /** Returns whether the caller may search every directory on the way to the name. */

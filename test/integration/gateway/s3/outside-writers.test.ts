@@ -423,7 +423,6 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
     refused = /^(PUT|DELETE|POST) /;
     await parts.admin.rename(pathOf("unmoved"), pathOf("moved"));
     await weir.deleteObject({ Bucket, Key: "moved" });
-    await failedAttempt();
     const timeOf = async (Key: string) => (await direct.headObject({ Bucket, Key })).LastModified!;
     await eventually("an object with a later time", async () => {
       await put(direct, "moved", "same");

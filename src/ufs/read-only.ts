@@ -10,6 +10,7 @@ export function readOnlyView(
     | "list"
     | "stat"
     | "propertiesOf"
+    | "intendedOwnerOf"
     | "clientPropertiesOf"
     | "previousFingerprints"
     | "read"
@@ -26,6 +27,7 @@ export function readOnlyView(
     list: (path, options) => ufs.list(path, options),
     stat: (path, listedAs) => ufs.stat(path, listedAs),
     propertiesOf: async (path) => ufs.propertiesOf?.(path),
+    intendedOwnerOf: async (path, fingerprint) => ufs.intendedOwnerOf?.(path, fingerprint),
     clientPropertiesOf: async (path, of) => ufs.clientPropertiesOf?.(path, of),
     previousFingerprints: async (path, fingerprint) =>
       (await ufs.previousFingerprints?.(path, fingerprint)) ?? [],

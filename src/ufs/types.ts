@@ -319,6 +319,11 @@ export interface UnderFileSystem {
   stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined>;
   /** Returns the properties of a file, for a `write` to another UFS; undefined if it is missing. */
   propertiesOf?(path: string): Promise<PortableProperties | undefined>;
+  /**
+   * Returns the uid that `write` or `createFiles` recorded because it could not make that user the
+   * owner (intended-owner.ts). Undefined if there is none, or the file no longer has `fingerprint`.
+   */
+  intendedOwnerOf?(path: string, fingerprint: string): Promise<number | undefined>;
   /** Returns an object's or marker's properties without Weir's own; undefined if it is missing. */
   clientPropertiesOf?(path: string, of: Move["of"]): Promise<FoundProperties | undefined>;
   /** Replaces the tags of an object, which keeps its fingerprint, or the properties of a marker. */

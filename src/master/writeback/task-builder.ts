@@ -285,8 +285,7 @@ export function attemptOf({ id: op }: WritebackOp, { action }: WritebackWork): C
   if (action.kind !== "persist" || action.isConditional === true) return [];
   const { size, version } = action.layout.status;
   const upload = { size, mtime: action.mtime, op, version, uid: action.uid };
-  const last = action.base?.uploads.at(-1);
-  if (isDeepStrictEqual(last, { ...upload, startedAt: last?.startedAt })) return [];
+  if (isDeepStrictEqual(action.base?.uploads.at(-1), upload)) return [];
   return [{ kind: "ufsAttempt", ...upload }];
 }
 

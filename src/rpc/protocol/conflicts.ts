@@ -51,8 +51,6 @@ export const baseVersion = struct({
       op: appended(unsigned()),
       version: appended(unsigned()),
       uid: appended(unsigned()),
-      /** When the attempt was recorded, by the leader's clock. */
-      startedAt: appended(timestamp),
     }),
   ),
   /**

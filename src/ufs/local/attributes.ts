@@ -3,13 +3,15 @@
  *
  * Invariant: a file whose mode or owner was set here has neither setuid nor setgid.
  */
-import type { BigIntStats } from "node:fs";
+import type { BigIntStats, Stats } from "node:fs";
 import { chmod, chown, type FileHandle, lchown, lutimes, utimes } from "node:fs/promises";
 import { ignoring } from "../../lib/os/file-io.ts";
+import { intendedOwnerName } from "../intended-owner.ts";
 import type { UfsAttributes } from "../types.ts";
 import { writeAcls } from "./acls.ts";
 import { descriptorPath, hasDescriptorPaths, withEntry } from "./anchor.ts";
 import { secondsOf, timestampOf } from "./stat.ts";
+import { setXattr } from "./xattr-calls.ts";
 import { modeForOtherGroup } from "../permissions.ts";
 
 const fileBits = 0o1777;
@@ -37,11 +39,17 @@ export function storedMode(mode: number, { isDirectory }: { isDirectory: boolean
 export async function applyToHandle(handle: FileHandle, attributes: UfsAttributes): Promise<void> {
   const stat = await handle.stat();
   const { uid = stat.uid, gid = stat.gid, mode = 0o644, acls = {}, mtime } = attributes;
-  const isRefused =
-    (uid !== stat.uid || gid !== stat.gid) &&
-    !(await setOwnerOrGroup((id) => handle.chown(id, gid), uid));
-  const granted = isRefused && gid !== stat.gid ? modeForOtherGroup({ mode, acls }) : mode;
+  const { hasOwner, hasGroup } = await setOwnerOrGroup((id) => handle.chown(id, gid), stat, {
+    uid,
+    gid,
+  });
+  const granted = hasGroup ? mode : modeForOtherGroup({ mode, acls });
   const file = { path: descriptorPath(handle.fd), isDirectory: false };
+  if (!hasOwner) {
+    // Setting an attribute needs write permission, which an inherited ACL may have removed.
+    if ((stat.mode & 0o200) === 0) await handle.chmod(0o600);
+    await setXattr(file.path, intendedOwnerName, Buffer.from(String(uid))).catch(() => undefined);
+  }
   await handle.chmod(await writeAcls(file, storedMode(granted, file), acls));
   if (mtime !== undefined) await handle.utimes(stat.atimeMs / 1000, secondsOf(mtime));
 }
@@ -70,8 +78,8 @@ export function applyToEntry(
       // every case or on every file system.
       const before = Number(stat.mode) & 0o7777;
       if ((before & bits) !== before) await ignoreEperm(chmod(path, before & bits));
-      const isSet = await setOwnerOrGroup((id) => setOwner(path, id, gid), uid);
-      lacksGroup = !isSet && gid !== Number(stat.gid);
+      const set = await setOwnerOrGroup((id) => setOwner(path, id, gid), stat, { uid, gid });
+      lacksGroup = !set.hasGroup;
     }
     const setModeAndTime = async () => {
       if (mode !== undefined && !stat.isSymbolicLink()) {
@@ -91,17 +99,20 @@ export function applyToEntry(
   });
 }
 
-/** Calls chown(2), and again for the group alone if that is refused. Returns false if both are. */
+/** Calls chown(2) if needed, and again for the group alone if that is refused. */
 async function setOwnerOrGroup(
   change: (uid: number) => Promise<void>,
-  uid: number,
-): Promise<boolean> {
+  stat: Stats | BigIntStats,
+  { uid, gid }: { readonly uid: number; readonly gid: number },
+): Promise<{ readonly hasOwner: boolean; readonly hasGroup: boolean }> {
   const attempt = (id: number) =>
     ignoring(
       change(id).then(() => true),
       "EPERM",
     );
-  return (await attempt(uid)) ?? (await attempt(-1)) ?? false;
+  const [hasOwner, hasGroup] = [uid === Number(stat.uid), gid === Number(stat.gid)];
+  if ((hasOwner && hasGroup) || (await attempt(uid))) return { hasOwner: true, hasGroup: true };
+  return { hasOwner, hasGroup: hasGroup || (await attempt(-1)) === true };
 }
 
 /** Ignores EPERM, because the data matters more than attributes that this user may not set. */

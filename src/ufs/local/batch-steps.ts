@@ -8,9 +8,11 @@
 import * as fs from "node:fs";
 import { parentPort, workerData } from "node:worker_threads";
 import { assertRelease } from "../../lib/os/threads.ts";
+import { intendedOwnerName } from "../intended-owner.ts";
 import type { NewFile } from "../types.ts";
 import { storedMode } from "./attributes.ts";
 import { fingerprintOf, secondsOf, statMatchesFingerprint } from "./stat.ts";
+import { trySetXattrSync } from "./xattr-calls.ts";
 import { modeForOtherGroup } from "../permissions.ts";
 
 // A temporary file to write. Its path is a host path in latin1.
@@ -83,6 +85,7 @@ function fill(fd: number, { content, attributes: { mode, uid, gid, mtime } }: Hi
   } catch (thrown) {
     if ((thrown as NodeJS.ErrnoException).code !== "EPERM") throw thrown;
     if (fs.fstatSync(fd).gid !== gid) mode = modeForOtherGroup({ mode });
+    if (uid !== Number(stat.uid)) trySetXattrSync(fd, intendedOwnerName, Buffer.from(String(uid)));
   }
   fs.fchmodSync(fd, storedMode(mode, { isDirectory: false }));
   return fingerprintOf(stat);

@@ -30,7 +30,7 @@ import { LocalDirectories } from "./directories.ts";
 import { absentDisk, LocalDisks } from "./disks.ts";
 import { createFiles } from "./batch-create.ts";
 import { removeFiles } from "./batch-delete.ts";
-import { readProperties } from "./xattrs.ts";
+import { readIntendedOwner, readProperties } from "./xattrs.ts";
 import { LocalListing } from "./listing.ts";
 import { entryOf, fingerprintOf } from "./stat.ts";
 import { dropReplaced, moveReplaced, openVersion } from "./replaced.ts";
@@ -199,6 +199,12 @@ export class LocalFileSystem implements UnderFileSystem {
 
   propertiesOf(path: string): Promise<PortableProperties | undefined> {
     return this.#directories.at(path, cannot(this, "stat", path), readProperties);
+  }
+
+  intendedOwnerOf(path: string, fingerprint: string): Promise<number | undefined> {
+    return this.#directories
+      .at(path, cannot(this, "stat", path), (host) => readIntendedOwner(host, fingerprint))
+      .catch(ignoreCodes("NotFound", "NotDirectory"));
   }
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {

@@ -75,16 +75,6 @@ export function contentPart(fingerprint: string): string {
   return withChangeTime.exec(fingerprint)?.[1] ?? fingerprint;
 }
 
-/**
- * Returns a local file's birth time in seconds, or its ctime if the file system records none.
- * Returns undefined for the fingerprint of any other UFS.
- */
-export function birthSecondsOf(fingerprint: string): number | undefined {
-  if (!withChangeTime.test(fingerprint)) return undefined;
-  const [birthNs, changeNs] = fingerprint.split("-").slice(-2).map(Number);
-  return (birthNs === 0 ? changeNs! : birthNs!) / 1e9;
-}
-
 export function timestampOf(nanoseconds: bigint): UfsTimestamp {
   const nsec = ((nanoseconds % 1_000_000_000n) + 1_000_000_000n) % 1_000_000_000n;
   return { sec: Number((nanoseconds - nsec) / 1_000_000_000n), nsec: Number(nsec) };

@@ -6,6 +6,7 @@
  * systems other than Linux, and "ENOSYS" if the optional koffi library is missing. Paths are
  * followed if they are symbolic links, so pass those of open descriptors (anchor.ts).
  */
+import { createRequire } from "node:module";
 import { setTimeout as sleep } from "node:timers/promises";
 import { getSystemErrorName } from "node:util";
 
@@ -70,6 +71,21 @@ export function getXattr(path: Buffer, name: string): Promise<Buffer | undefined
 export async function setXattr(path: Buffer, name: string, value: Uint8Array): Promise<void> {
   const result = await call("setxattr", terminated(path), terminated(name), value, value.length, 0);
   if (typeof result === "string") throw systemError(result, "setxattr");
+}
+
+let fsetxattr: ((...args: unknown[]) => number) | undefined;
+
+/** Sets an attribute of an open file, or returns false. It blocks, so it is for helper threads. */
+export function trySetXattrSync(fd: number, name: string, value: Uint8Array): boolean {
+  if (process.platform !== "linux") return false;
+  try {
+    fsetxattr ??= (createRequire(import.meta.url)("koffi") as typeof import("koffi"))
+      .load(null)
+      .func("int fsetxattr(int, void *, void *, size_t, int)");
+  } catch {
+    fsetxattr = () => -1;
+  }
+  return fsetxattr(fd, terminated(name), value, value.length, 0) === 0;
 }
 
 async function read(name: "listxattr" | "getxattr", ...args: Buffer[]) {

@@ -5,8 +5,11 @@
  */
 import type { FileHandle } from "node:fs/promises";
 import { z } from "zod";
+import { ignoring } from "../../lib/os/file-io.ts";
+import { intendedOwnerName, parseIntendedOwner } from "../intended-owner.ts";
 import type { PortableProperties } from "../types.ts";
 import { descriptorPath, withEntry } from "./anchor.ts";
+import { statMatchesFingerprint } from "./stat.ts";
 import { getXattr, listXattrs, setXattr } from "./xattr-calls.ts";
 
 const objectName = "user.weir.object";
@@ -27,7 +30,7 @@ export function readProperties(host: Buffer): Promise<PortableProperties | undef
   return withEntry(host, async ({ path }) => {
     const xattrs = new Map<string, Buffer>();
     for (const name of await listXattrs(path)) {
-      if (!copied.test(name)) continue;
+      if (!copied.test(name) || name === intendedOwnerName) continue;
       const value = await getXattr(path, name).catch(() => undefined);
       if (value !== undefined) xattrs.set(name, value);
     }
@@ -46,6 +49,16 @@ export async function applyProperties(
   for (const [name, value] of xattrs ?? [[objectName, Buffer.from(JSON.stringify(object))]]) {
     await setXattr(descriptorPath(fd), name, value).catch(() => undefined);
   }
+}
+
+/** See `UnderFileSystem.intendedOwnerOf`. */
+export function readIntendedOwner(host: Buffer, fingerprint: string): Promise<number | undefined> {
+  return withEntry(host, async ({ path, stat }) => {
+    const now = await stat();
+    if (!now.isFile() || !statMatchesFingerprint(fingerprint, now)) return undefined;
+    const value = await ignoring(getXattr(path, intendedOwnerName), "ENOTSUP", "ENOSYS", "EACCES");
+    return parseIntendedOwner(value?.toString());
+  });
 }
 
 function parseObject(value: Buffer | undefined): PortableProperties {

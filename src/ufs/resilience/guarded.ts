@@ -108,6 +108,12 @@ export class GuardedUfs implements UnderFileSystem {
     );
   }
 
+  intendedOwnerOf(path: string, fingerprint: string): Promise<number | undefined> {
+    return this.#lookup(cannot(this, "stat", path), undefined, async (ufs) =>
+      ufs.intendedOwnerOf?.(path, fingerprint),
+    );
+  }
+
   clientPropertiesOf(path: string, of: Move["of"]): Promise<FoundProperties | undefined> {
     return this.#lookup(cannot(this, "stat", path), undefined, async (ufs) =>
       ufs.clientPropertiesOf?.(path, of),

@@ -136,6 +136,12 @@ export class UnionFileSystem implements UnderFileSystem {
     return found && inUnion(found.layer, found.stat);
   }
 
+  async intendedOwnerOf(path: string, fingerprint: string): Promise<number | undefined> {
+    const version = parseUnionFingerprint(fingerprint);
+    const layer = this.#layers.all.find(({ name }) => name === version.layer);
+    return layer?.ufs.intendedOwnerOf?.(path, version.own);
+  }
+
   async clientPropertiesOf(path: string, of: Move["of"]): Promise<FoundProperties | undefined> {
     const visible = await this.#layers.find(path, cannot(this, "stat", path));
     for (const layer of visible?.contributing ?? []) {

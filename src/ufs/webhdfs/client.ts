@@ -191,6 +191,19 @@ export class WebHdfs {
     await this.#call("PUT", path, query, operation);
   }
 
+  async setXattr(path: string, name: string, value: string, operation: string): Promise<void> {
+    const xattr = { "xattr.name": name, "xattr.value": `"${value}"`, flag: "CREATE" };
+    await this.#call("PUT", path, { op: "SETXATTR", ...xattr }, operation);
+  }
+
+  /** Returns an extended attribute as text. @throws WeirError `PermissionDenied` if it is absent */
+  async getXattr(path: string, name: string, operation: string): Promise<string | undefined> {
+    const query = { op: "GETXATTRS", "xattr.name": name, encoding: "text" };
+    const response = await this.#call("GET", path, query, operation);
+    const [xattr] = (response?.["XAttrs"] ?? []) as readonly { value?: string | null }[];
+    return xattr?.value?.replace(/^"(.*)"$/s, "$1");
+  }
+
   async #call(
     method: HttpRequest["method"],
     path: string,

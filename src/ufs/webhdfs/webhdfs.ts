@@ -32,6 +32,7 @@ import {
 import { deleteEach } from "../batch-delete.ts";
 import { HostUsers } from "./host-users.ts";
 import { maxHoleBytes, requireHolesWithinLimit } from "../holes.ts";
+import { intendedOwnerName, parseIntendedOwner } from "../intended-owner.ts";
 import { discard, HttpClient } from "../http/client.ts";
 import {
   assertLength,
@@ -154,6 +155,17 @@ class WebHdfsFileSystem implements UnderFileSystem {
     return status && this.#statOf(status);
   }
 
+  async intendedOwnerOf(path: string, fingerprint: string): Promise<number | undefined> {
+    const operation = cannot(this, "stat", path);
+    const place = this.#hdfsPathOf(path, operation);
+    const value = await this.#hdfs
+      .getXattr(place, intendedOwnerName, operation)
+      .catch(ignoreCodes("NotFound", "PermissionDenied", "NotSupported", "InvalidArgument"));
+    if (value === undefined) return undefined;
+    const now = fingerprintIfAny(await this.#hdfs.status(place, operation));
+    return now === fingerprint ? parseIntendedOwner(value) : undefined;
+  }
+
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
     const operation = cannot(this, "read", path);
     const { signal } = options;
@@ -207,7 +219,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     try {
       await this.#hdfs.create(hidden, counted(source, options, operation), size, operation, signal);
       const attributes = { ...options.attributes, mode: options.attributes?.mode ?? 0o644 };
-      const written = await this.#change(hidden, attributes, operation);
+      const written = await this.#change(hidden, attributes, operation, { isNewFile: true });
       const present = await this.#hdfs.status(place, operation);
       requireExpected(options.expected, fingerprintIfAny(present), operation);
       if (present?.type === "FILE" && options.retainAt !== undefined) {
@@ -357,7 +369,12 @@ class WebHdfsFileSystem implements UnderFileSystem {
   }
 
   /** Sets the owner, the mtime and then the mode (chown may clear bits). Returns the new status. */
-  async #change(place: string, attributes: UfsAttributes, operation: string): Promise<FileStatus> {
+  async #change(
+    place: string,
+    attributes: UfsAttributes,
+    operation: string,
+    { isNewFile = false } = {},
+  ): Promise<FileStatus> {
     const status = await this.#requireStatus(place, operation);
     const { uid, gid, acls, mtime } = attributes;
     let mode = plainModeOf(attributes);
@@ -376,7 +393,12 @@ class WebHdfsFileSystem implements UnderFileSystem {
       const change = this.#hdfs.change(place, { op: "SETOWNER", owner, group }, operation);
       // Ignore a refusal. Only the HDFS superuser can change owners, and that must not fail a
       // write.
-      await change.catch(ignoreCodes("PermissionDenied"));
+      const isSet = await change.then(() => true, ignoreCodes("PermissionDenied"));
+      if (isSet !== true && owner !== undefined && isNewFile) {
+        await this.#hdfs
+          .setXattr(place, intendedOwnerName, String(uid), operation)
+          .catch(() => undefined);
+      }
     }
     const setMode = (bits: number) =>
       this.#hdfs.change(

@@ -12,7 +12,13 @@ import {
 } from "../../rpc/protocol/conflicts.ts";
 import type { UfsObject } from "../../rpc/protocol/namespace.ts";
 import { areSameBytes } from "../../ufs/conditions.ts";
-import type { OperationControl, UfsStat, UnderFileSystem, Expected } from "../../ufs/types.ts";
+import type {
+  OperationControl,
+  UfsAttributes,
+  UfsStat,
+  UnderFileSystem,
+  Expected,
+} from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { prefixesOf } from "../../ufs/union/layers.ts";
 import { isSameUfsVersion } from "../../ufs/union/whiteouts.ts";
@@ -24,7 +30,7 @@ import {
 } from "./rights-checks.ts";
 import { pickRights, type Rights, withoutAcls } from "../../rpc/inode-rules/rights.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
-import { birthSecondsOf, secondsOf } from "../../ufs/local/stat.ts";
+import { isHdfsFingerprint, isSameFile } from "../../ufs/file-ids.ts";
 
 /** A UFS object's path and the result of a recent `stat`. */
 export interface Seen extends UfsStat {
@@ -32,8 +38,6 @@ export interface Seen extends UfsStat {
 }
 
 const pageLength = 1000;
-/** Allows for coarse file times, and for a UFS whose clock is behind the leader's. */
-const clockSlackSeconds = 2;
 
 export class BaseChecks {
   readonly #ufs: UnderFileSystem;
@@ -70,15 +74,41 @@ export class BaseChecks {
     if (seen.kind === "directory") return false;
     if (seen.kind === "symlink" && seen.target === target) return true;
     if (observed?.includes(seen.fingerprint) === true) return true;
-    // A user can copy the size and mtime of another user's file, but not its owner.
-    for (const { size, mtime, uid, startedAt } of uploads) {
-      // The worker's own account proves nothing, but an imitated file is older than the attempt.
-      const birth = seen.uid === uid ? undefined : birthSecondsOf(seen.fingerprint);
-      if (startedAt && (birth ?? Infinity) < secondsOf(startedAt) - clockSlackSeconds) continue;
+    for (const { size, mtime, uid } of uploads) {
       const isAlike = size === seen.size && isStoredAs(mtime, seen.mtime);
-      if (isAlike && (await this.mayBelongTo(seen, uid))) return true;
+      if (isAlike && (await this.#isWrittenFor(seen, uid))) return true;
     }
     return object !== undefined && (await this.#isVersion(seen, object.fingerprint));
+  }
+
+  /** Returns whether an earlier attempt at `change` has given a version of `base` its new mtime. */
+  async isRetimed(seen: Seen, base: BaseVersion, change: UfsAttributes): Promise<boolean> {
+    const { object, rights, uploads } = base;
+    const { mtime } = change;
+    if (seen.kind !== "file" || mtime === undefined || !isStoredAs(mtime, seen.mtime)) return false;
+    if (object?.size === seen.size) {
+      if (isSameFile(object.fingerprint, seen.fingerprint)) return true;
+      // A hard-linked file gets its mtime by being copied. The owner in `rights` is the stored one,
+      // which proves nothing if it may be the worker's own account.
+      const mayBeWorkers = hasWorkersOwner(seen) || isHdfsFingerprint(seen.fingerprint);
+      if (!mayBeWorkers && seen.uid === (change.uid ?? rights?.uid)) return true;
+    }
+    for (const { size, uid } of uploads) {
+      if (size !== seen.size) continue;
+      if (seen.uid === change.uid || (await this.#isWrittenFor(seen, uid))) return true;
+    }
+    return false;
+  }
+
+  /**
+   * Returns whether the file belongs to `uid`, or a worker has written it for that user. A user can
+   * copy the size and mtime of another's file, but neither its owner nor its intended owner.
+   */
+  async #isWrittenFor(seen: Seen, uid: number | undefined): Promise<boolean> {
+    if (uid === undefined || uid === seen.uid) return true;
+    // The record counts only on the worker's own files, because others can set it on theirs.
+    if (!(await this.mayBelongTo(seen, uid))) return false;
+    return uid === (await this.#ufs.intendedOwnerOf?.(seen.path, seen.fingerprint));
   }
 
   /** Stats a file where it was just seen with `fingerprint`. */
@@ -92,7 +122,10 @@ export class BaseChecks {
     return /^s?webhdfs:/.test(this.#ufs.uri);
   }
 
-  /** Returns whether a write for the user `uid` can have produced the entry. */
+  /**
+   * Returns whether a write for the user `uid` can have produced the entry. That is no proof, so
+   * callers must also know that the entry has no content which the user lacks.
+   */
   async mayBelongTo(seen: UfsStat, uid: number | undefined): Promise<boolean> {
     if (uid === undefined || uid === seen.uid || seen.hasDefaultRights === true) return true;
     if (isObjectStoreUri(this.#ufs.uri)) return false;

@@ -506,7 +506,8 @@ export class WritebackExecutor {
     const isOurs =
       base === undefined
         ? seen.kind === "directory"
-        : await this.#checks.isOurs(seen, withTime(base, action));
+        : (await this.#checks.isOurs(seen, base)) ||
+          (await this.#checks.isRetimed(seen, base, action));
     if (!isOurs) return skipped;
     // After an upload of unknown outcome, the base rights may be those of the previous object.
     const isBase =
@@ -571,23 +572,4 @@ function otherRights(path: string, rights: Rights): Outcome {
 
 function versionOf({ kind, fingerprint, size, mtime }: Seen): ObjectVersion | undefined {
   return kind === "directory" || kind === "symlink" ? undefined : { fingerprint, size, mtime };
-}
-
-/**
- * Returns the expected UFS version `base`, extended to accept the new `mtime` too. A retry then
- * recognizes an object whose mtime an earlier attempt has already set.
- */
-function withTime(base: BaseVersion, { mtime, uid }: UfsAttributes): BaseVersion {
-  if (mtime === undefined) return base;
-  const versions =
-    base.object === undefined
-      ? base.uploads
-      : [{ ...base.object, uid: base.rights?.uid }, ...base.uploads];
-  return {
-    ...base,
-    uploads: [
-      ...base.uploads,
-      ...versions.map((each) => ({ ...each, mtime, uid: uid ?? each.uid })),
-    ],
-  };
 }

@@ -93,6 +93,36 @@ describe("An HDFS directory as UFS [needs: maven]", function () {
     });
   }
 
+  it("recognizes a file of the mount's user only as an upload for the recorded user", async () => {
+    const checks = new BaseChecks(ufs, {});
+    const mtime = { sec: 5, nsec: 0 };
+    const isUpload = async (path: string, uid: number) => {
+      const base = { object: undefined, target: undefined, uploads: [{ size: 0, mtime, uid }] };
+      return checks.isOurs((await checks.look(path))!, base);
+    };
+    const attributes = { mode: 0o400, uid: 7007, gid: 7007, mtime };
+    await ufs.write("own", Readable.from([]), { size: 0, attributes });
+    await ufs.write("other", Readable.from([]), { size: 0, attributes: { mtime } });
+    assert.equal(await isUpload("own", 7007), true);
+    assert.equal(await isUpload("own", 7008), false);
+    assert.equal(await isUpload("other", 7007), false);
+  });
+
+  it("recognizes a file with a new mtime by its id", async () => {
+    const checks = new BaseChecks(ufs, {});
+    const change = { mtime: { sec: 9, nsec: 0 } };
+    await put(ufs, "f", "old");
+    const object = (await ufs.stat("f"))!;
+    const base = { object, rights: object, target: undefined, uploads: [] };
+    const isRetimed = async () => {
+      await ufs.setAttributes("f", change);
+      return checks.isRetimed((await checks.look("f"))!, base, change);
+    };
+    assert.equal(await isRetimed(), true);
+    await put(ufs, "f", "new");
+    assert.equal(await isRetimed(), false);
+  });
+
   for (const [user, permission] of [
     ["weir", "777"],
     ["weir", "700"],

@@ -135,10 +135,7 @@ export function ufsAttempt(
   if (op?.action.kind !== "persist") refuse("NotFound", `no upload ${id} is queued`);
   const link = targetNameOf(op);
   const base = baseOf(context.state, link);
-  const uploads = [
-    ...base.uploads,
-    { size, mtime, op: id, version, uid, startedAt: context.wallTime },
-  ];
+  const uploads = [...base.uploads, { size, mtime, op: id, version, uid }];
   if (uploads.length > 2 * rememberedUploads) uploads.splice(rememberedUploads, 1);
   putBase(context, link, { ...base, uploads });
   return { ok: true };

@@ -106,6 +106,8 @@ export class BaseChecks {
    */
   async #isWrittenFor(seen: Seen, uid: number | undefined): Promise<boolean> {
     if (uid === undefined || uid === seen.uid) return true;
+    // A mount without attributes has no owners, and only Weir stores a fraction of a second there.
+    if (seen.hasDefaultRights === true && seen.mtime.nsec !== 0) return true;
     // The record counts only on the worker's own files, because others can set it on theirs.
     if (!(await this.mayBelongTo(seen, uid))) return false;
     return uid === (await this.#ufs.intendedOwnerOf?.(seen.path, seen.fingerprint));

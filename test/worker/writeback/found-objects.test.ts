@@ -48,6 +48,14 @@ describe("The delete of an object that a request found [needs: s3]", () => {
     assert.equal(await ufs.stat("listed"), undefined);
   });
 
+  it("removes a user's unconfirmed upload in a mount without attributes", async () => {
+    const uploads = [{ ...(await write("unowned", 1)), uid: 21_002 }];
+    const base = { object: undefined, target: undefined, uploads };
+    const executor = new WritebackExecutor(withoutAttributes, {} as FileSources, { signal: never });
+    await executor.perform({ kind: "delete", of: "file", path: "unowned", base, aside: undefined });
+    assert.equal(await ufs.stat("unowned"), undefined);
+  });
+
   type Uploaded = (found: ObjectVersion, ours: ObjectVersion) => Partial<BaseVersion>;
   const uploads: Record<string, Uploaded> = {
     finished: (_, ours) => ({ object: ours }),

@@ -5,5 +5,9 @@ import fc from "fast-check";
 // default size limits every generated sequence to about ten elements.
 fc.configureGlobal({ defaultSizeToMaxWhenMaxSpecified: true });
 
+// CI derives the seed from the commit, so that a second run of a commit tries the same inputs.
+const seed = process.env["WEIR_PROPERTY_SEED"];
+if (seed !== undefined) fc.configureGlobal({ ...fc.readConfigureGlobal(), seed: Number(seed) });
+
 // Otherwise the output of a command would depend on how long it takes.
 process.env["WEIR_PROGRESS"] = "0";

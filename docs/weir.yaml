@@ -38,9 +38,14 @@ master:
   reservedDiskBytes: 67108864
   # Time after which an unresponsive client loses its leases and locks.
   sessionTimeoutMs: 30000
-  # Time without heartbeats after which a worker and its replicas count as lost. Must be at least 2
-  # × `worker.heartbeatMs`.
-  workerTimeoutMs: 10000
+  # Time without heartbeats after which a worker is suspect: others take over its uploads and copy
+  # its unpersisted data, but its jobs go on. Must be at least 2 × `worker.heartbeatMs`.
+  workerSuspectMs: 30000
+  # Time that a worker whose process has exited gets to return before it counts as lost.
+  workerRestartMs: 10000
+  # Time without heartbeats after which a worker, its jobs and its replicas count as lost, even if
+  # it may still be running. Must be at least 2 × `worker.heartbeatMs`.
+  workerTimeoutMs: 600000
   # How long deleted or overwritten content stays readable through open files. Limited to 2 ×
   # `sessionTimeoutMs` while tiers are nearly full.
   retiredGraceMs: 600000

@@ -56,11 +56,11 @@ groups:
           runbook: docs/operations/monitoring.md#weirnoworkers
 
       - alert: WeirWorkerLost
-        expr: max by (cluster) (weir_cluster_workers{state="lost"}) > 0
+        expr: max by (cluster) (sum without (state) (weir_cluster_workers{state=~"suspect|lost"})) > 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "Lost workers: {{ $value }}"
+          summary: "Suspect or lost workers: {{ $value }}"
           runbook: docs/operations/monitoring.md#weirworkerlost
 
       - alert: WeirLostFiles

@@ -56,7 +56,7 @@ const master = {
 
 const leader = {
   weir_cluster_problems: gauge("Problems that the leader reports to weir status.", "kind"),
-  weir_cluster_workers: gauge("Workers that are live or lost.", "state"),
+  weir_cluster_workers: gauge("Workers that are live, suspect or lost.", "state"),
   weir_cluster_inodes: gauge("Files, directories and symbolic links in the namespace."),
   weir_cluster_directory_leases: gauge("Directory leases that clients hold."),
   weir_cluster_lease_waiting_requests: gauge("Requests that wait for a recalled directory lease."),

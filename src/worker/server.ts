@@ -339,7 +339,11 @@ export async function startWorker(
   if (monitor !== undefined) {
     monitor.whyNotReady = () => {
       if (id === undefined) return "waiting for a leader to register with";
-      if (heartbeat.leaderSilentMs > config.master.workerTimeoutMs) return "no leader answers";
+      if (
+        heartbeat.leaderSilentMs >
+        Math.min(config.master.workerSuspectMs, config.master.workerTimeoutMs)
+      )
+        return "no leader answers";
       if (!blockStore.isScanned) return "scanning the tiers";
       if (!heartbeat.hasReported) return "reporting its replicas to the leader";
       return connection.connected ? undefined : "NATS is unreachable";

@@ -123,7 +123,12 @@ export class LocalCluster {
         raftPort: ports[2 * i + 1],
       })),
       nats: { urls: [`nats://${hostOf("nats").address}:${natsPort}`] },
-      master: { rootUri: `file://${join(options.directory, "root")}`, ...master },
+      master: {
+        rootUri: `file://${join(options.directory, "root")}`,
+        // Tests kill workers in the middle of uploads, which then wait for this long.
+        workerSuspectMs: 10_000,
+        ...master,
+      },
       worker: { localRoots: ["/"], ...worker },
       client: { ...client },
       metrics: { masterPort: 0, workerPort: 0, mountPort: 0, ...options.overrides?.metrics },

@@ -62,7 +62,7 @@ function Totals({ cluster, stats }: { cluster: Cluster; stats: ClusterStats | un
   const { masters, leader, capacity, pendingWriteback, hasQuorum } = cluster;
   const mastersUp = masters.filter(({ role }) => role !== "unreachable");
   const workers = cluster.workers.filter(({ state }) => state !== "gone");
-  const workersUp = workers.filter(({ state }) => state !== "lost");
+  const workersUp = workers.filter(({ state }) => state !== "lost" && state !== "suspect");
   const count = (state: string) =>
     `${workers.filter((each) => each.state === state).length} ${state}`;
   return (

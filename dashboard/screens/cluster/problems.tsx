@@ -16,7 +16,11 @@ const outages = new Set([
 
 const details = [
   { path: "/masters", label: "View masters", kinds: ["noQuorum", "deadMaster"] },
-  { path: "/workers", label: "View workers", kinds: ["noWorkers", "lostWorker", "failingDisk"] },
+  {
+    path: "/workers",
+    label: "View workers",
+    kinds: ["noWorkers", "lostWorker", "suspectWorker", "failingDisk"],
+  },
   { path: "/mounts", label: "View mounts", kinds: ["unreachableUfs", "ufsAccessDenied"] },
   { path: "/writeback", label: "View the queue", kinds: ["stuckWriteback"] },
   { path: "/writeback", label: "View conflicts", kinds: ["conflicts"] },

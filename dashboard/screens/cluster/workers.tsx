@@ -14,6 +14,7 @@ import { TierUsage } from "./tier-usage.tsx";
 
 const stateTones: Record<Worker["state"], Tone> = {
   live: "good",
+  suspect: "warn",
   draining: "warn",
   lost: "bad",
   gone: "neutral",
@@ -134,6 +135,7 @@ function WorkerAction({ id, state }: Worker) {
           done={`Worker ${id} takes new data again`}
         />
       );
+    case "suspect":
     case "lost":
       return (
         <Action

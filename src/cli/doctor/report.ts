@@ -43,6 +43,7 @@ const checkOfProblem: Record<Problem["kind"], CheckName> = {
   deadMaster: "masters",
   noWorkers: "workers",
   lostWorker: "workers",
+  suspectWorker: "workers",
   fullDisk: "disks",
   failingDisk: "disks",
   expiringCertificate: "certificates",

@@ -74,8 +74,8 @@ export function localConfigText(
     nats: { urls: [`nats://127.0.0.1:${ports.nats}`] },
     master: {
       rootUri: fileUri(layout.root),
-      // With no network involved, a dead worker can be detected sooner than by default.
-      workerTimeoutMs: Math.max(5000, 2 * (settings.worker?.heartbeatMs ?? 0)),
+      // This process restarts a worker at once, so one that stays away has been stopped.
+      workerRestartMs: 5000,
       // Use small journal segments, because three masters share this disk.
       segmentBytes: 16 * mebibyte,
       ...settings.master,

@@ -3,9 +3,10 @@ import { WeirError } from "../../lib/errors.ts";
 import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
 import type { Replicas } from "./replicas.ts";
 
-/** Returns the state shown for a worker: live, draining or lost. */
-export function stateOf({ state, draining }: Pick<WorkerInfo, "state" | "draining">) {
-  return state === "live" && draining === true ? "draining" : state;
+/** Returns the state shown for a worker: live, suspect, draining or lost. */
+export function stateOf(worker: Pick<WorkerInfo, "state" | "draining" | "isSuspect">) {
+  if (worker.state !== "live") return worker.state;
+  return worker.isSuspect === true ? "suspect" : worker.draining === true ? "draining" : "live";
 }
 
 /**
@@ -40,16 +41,16 @@ export function findNamedWorker(name: string, workers: readonly WorkerInfo[]): W
 }
 
 /**
- * Removes a lost worker. Returns the number of block files that are lost with it.
+ * Removes a lost or suspect worker. Returns the number of block files that are lost with it.
  * @throws WeirError `Busy` if it is live; `NotEmpty` without `force` if data would be lost
  */
 export async function forgetWorker(
   replicas: Replicas,
-  { id, state }: WorkerInfo,
+  { id, state, isSuspect }: WorkerInfo,
   { force }: { readonly force: boolean },
 ): Promise<number> {
   const operation = `Cannot forget worker ${id}`;
-  if (state === "live") {
+  if (state === "live" && isSuspect !== true) {
     const hint = `run weir workers drain ${id}, then stop it`;
     throw new WeirError("Busy", `${operation}: it is live; ${hint}`);
   }

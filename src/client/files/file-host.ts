@@ -156,7 +156,7 @@ export async function candidatesOf({ workers, local }: SharedParts): Promise<Can
   const live = (await workers.live()).filter(({ draining }) => draining !== true);
   return await Promise.all(
     live.map(async (worker) => {
-      const distrusted = workers.distrusts(worker.id);
+      const distrusted = workers.distrusts(worker.id) || worker.isSuspect === true;
       return { worker, distrusted, shared: !distrusted && (await local.shares(worker.id)) };
     }),
   );

@@ -111,10 +111,17 @@ export const configSchema = z
         /** Time after which an unresponsive client loses its leases and locks. */
         sessionTimeoutMs: milliseconds.default(30_000),
         /**
-         * Time without heartbeats after which a worker and its replicas count as lost. Must be at
-         * least 2 × `worker.heartbeatMs`.
+         * Time without heartbeats after which a worker is suspect: others take over its uploads and
+         * copy its unpersisted data, but its jobs go on. Must be at least 2 × `worker.heartbeatMs`.
          */
-        workerTimeoutMs: milliseconds.default(10_000),
+        workerSuspectMs: milliseconds.default(30_000),
+        /** Time that a worker whose process has exited gets to return before it counts as lost. */
+        workerRestartMs: milliseconds.default(10_000),
+        /**
+         * Time without heartbeats after which a worker, its jobs and its replicas count as lost,
+         * even if it may still be running. Must be at least 2 × `worker.heartbeatMs`.
+         */
+        workerTimeoutMs: milliseconds.default(600_000),
         /**
          * How long deleted or overwritten content stays readable through open files. Limited to 2 ×
          * `sessionTimeoutMs` while tiers are nearly full.
@@ -542,10 +549,11 @@ export const configSchema = z
         `expected at least 3 × master.heartbeatTicks (${String(3 * master.heartbeatTicks)})`,
       );
     }
-    if (master.workerTimeoutMs < 2 * worker.heartbeatMs) {
+    for (const key of ["workerSuspectMs", "workerTimeoutMs"] as const) {
+      if (master[key] >= 2 * worker.heartbeatMs) continue;
       addIssue(
-        ["master", "workerTimeoutMs"],
-        master.workerTimeoutMs,
+        ["master", key],
+        master[key],
         `expected at least 2 × worker.heartbeatMs (${String(2 * worker.heartbeatMs)})`,
       );
     }

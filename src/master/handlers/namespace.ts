@@ -82,6 +82,7 @@ import { writableBucketsOf } from "../state/mounts/buckets.ts";
 import { propertyFault } from "../../lib/object-properties.ts";
 import { asObjects, untilClosed } from "./overwritten-files.ts";
 import { beforeOverwrite, hidesPrevious, previousOf } from "../state/content/previous-content.ts";
+import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
 const maxPageSize = 500;
@@ -387,7 +388,10 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     }
     const mounts = mountsOf(metastore).map((mount) => ({
       ...mountInfoOf(metastore, mount),
-      unhealthy: parts.registry.unhealthyAt(mount.id, config.master.workerTimeoutMs),
+      unhealthy: parts.registry.unhealthyAt(
+        mount.id,
+        workerTimeoutsOf(config.master).workerSuspectMs,
+      ),
     }));
     return { mounts };
   });

@@ -29,6 +29,7 @@ import type { StagingObjects } from "../writeback/staging-objects.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
 import { mayTraverse } from "../state/access/visibility.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
+import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 
 /** Maximum number of lost files to count, so that the request stays fast after a large loss. */
 const maxLostFiles = 10_000;
@@ -45,7 +46,7 @@ export interface ProblemSources {
   readonly writeback: WritebackQueue;
   readonly staging: Pick<StagingObjects, "errorOf">;
   readonly ufsChecks: UfsChecks;
-  readonly workerTimeoutMs: number;
+  readonly workerSuspectMs: number;
 }
 
 type Finder = (sources: ProblemSources) => Problem[] | Promise<Problem[]>;
@@ -84,13 +85,13 @@ export async function leaderProblems(
   { writeback, staging, ufsChecks }: Pick<ProblemSources, "writeback" | "staging" | "ufsChecks">,
   thorough = false,
 ): Promise<Problem[]> {
-  const { workerTimeoutMs } = config.master;
+  const { workerSuspectMs } = workerTimeoutsOf(config.master);
   const workers = liveWorkers(reader).map(({ id }) => id);
   const [problems] = await Promise.all([
     masterChecks.all(),
     ufsChecks.refresh(mountsOf(reader).map(mountTargetOf), workers, thorough),
   ]);
-  const sources = { reader, registry, writeback, staging, ufsChecks, workerTimeoutMs };
+  const sources = { reader, registry, writeback, staging, ufsChecks, workerSuspectMs };
   for (const find of finders) problems.push(...(await find(sources)));
   return config.security.insecure ? [...problems, insecure] : problems;
 }
@@ -113,7 +114,7 @@ function redacted(reader: StateReader, user: Caller, problem: Problem): Problem 
 }
 
 function liveWorkers(reader: StateReader) {
-  return workersOf(reader).filter(({ state }) => state !== "lost");
+  return workersOf(reader).filter(({ state, isSuspect }) => state !== "lost" && !isSuspect);
 }
 
 function findWorkerDisks({ reader, registry }: ProblemSources): Problem[] {
@@ -132,7 +133,17 @@ function findMissingWorkers({ reader }: ProblemSources): Problem[] {
         hint: `Start it again or, if it is gone for good, run: weir workers forget ${id}`,
       }),
     );
-  if (workers.some(({ state }) => state === "live")) return lost;
+  const suspect = workers
+    .filter(({ state, isSuspect }) => state === "live" && isSuspect)
+    .map(({ id, address }) =>
+      newProblem({
+        kind: "suspectWorker",
+        worker: id,
+        message: `Worker ${id} at ${address} does not respond, but has not exited. Its jobs and data wait for it`,
+        hint: `Check its machine's load and network or, if it is gone for good, run: weir workers forget ${id}`,
+      }),
+    );
+  if (workers.some(({ state }) => state === "live")) return [...lost, ...suspect];
   const message = "No worker is live, so no file can be read or written";
   return [newProblem({ kind: "noWorkers", message, hint: "Start one: weir worker" }), ...lost];
 }
@@ -182,9 +193,9 @@ function findDeniedUfs({ reader, ufsChecks }: ProblemSources): Problem[] {
 }
 
 function findUnreachableUfs(sources: ProblemSources): Problem[] {
-  const { reader, registry, ufsChecks, workerTimeoutMs } = sources;
+  const { reader, registry, ufsChecks, workerSuspectMs } = sources;
   return mountsOf(reader).flatMap((mount) => {
-    const reports = registry.unhealthyAt(mount.id, workerTimeoutMs);
+    const reports = registry.unhealthyAt(mount.id, workerSuspectMs);
     const [longest] = reports.sort((a, b) => b.forMs - a.forMs);
     const failure = longest ?? ufsChecks.failuresOf(mount.id).find(({ isDenied }) => !isDenied);
     if (failure === undefined) return [];

@@ -22,6 +22,7 @@ import type { Heartbeat } from "../workers/registry.ts";
 import { stagingOf } from "../state/writeback/staging.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 import { hasRole } from "../../security/principal.ts";
+import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 
 /** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a dead one. */
 const maxWaitMs = 5000;
@@ -35,6 +36,7 @@ const releaseWaitMs = 10;
 
 export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   const { metastore, registry, leadership, proposer, raft, config } = parts;
+  const { workerSuspectMs } = workerTimeoutsOf(config.master);
 
   server.handle(masterApi.registerWorker, async (request, { signal }) => {
     const { blockSizeBytes: own, secretFingerprint: fingerprint, ...command } = request;
@@ -66,15 +68,16 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.heartbeat, async (beat, { signal, connection }) => {
+    registry.watch(beat.worker, connection);
     const resync = !registry.report(beat);
     const reading = leadership.leaderTerm && metastore.readAhead(dirtyReplicaKeys(beat));
     if (reading !== undefined) await reading;
     // Only the active leader knows for certain which workers are registered.
-    const state = workerOf(metastore, beat.worker)?.state;
-    const register = leadership.leaderTerm !== undefined && state !== "live";
+    const { state, isSuspect = false } = workerOf(metastore, beat.worker) ?? {};
+    const register = leadership.leaderTerm !== undefined && (state !== "live" || isSuspect);
     const { leaderTerm } = leadership;
     const released = leaderTerm === undefined ? [] : releasedOf(parts, beat);
-    const writebackLeaseMs = Math.floor(config.master.workerTimeoutMs * writebackLeasePart);
+    const writebackLeaseMs = Math.floor(workerSuspectMs * writebackLeasePart);
     // Limit the long poll to a third of the worker's write-back lease. The lease must last for two
     // polls: it starts with this poll and is renewed when the next one ends. If it expired in
     // between, long write-backs would be cancelled on every attempt.

@@ -14,6 +14,7 @@ import type { Layouts } from "../reads/layouts.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
+import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 
 /** A request waits for the worker timeout plus this long in total, and then trusts the metadata. */
 const marginMs = 15_000;
@@ -55,7 +56,11 @@ export function replicaConfirmation(
 
   let waitedMs = 0;
   return async (inode) => {
-    for (let retries = 0; waitedMs < config.master.workerTimeoutMs + marginMs; retries++) {
+    for (
+      let retries = 0;
+      waitedMs < workerTimeoutsOf(config.master).workerSuspectMs + marginMs;
+      retries++
+    ) {
       const workers = await awaitedWorkers(inode);
       if (workers.length === 0) return;
       // Answer the workers' pending heartbeats now, which makes them send their next block reports.

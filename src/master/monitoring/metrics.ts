@@ -82,8 +82,10 @@ function collectCluster(metrics: Metrics, parts: MasterParts): void {
     return countEach(leaderKinds, found);
   });
   collect("weir_cluster_workers", () => {
-    const states = workersOf(metastore).map(({ state }) => state);
-    return countEach(["live", "lost"], states);
+    const states = workersOf(metastore).map(({ state, isSuspect }) =>
+      state === "live" && isSuspect === true ? "suspect" : state,
+    );
+    return countEach(["live", "suspect", "lost"], states);
   });
   collect("weir_cluster_inodes", () => inodeCount(metastore));
   collect("weir_cluster_directory_leases", () => leaseSummaryOf(metastore).count);

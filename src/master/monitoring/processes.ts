@@ -10,6 +10,7 @@ import { hasRole } from "../../security/principal.ts";
 import type { MasterParts } from "../handlers/context.ts";
 import { workersOf } from "../state/core/queries.ts";
 import { Relay } from "./relay.ts";
+import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 
 export function serveProcesses(
   server: RpcServer,
@@ -67,6 +68,6 @@ function workerEntries({ metastore, registry, config }: MasterParts): ProcessEnt
     host,
     address,
     metricsUrl: registry.metricsUrl(id),
-    isUp: registry.silentMs(id) < config.master.workerTimeoutMs,
+    isUp: registry.silentMs(id) < workerTimeoutsOf(config.master).workerSuspectMs,
   }));
 }

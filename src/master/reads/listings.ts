@@ -86,6 +86,7 @@ import {
   mountsOf,
   liveHoldersOf,
   pathOf,
+  workerOf,
   workersOf,
 } from "../state/core/queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
@@ -314,7 +315,8 @@ export async function unpersistedOn(
       continue;
     unpersisted.blockFiles++;
     unpersisted.bytes = Math.min(unpersisted.bytes + usage.size, Number.MAX_SAFE_INTEGER);
-    if (liveHoldersOf(reader, usage).every((each) => each === worker)) unpersisted.soleReplicas++;
+    const isUnsure = (each: WorkerId) => each === worker || workerOf(reader, each)!.isSuspect;
+    if (liveHoldersOf(reader, usage).every(isUnsure)) unpersisted.soleReplicas++;
   }
   return unpersisted;
 }

@@ -231,14 +231,14 @@ export class BlockFileCopier {
     return true;
   }
 
-  /** Returns the live workers that have all or part of a block file, complete replicas first. */
+  /** Returns the responding workers that have all or part of a block file, complete replicas first. */
   #holdersOf(blockFile: SizedBlockFile): WorkerId[] {
     const { reader, locations } = this.#options;
     const some = locations
       .workersOf(blockFile)
       .filter((each) => workerOf(reader, each)?.state === "live");
     const whole = wholeReplicas(reader, locations, blockFile);
-    return [...new Set([...whole, ...some])];
+    return [...new Set([...whole, ...some])].filter((each) => !workerOf(reader, each)!.isSuspect);
   }
 
   #all(): Promise<void>[] {

@@ -119,7 +119,11 @@ export class Replicator {
   applied(events: readonly StateEvent[]): void {
     for (const event of events) {
       if (event.kind === "policyChanged") this.#urgent.push(() => this.#below(event.inode));
-      else if (event.kind === "workerLost" || event.kind === "workerDrained") {
+      else if (
+        event.kind === "workerLost" ||
+        event.kind === "workerSuspect" ||
+        event.kind === "workerDrained"
+      ) {
         this.#urgent.push(() => this.#heldBy(event.worker));
       } else if (event.kind === "holderGone") this.#holdersAtMs = 0;
       else if (event.kind !== "workerRegistered") continue;
@@ -316,7 +320,10 @@ export class Replicator {
       if (holders.filter((each) => whole.includes(each)).length < min) continue;
       if (diskNeed(reader, inode, [writeId], holders) === "required") continue;
       const blockFiles = [{ inode, writeId }];
-      const commands = leaving.map((worker) => ({
+      // A suspect worker may return. `addHolder` releases it if its replica is really replaced.
+      const released = leaving.filter((id) => workerOf(reader, id)?.isSuspect !== true);
+      if (released.length === 0) continue;
+      const commands = released.map((worker) => ({
         kind: "holderGone" as const,
         worker,
         blockFiles,

@@ -29,11 +29,16 @@ export function startHousekeeping(options: HousekeepingOptions): void {
     ...options,
     propose: (commands) => options.propose(commands, options.leaderTerm.signal),
   });
+  // The detector takes a late step for a stall, so it does not wait for the other tasks.
+  void repeatWhileLeading(options, {
+    operation: "Cannot record that a worker is silent",
+    pauseMs: intervalMs,
+    step: () => failures.step(),
+  });
   void repeatWhileLeading(options, {
     operation: "Cannot run housekeeping",
     pauseMs: intervalMs,
     step: async () => {
-      await failures.step();
       await holders.step();
       await closeExpiredSessions(options);
       await revokeOverdueLeases(options);

@@ -51,6 +51,7 @@ import type { RecallTimers } from "../directory-leases/recall-timers.ts";
 import { LeaseRecalls } from "../directory-leases/recalls.ts";
 import { PropertyLoader } from "../ufs-sync/property-loader.ts";
 import { NameObserver } from "../ufs-sync/name-observer.ts";
+import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 
 /** Polling interval while waiting for a worker's first heartbeat. */
 const heartbeatPollMs = 200;
@@ -119,7 +120,8 @@ export class LeaderServices {
       );
     this.leaderTerm = leaderTerm;
     const isLive = (worker: WorkerId) => workerOf(reader, worker)?.state === "live";
-    const dispatcher = new TaskDispatcher({ clock, registry, isLive, leaderTerm });
+    const isSuspect = (worker: WorkerId) => workerOf(reader, worker)?.isSuspect === true;
+    const dispatcher = new TaskDispatcher({ clock, registry, isLive, isSuspect, leaderTerm });
     this.dispatcher = dispatcher;
     const shared = {
       ...options,
@@ -127,7 +129,7 @@ export class LeaderServices {
       dispatcher,
       run: dispatcher.run.bind(dispatcher),
       clusterTimeMs: () => leadership.clusterTimeMs(),
-      workerTimeoutMs: config.master.workerTimeoutMs,
+      ...workerTimeoutsOf(config.master),
     };
     this.leases = new LeaseRecalls(shared, options.recallTimers);
     const pacer = new WritebackPacer({
@@ -387,6 +389,7 @@ export class LeaderServices {
     this.recovery.applied(events);
     for (const event of events) {
       if (event.kind === "workerLost") this.dispatcher.workerLost(event.worker);
+      else if (event.kind === "workerSuspect") this.dispatcher.workerSuspect(event.worker);
       else if (event.kind === "persistedFileChanged") this.#prefetchBase(event.inode);
     }
   }

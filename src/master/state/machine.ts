@@ -102,6 +102,7 @@ import {
   holderGone,
   registerWorker,
   workerLost,
+  workerSuspect,
 } from "./worker-commands.ts";
 import { expireUfsMetadata } from "./mounts/sync-interval.ts";
 import { addToken, addUser, removeUser, revokeToken } from "./access/users.ts";
@@ -482,6 +483,7 @@ const leaderHandlers = {
   revokeDirectories,
   endDirectoryLeases,
   registerWorker,
+  workerSuspect,
   workerLost,
   holderGone,
   addHolder,

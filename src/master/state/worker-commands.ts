@@ -4,7 +4,8 @@
  * is available again when a holder registers again.
  *
  * A draining worker still serves reads but does not count towards replication, and can be stopped
- * once it has no data to retain. A removed worker keeps its row, because ids are never reused.
+ * once it has no data to retain. Neither does a suspect worker count, but it is expected back and
+ * keeps each replica until another worker has a copy. A removed worker keeps its row, because ids are never reused.
  */
 import type { WorkerId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -59,10 +60,23 @@ function requireWorker(context: Context, id: WorkerId): Worker {
   return worker;
 }
 
+/** Also applies to a worker that was lost or forgotten while it still had its lease. */
+export function workerSuspect(
+  context: Context,
+  command: CommandOf<"workerSuspect">,
+): CommandResult {
+  const workerRow = workerOf(context.state, command.worker);
+  if (workerRow === undefined) refuse("NotFound", `no worker ${command.worker} is registered`);
+  context.state.write(worker, workerKey(workerRow.id), { ...workerRow, isSuspect: true });
+  context.notes.events.push({ kind: "workerSuspect", worker: workerRow.id });
+  return { ok: true };
+}
+
 export function workerLost(context: Context, command: CommandOf<"workerLost">): CommandResult {
   const workerRow = requireWorker(context, command.worker);
   context.state.write(worker, workerKey(workerRow.id), { ...workerRow, state: "lost" });
   context.notes.events.push({ kind: "workerLost", worker: workerRow.id });
+  if (command.holdsLease !== true) workerSuspect(context, { ...command, kind: "workerSuspect" });
   return { ok: true };
 }
 
@@ -87,11 +101,14 @@ export function drainWorker(context: Context, command: CommandOf<"drainWorker">)
   return { ok: true };
 }
 
-/** Removes a worker permanently. Fails with `Busy` for a live one, which would register again. */
+/** Removes a worker permanently. Fails with `Busy` for one that responds and would register again. */
 export function forgetWorker(context: Context, command: CommandOf<"forgetWorker">): CommandResult {
   requireSuperuser(context);
   const workerRow = requireWorker(context, command.worker);
-  if (workerRow.state === "live") refuse("Busy", `worker ${workerRow.id} is live; stop it first`);
+  if (workerRow.state === "live") {
+    if (!workerRow.isSuspect) refuse("Busy", `worker ${workerRow.id} is live; stop it first`);
+    context.notes.events.push({ kind: "workerLost", worker: workerRow.id });
+  }
   context.state.delete(workerUuidKey(workerRow.uuid));
   context.state.write(worker, workerKey(workerRow.id), { ...workerRow, state: "gone" });
   return { ok: true };
@@ -127,7 +144,8 @@ export function addHolder(context: Context, command: CommandOf<"addHolder">): Co
   const { worker: id, blockFiles } = command;
   const added = workerOf(context.state, id);
   if (added === undefined) refuse("NotFound", `no worker ${id} is registered`);
-  if (!acceptsNewReplicas(context.state, id)) refuse("Stale", `worker ${id} is lost or draining`);
+  if (!acceptsNewReplicas(context.state, id))
+    refuse("Stale", `worker ${id} is lost, suspect or draining`);
   requireAtMost(blockFiles.length, maxHolderBatch, "block files");
   let count = 0;
   for (const { inode, writeId, size } of blockFiles) {

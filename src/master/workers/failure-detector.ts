@@ -1,44 +1,107 @@
 /**
- * Declares a worker lost when it has sent no heartbeat for `workerTimeoutMs`. Only time within the
- * current leader term counts, because a new leader does not know when earlier heartbeats arrived.
+ * Decides what a worker's silence means. Giving a worker up restarts its jobs and copies its data,
+ * which adds to the load that may have silenced it, so that needs evidence or a long wait:
+ *
+ * - After `workerSuspectMs` it is suspect. Its write-back lease has expired by then.
+ * - After `workerRestartMs` it is lost if it has no connection. The kernel closes the sockets of a
+ *   process that has exited, but not those of one that is stalled.
+ * - After `workerTimeoutMs` it is lost in any case.
+ *
+ * Invariant: the silence that is counted never exceeds the real one, which the lease relies on. It
+ * leaves out the time before this leader term, and the time in which this process was stalled.
  */
+import type { Config } from "../../lib/config/config.ts";
 import type { WorkerId } from "../../lib/ids.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
+import type { Worker } from "../state/core/model.ts";
 import { workersOf } from "../state/core/queries.ts";
 import type { WorkerRegistry } from "./registry.ts";
+import type { TaskDispatcher } from "./task-dispatcher.ts";
 
-export interface FailureDetectorOptions extends LeaderContext {
+/** Steps are twice as frequent, so a longer gap is a stall in which heartbeats went unread. */
+const maxGapMs = 1000;
+
+export type WorkerTimeouts = Pick<
+  Config["master"],
+  "workerSuspectMs" | "workerRestartMs" | "workerTimeoutMs"
+>;
+
+/** Returns the configured timeouts. A lost worker is always suspect too. */
+export function workerTimeoutsOf(master: WorkerTimeouts): WorkerTimeouts {
+  const { workerSuspectMs, workerRestartMs, workerTimeoutMs } = master;
+  return {
+    workerSuspectMs: Math.min(workerSuspectMs, workerTimeoutMs),
+    workerRestartMs,
+    workerTimeoutMs,
+  };
+}
+
+export interface FailureDetectorOptions extends LeaderContext, WorkerTimeouts {
   readonly registry: WorkerRegistry;
-  readonly workerTimeoutMs: number;
+  readonly dispatcher: Pick<TaskDispatcher, "withhold">;
+}
+
+interface Silence {
+  /** Monotonic time of the heartbeat with which it began. */
+  readonly heardMs: number | undefined;
+  readonly ms: number;
+  /** Whether the worker was suspect or lost at the last step. */
+  readonly wasAccused: boolean;
 }
 
 export class FailureDetector {
   readonly #options: FailureDetectorOptions;
-  /** Monotonic time at which each worker was first seen live in this leader term. */
-  #liveSinceMs: ReadonlyMap<WorkerId, number> = new Map();
+  #silences: ReadonlyMap<WorkerId, Silence> = new Map();
+  #steppedMs = 0;
 
   constructor(options: FailureDetectorOptions) {
     this.#options = options;
   }
 
   async step(): Promise<void> {
-    const { reader, registry, clock, workerTimeoutMs, leaderTerm, logger } = this.#options;
-    const now = clock.monotonicMs();
-    const live = workersOf(reader).filter(({ state }) => state === "live");
-    const liveSinceMs = new Map(live.map(({ id }) => [id, this.#liveSinceMs.get(id) ?? now]));
-    this.#liveSinceMs = liveSinceMs;
-    const silent = live.filter(({ id }) => {
-      const since = Math.max(registry.lastHeardMs(id) ?? 0, liveSinceMs.get(id)!);
-      return now - since > workerTimeoutMs;
-    });
-    if (silent.length === 0) return;
-    // Forget when these workers became live, so that each gets a full timeout if it registers
-    // again.
-    for (const { id } of silent) liveSinceMs.delete(id);
-    logger.warn({ workers: silent.map(({ id }) => id) }, "workers are lost");
-    await this.#options.propose(
-      silent.map(({ id }) => ({ kind: "workerLost", worker: id })),
-      leaderTerm.signal,
+    const { reader, clock, dispatcher, propose, leaderTerm, logger } = this.#options;
+    const nowMs = clock.monotonicMs();
+    const watched = workersOf(reader).filter((each) => each.state === "live" || !each.isSuspect);
+    const silences = new Map(watched.map((each) => [each.id, this.#silenceOf(each, nowMs)]));
+    [this.#silences, this.#steppedMs] = [silences, nowMs];
+    const commands = watched.flatMap((each) => this.#verdictOn(each, silences.get(each.id)!.ms));
+    if (commands.length === 0) return;
+    for (const { kind, worker } of commands) {
+      logger.warn({ worker }, kind === "workerLost" ? "a worker is lost" : "a worker is suspect");
+      // It may register again before the next step, and must then get the full time.
+      silences.set(worker, { ...silences.get(worker)!, wasAccused: true });
+    }
+    // A worker that returns before the entry is applied must get no task that the entry gives away.
+    await dispatcher.withhold(
+      commands.map(({ worker }) => worker),
+      propose(commands, leaderTerm.signal),
     );
   }
+
+  #silenceOf({ id, state, isSuspect }: Worker, nowMs: number): Silence {
+    const heardMs = this.#options.registry.lastHeardMs(id);
+    const before = this.#silences.get(id);
+    const wasAccused = state !== "live" || isSuspect === true;
+    const hasRegistered = before?.wasAccused === true && !wasAccused;
+    if (before === undefined || hasRegistered) return { heardMs, ms: 0, wasAccused };
+    const gapMs = Math.min(nowMs - this.#steppedMs, maxGapMs);
+    const ms = heardMs === before.heardMs ? before.ms + gapMs : Math.min(nowMs - heardMs!, gapMs);
+    return { heardMs, ms, wasAccused };
+  }
+
+  #holdsLease(silentMs: number): boolean {
+    return silentMs <= this.#options.workerSuspectMs;
+  }
+
+  #verdictOn({ id: worker, state, isSuspect }: Worker, silentMs: number): Verdict[] {
+    const { registry, workerRestartMs, workerTimeoutMs } = this.#options;
+    const holdsLease = this.#holdsLease(silentMs) && isSuspect !== true;
+    const hasExited = silentMs > workerRestartMs && !registry.mayBeRunning(worker);
+    if (state === "live" && (hasExited || silentMs > workerTimeoutMs))
+      return [{ kind: "workerLost", worker, ...(holdsLease && { holdsLease }) }];
+    return holdsLease || isSuspect === true ? [] : [{ kind: "workerSuspect", worker }];
+  }
 }
+
+type Verdict = Extract<Command, { kind: "workerLost" | "workerSuspect" }>;

@@ -19,6 +19,7 @@ import {
   neverHeardMs,
 } from "../../rpc/protocol/namespace.ts";
 import type { BlockSpan, heartbeat, Task, UnhealthyMount } from "../../rpc/protocol/tasks.ts";
+import type { CallContext } from "../../rpc/tcp/server.ts";
 import type { Locations } from "./locations.ts";
 import { ReportSlots } from "./report-slots.ts";
 
@@ -81,6 +82,8 @@ export class WorkerRegistry {
   readonly #clock: Clock;
   readonly #locations: Locations;
   readonly #reports = new Map<WorkerId, WorkerReport>();
+  /** The connection of each worker's latest heartbeat, until the worker's end closes it. */
+  readonly #connections = new Map<WorkerId, number>();
   readonly #pollListeners = new Set<(poll: Poll) => void>();
   readonly #reportListeners = new Set<(beat: Heartbeat) => void>();
   readonly #recoveryListeners = new Set<(mount: MountId) => void>();
@@ -279,6 +282,21 @@ export class WorkerRegistry {
   /** Ends all open polls, so that workers learn of a change such as a new leader immediately. */
   releasePolls(): void {
     for (const poll of this.openPolls()) poll.answer([]);
+  }
+
+  /** Records the connection on which a heartbeat arrived. */
+  watch(worker: WorkerId, connection: CallContext["connection"]): void {
+    if (this.#connections.get(worker) === connection.id) return;
+    this.#connections.set(worker, connection.id);
+    connection.onClose((isByPeer) => {
+      if (isByPeer && this.#connections.get(worker) === connection.id)
+        this.#connections.delete(worker);
+    });
+  }
+
+  /** Returns false if the worker has closed its connection to this master, or never had one. */
+  mayBeRunning(worker: WorkerId): boolean {
+    return this.#connections.has(worker);
   }
 
   /** Monotonic time of the last heartbeat, or undefined when there was none. */

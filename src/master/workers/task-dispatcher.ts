@@ -4,15 +4,16 @@
  *
  * Invariants
  * 1. A task ends with a result, or with an error if its worker is lost or restarted, its caller
- *    aborts, or the leader term ends. Listings are reassigned when their worker fails.
+ *    aborts, or the leader term ends. Only jobs also wait for a suspect worker. Listings are
+ *    reassigned when their worker fails.
  * 2. An unfinished task that its worker does not report is sent again, because the task or its
  *    result was lost. Workers either deduplicate a task or execute it idempotently.
  * 3. One mount's tasks never use all of a worker's slots. Jobs have their own slots, which the job
  *    scheduler manages.
  * 4. A write-back task is never reassigned. A retry is a new task that starts after the previous
  *    task has ended. A write-back task ends only with a result, or when its worker is restarted or
- *    declared lost. By then, a lost worker's lease to write to the UFS has expired. Even a caller
- *    that cancels the task must wait for it to end.
+ *    suspect. By then its lease to write to the UFS has expired, which a lost worker's need not
+ *    have. Even a caller that cancels the task must wait for it to end.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -83,6 +84,8 @@ export class TaskDispatcher {
   readonly #clock: Clock;
   readonly #registry: WorkerRegistry;
   readonly #isLive: (worker: WorkerId) => boolean;
+  readonly #isSuspect: (worker: WorkerId) => boolean;
+  readonly #withheld = new Set<WorkerId>();
   readonly #leaderTerm: LeaderTerm;
   #nextTaskId: number;
   #queue: Queued[] = [];
@@ -95,11 +98,14 @@ export class TaskDispatcher {
     registry: WorkerRegistry;
     /** Returns whether the worker is live according to the replicated state. */
     isLive: (worker: WorkerId) => boolean;
+    /** Returns whether its write-back lease has expired. Default: whether it is not live. */
+    isSuspect?: (worker: WorkerId) => boolean;
     leaderTerm: LeaderTerm;
   }) {
     this.#clock = options.clock;
     this.#registry = options.registry;
     this.#isLive = options.isLive;
+    this.#isSuspect = options.isSuspect ?? ((worker) => !options.isLive(worker));
     this.#leaderTerm = options.leaderTerm;
     // Include the term in task ids, so that a late result from an earlier leader term never matches
     // a task of this term.
@@ -213,13 +219,44 @@ export class TaskDispatcher {
     return ahead !== 0 && (ahead + termsInIds) % termsInIds < termsInIds / 2;
   }
 
-  /** Fails or reassigns the tasks of a worker that was declared lost. */
+  /** Fails or reassigns the tasks of a worker that was declared lost, except changes of a UFS. */
   workerLost(worker: WorkerId): void {
-    this.#failTasksOf(worker, () => true, "was lost");
-    const waitsForIt = (each: Queued) => each.placement.only === worker;
+    this.#giveUp(worker, (task) => !writesUfs(task), "was lost");
+  }
+
+  /** Fails or reassigns the tasks of a worker whose lease has expired, except its jobs. */
+  workerSuspect(worker: WorkerId): void {
+    this.#giveUp(worker, (task) => task.kind !== "runJob", "does not respond");
+  }
+
+  /** Assigns no tasks to `workers` until `decision` has settled. */
+  async withhold(workers: readonly WorkerId[], decision: Promise<unknown>): Promise<void> {
+    for (const worker of workers) this.#withheld.add(worker);
+    try {
+      await decision;
+    } finally {
+      for (const worker of workers) this.#withheld.delete(worker);
+      this.#planRound();
+    }
+  }
+
+  #giveUp(worker: WorkerId, which: (task: Task) => boolean, reason: string): void {
+    this.#failTasksOf(worker, ({ queued }) => which(queued.task), reason);
+    const waitsForIt = (each: Queued) => each.placement.only === worker && which(each.task);
     const stranded = this.#queue.filter(waitsForIt);
     this.#queue = this.#queue.filter((each) => !waitsForIt(each));
-    for (const each of stranded) each.reject(gone(worker, "was lost"));
+    for (const each of stranded) each.reject(gone(worker, reason));
+  }
+
+  /** Returns whether a task that is restricted to `worker` must stop waiting for it. */
+  #isStranded({ task, mayBeRunning }: Queued, worker: WorkerId): boolean {
+    if (task.kind === "runJob") return !this.#isLive(worker);
+    if (writesUfs(task) && mayBeRunning === true) return this.#isSuspect(worker);
+    return !this.#takesTasks(worker);
+  }
+
+  #takesTasks(worker: WorkerId): boolean {
+    return this.#isLive(worker) && !this.#isSuspect(worker);
   }
 
   #polled(poll: Poll): void {
@@ -261,7 +298,7 @@ export class TaskDispatcher {
   #round(): void {
     const loads = new Map<WorkerId, Load>();
     for (const poll of this.#registry.openPolls()) {
-      if (!this.#isLive(poll.worker)) continue;
+      if (!this.#takesTasks(poll.worker) || this.#withheld.has(poll.worker)) continue;
       const slots = poll.freeSlots;
       loads.set(poll.worker, {
         poll,
@@ -288,10 +325,9 @@ export class TaskDispatcher {
     ];
     for (const queued of inOrder) {
       const { urgent, only, prefer = [] } = queued.placement;
-      // Fail a task that is restricted to a worker that is not live. `workerLost` does not cover
-      // this case if the worker was lost before the task was queued.
-      if (only !== undefined && !this.#isLive(only)) {
-        queued.reject(gone(only, "was lost"));
+      // `#giveUp` does not cover a worker that fell silent before the task was queued.
+      if (only !== undefined && this.#isStranded(queued, only)) {
+        queued.reject(gone(only, this.#isLive(only) ? "does not respond" : "was lost"));
         continue;
       }
       const open = this.#reaching(queued, [...loads.values()]).filter(
@@ -307,7 +343,7 @@ export class TaskDispatcher {
       const mayWait =
         preferred === undefined &&
         now - queued.queuedMs < preferenceMs &&
-        prefer.some((worker) => this.#isLive(worker));
+        prefer.some((worker) => this.#takesTasks(worker));
       const chosen = preferred ?? (mayWait ? undefined : leastLoaded(open));
       if (chosen === undefined) {
         left.push(queued);
@@ -409,8 +445,12 @@ function hasTask({ taskIds, connection }: Poll, taskId: number, assigned: Assign
 
 /** Prepares a task for resending. Tasks that write to a UFS must go to the same worker. */
 function forResend({ queued, worker }: Assigned): Queued {
-  if (queued.task.kind !== "writebackOp" && queued.task.kind !== "stage") return queued;
+  if (!writesUfs(queued.task)) return queued;
   return { ...queued, placement: { ...queued.placement, only: worker }, mayBeRunning: true };
+}
+
+function writesUfs({ kind }: Task): boolean {
+  return kind === "writebackOp" || kind === "stage";
 }
 
 function gone(worker: WorkerId, reason: string): WeirError {

@@ -3,11 +3,11 @@
  * an earlier leader.
  *
  * A worker that learns of a new leader cancels its old tasks and reports those still running. A
- * worker that reaches no leader stops its tasks within `workerTimeoutMs` (`writebackLeasePart`).
+ * worker that reaches no leader stops its tasks within `workerSuspectMs` (`writebackLeasePart`).
  * After leading for that long, the new leader therefore knows of every running operation.
  *
- * A lost worker may never report again. The operations in its last report are assumed to have ended
- * once `workerTimeoutMs` plus `maxUfsCallMs` have passed.
+ * A suspect worker may never report again. The operations in its last report are assumed to have ended
+ * once `workerSuspectMs` plus `maxUfsCallMs` have passed.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { WritebackOpId } from "../../lib/ids.ts";
@@ -27,7 +27,7 @@ export interface WritebackFenceOptions {
   readonly registry: Pick<WorkerRegistry, "endingAt" | "silentMs">;
   readonly leaderTerm: LeaderTerm;
   readonly clock: Clock;
-  readonly workerTimeoutMs: number;
+  readonly workerSuspectMs: number;
 }
 
 /**
@@ -35,13 +35,13 @@ export interface WritebackFenceOptions {
  * undefined if that is not known yet.
  */
 export function fencedOps(options: WritebackFenceOptions): ReadonlySet<WritebackOpId> | undefined {
-  const { reader, registry, leaderTerm, clock, workerTimeoutMs } = options;
-  const isOld = clock.monotonicMs() - leaderTerm.sinceMs > workerTimeoutMs;
+  const { reader, registry, leaderTerm, clock, workerSuspectMs } = options;
+  const isOld = clock.monotonicMs() - leaderTerm.sinceMs > workerSuspectMs;
   const ending = new Set<WritebackOpId>();
-  for (const { id, state } of workersOf(reader)) {
-    if (state !== "live" && registry.silentMs(id) > workerTimeoutMs + maxUfsCallMs) continue;
+  for (const { id, isSuspect = false } of workersOf(reader)) {
+    if (isSuspect && registry.silentMs(id) > workerSuspectMs + maxUfsCallMs) continue;
     const atWorker = registry.endingAt(id, leaderTerm.term);
-    if (atWorker === undefined && state === "live" && !isOld) return undefined;
+    if (atWorker === undefined && !isSuspect && !isOld) return undefined;
     for (const op of atWorker ?? []) ending.add(op);
   }
   return ending;

@@ -33,7 +33,7 @@ const failureLifetimeMs = 60_000;
 export interface StagingObjectsOptions extends LeaderContext {
   readonly run: TaskDispatcher["run"];
   readonly packedLayoutOf: (inode: InodeId, extents: readonly Extent[]) => FileLayout;
-  readonly workerTimeoutMs: number;
+  readonly workerSuspectMs: number;
 }
 
 interface Unused extends BlockFileName {
@@ -60,7 +60,7 @@ export class StagingObjects {
   constructor(options: StagingObjectsOptions) {
     this.#options = options;
     this.#walk = new RangeWalk(options.reader);
-    this.#sweepFromMs = options.clock.monotonicMs() + options.workerTimeoutMs * writebackLeasePart;
+    this.#sweepFromMs = options.clock.monotonicMs() + options.workerSuspectMs * writebackLeasePart;
     void repeatWhileLeading(options, {
       operation: "Cannot look for unused staging objects",
       pauseMs: sweepEveryMs,

@@ -142,7 +142,10 @@ export const leaderCommands = {
     address: text,
     tiers: list(struct({ medium, quotaBytes: unsigned() })),
   },
-  workerLost: { worker: workerId },
+  /** Records that a worker has been silent for so long that its write-back lease has expired. */
+  workerSuspect: { worker: workerId },
+  /** Gives a worker up. It becomes suspect as well, unless it still `holdsLease`. */
+  workerLost: { worker: workerId, holdsLease: appended(boolean) },
   /**
    * Records that the worker is no longer responsible for storing these dirty block files (at most
    * `maxHolderBatch`), because its replicas are missing, incomplete or not needed. Skips block

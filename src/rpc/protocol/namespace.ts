@@ -493,7 +493,7 @@ export const tierUsage = struct({ medium, quotaBytes: unsigned(), usedBytes: uns
 export type TierUsage = Infer<typeof tierUsage>;
 
 /**
- * A `lost` worker missed its heartbeats, and its replicas are ignored until it returns. A `gone`
+ * A `lost` worker has exited or been silent for long, and its replicas are ignored until it returns. A `gone`
  * worker was forgotten and can return only under a new id.
  */
 export const workerState = word("live", "lost", "gone");
@@ -549,6 +549,8 @@ export const workerInfo = struct({
   draining: appended(boolean),
   /** Rate limit of the drain; unlimited if absent. */
   drainBytesPerSecond: appended(unsigned()),
+  /** The worker has not responded for `master.workerSuspectMs`. It can still be live. */
+  isSuspect: appended(boolean),
 });
 export type WorkerInfo = Infer<typeof workerInfo>;
 

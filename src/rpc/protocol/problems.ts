@@ -33,6 +33,7 @@ export const problemKinds = [
   "fullDisk",
   "failingDisk",
   "ufsAccessDenied",
+  "suspectWorker",
 ] as const;
 
 /** A problem lists at most this many of the paths that it affects. */

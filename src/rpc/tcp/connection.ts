@@ -39,6 +39,7 @@ export class FrameConnection {
   };
   #isFlushDue = false;
   #closed = false;
+  #isClosedByPeer = false;
   #receivedMs = performance.now();
   #sentMs = this.#receivedMs;
 
@@ -86,16 +87,23 @@ export class FrameConnection {
         this.close(toWeirError(error, `Cannot read from ${this.peer}`));
       }
     });
-    socket.on("error", (cause) => {
+    socket.on("error", (cause: NodeJS.ErrnoException) => {
+      this.#isClosedByPeer ||= !this.#closed && ["ECONNRESET", "EPIPE"].includes(cause.code ?? "");
       this.close(
         new WeirError("Unavailable", `Cannot talk to ${this.peer}: ${cause.message}`, { cause }),
       );
     });
     socket.on("close", () => {
+      this.#isClosedByPeer ||= !this.#closed;
       this.close(
         new WeirError("Unavailable", `Cannot talk to ${this.peer}: the connection was closed`),
       );
     });
+  }
+
+  /** Whether the other end closed or reset the connection, as it does when its process exits. */
+  get isClosedByPeer(): boolean {
+    return this.#isClosedByPeer;
   }
 
   /** Memory held for an incomplete incoming frame and for unsent frames. */

@@ -53,8 +53,14 @@ export interface CallContext {
   readonly peer: string;
   /** The authenticated client. */
   readonly principal: Principal;
-  /** Identifies the connection, for handlers that keep per-connection state. */
-  readonly connection: { readonly id: number; onClose(callback: () => void): void };
+  /**
+   * Identifies the connection, for handlers that keep per-connection state. `isByPeer` is false if
+   * this server closed it, or it timed out.
+   */
+  readonly connection: {
+    readonly id: number;
+    onClose(callback: (isByPeer: boolean) => void): void;
+  };
 }
 
 /** Maximum number of running handlers per connection. */
@@ -370,7 +376,7 @@ class ServedConnection {
     deadlineMs: (call) => call.endMs,
     onLate: (call) => this.#late(call),
   });
-  readonly #closeCallbacks: (() => void)[] = [];
+  readonly #closeCallbacks: ((isByPeer: boolean) => void)[] = [];
   #isRevoked: RpcServerOptions["isRevoked"];
   #tokenTimer: NodeJS.Timeout | undefined;
   #budget: UserBudget | undefined;
@@ -445,7 +451,8 @@ class ServedConnection {
         }
         const gone = new WeirError("Cancelled", "the client is gone", { outcome: "unknown" });
         for (const call of [...this.#calls.values()]) this.#finish(call, gone);
-        for (const callback of this.#closeCallbacks.splice(0)) callback();
+        for (const callback of this.#closeCallbacks.splice(0))
+          callback(this.#connection.isClosedByPeer);
         owner.onClose();
       },
     });
@@ -508,8 +515,8 @@ class ServedConnection {
     this.#connection.end(new WeirError("Cancelled", "the server is stopping"));
   }
 
-  onClose(callback: () => void): void {
-    if (this.#closed) callback();
+  onClose(callback: (isByPeer: boolean) => void): void {
+    if (this.#closed) callback(this.#connection.isClosedByPeer);
     else this.#closeCallbacks.push(callback);
   }
 

@@ -190,6 +190,21 @@ describe("replication policies", () => {
     assert.deepEqual(tasks[0]!.ufs, undefined);
   });
 
+  it("keep a suspect worker's replica until another worker has a copy", async () => {
+    const { machine } = fixture;
+    const all = workers("u", "v");
+    const { inode, writeId } = unstored("/a/two", all, 2);
+    const holders = () => blockFileOf(machine.state, inode, writeId)!.holders;
+    const [u, v] = all as [WorkerId, WorkerId];
+    start(all);
+    machine.done({ kind: "workerSuspect", worker: u });
+    await pass();
+    assert.deepEqual(holders(), [u, v]);
+    all.push(...workers("w"));
+    await pass();
+    assert.deepEqual(holders(), [v, all[2]]);
+  });
+
   it("default to restoring the write replica count", async () => {
     const { machine, locations } = fixture;
     const all = workers("u", "v", "w", "x");

@@ -92,6 +92,8 @@ describe("Housekeeping", () => {
       leaderTerm,
       clock,
       logger: silentLogger,
+      workerSuspectMs: 10_000,
+      workerRestartMs: 10_000,
       workerTimeoutMs: 10_000,
     });
   });

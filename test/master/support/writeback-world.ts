@@ -107,7 +107,13 @@ class Leader {
       isAwaited: () => false,
       isNeeded: () => true,
       endingElsewhere: () =>
-        fencedOps({ reader: machine.state, registry, leaderTerm, clock, workerTimeoutMs }),
+        fencedOps({
+          reader: machine.state,
+          registry,
+          leaderTerm,
+          clock,
+          workerSuspectMs: workerTimeoutMs,
+        }),
       clusterTimeMs: () => machine.clusterTimeMs,
       clock,
       logger: silentLogger,

@@ -328,6 +328,19 @@ describe("TaskDispatcher", () => {
     assert.equal(await listed, answer);
   });
 
+  it("assigns nothing to a worker while a decision about it is pending", async () => {
+    let decide = () => {};
+    const withheld = dispatcher.withhold([one], new Promise<void>((resolve) => (decide = resolve)));
+    void run().catch(() => undefined);
+    let count = 0;
+    const polled = poll(one).then((tasks) => (count = tasks.length));
+    await turn();
+    assert.equal(count, 0);
+    decide();
+    await Promise.all([withheld, polled]);
+    assert.equal(count, 1);
+  });
+
   it("fails queued tasks of a lost worker", async () => {
     const waiting = run({ only: one });
     dispatcher.workerLost(one);
@@ -371,7 +384,12 @@ describe("TaskDispatcher", () => {
     assert(!handedToOther, "another worker was asked meanwhile");
     const [handedAgain] = await poll(one, { connection: 2 });
     assert.deepEqual(handedAgain, task);
+    let hasEnded = false;
+    affecting.catch(() => (hasEnded = true));
     dispatcher.workerLost(one);
+    await turn();
+    assert(!hasEnded, "a lost worker may still have its lease");
+    dispatcher.workerSuspect(one);
     await assert.rejects(affecting, (thrown) => hasCode(thrown, "Unavailable"));
   });
 

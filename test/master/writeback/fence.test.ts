@@ -3,7 +3,7 @@ import type { WritebackOpId, WorkerId } from "../../../src/lib/ids.ts";
 import { fencedOps } from "../../../src/master/writeback/fence.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";
 
-const workerTimeoutMs = 10_000;
+const workerSuspectMs = 10_000;
 
 describe("write-back from earlier leader terms", () => {
   let fixture: LeaderFixture;
@@ -18,7 +18,7 @@ describe("write-back from earlier leader terms", () => {
   const ending = () => {
     const { machine, registry, leaderTerm, clock } = fixture;
     const found = fencedOps({
-      ...{ reader: machine.state, registry, leaderTerm, clock, workerTimeoutMs },
+      ...{ reader: machine.state, registry, leaderTerm, clock, workerSuspectMs },
     });
     return found && [...found];
   };
@@ -37,13 +37,13 @@ describe("write-back from earlier leader terms", () => {
     assert.deepEqual(ending(), []);
     const other = fixture.machine.worker("two");
     assert.equal(ending(), undefined, `worker ${String(other)} has not said`);
-    fixture.clock.advance(workerTimeoutMs + 1);
+    fixture.clock.advance(workerSuspectMs + 1);
     assert.deepEqual(ending(), []);
   });
 
   it("is considered finished some time after its worker is lost", () => {
     says([7]);
-    fixture.clock.advance(workerTimeoutMs + 1);
+    fixture.clock.advance(workerSuspectMs + 1);
     fixture.machine.done({ kind: "workerLost", worker });
     assert.deepEqual(ending(), [7], "the store may still be at it");
     fixture.clock.advance(60_000);

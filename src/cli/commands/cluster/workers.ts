@@ -31,7 +31,7 @@ import { type Progress, withProgress } from "../../progress/progress.ts";
  */
 const pollMs = 500;
 
-/** A row of `workers ls`. Only draining and lost workers list their unpersisted data. */
+/** A row of `workers ls`. Live workers do not list their unpersisted data. */
 type WorkerRow = Omit<WorkerInfo, "state"> & {
   readonly state: ReturnType<typeof stateOf>;
   readonly unpersisted: Unpersisted | undefined;

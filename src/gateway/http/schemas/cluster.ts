@@ -30,7 +30,7 @@ const worker = z.object({
   id: count,
   host: z.string(),
   address: z.string(),
-  state: z.enum(["live", "draining", "lost", "gone"]),
+  state: z.enum(["live", "suspect", "draining", "lost", "gone"]),
   tiers: z.array(tier),
   heartbeatAgeMs: count.optional().describe("Absent if the master has never heard from it"),
   unpersistedBytes: totalBytes.describe("Tier space that cannot be evicted before write-back"),

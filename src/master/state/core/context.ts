@@ -65,6 +65,7 @@ export type StateEvent =
   | { readonly kind: "sessionOpened"; readonly session: SessionId }
   | { readonly kind: "sessionClosed"; readonly session: SessionId }
   | { readonly kind: "workerRegistered"; readonly worker: WorkerId }
+  | { readonly kind: "workerSuspect"; readonly worker: WorkerId }
   | { readonly kind: "workerLost"; readonly worker: WorkerId }
   /** Draining of the worker was started or cancelled. */
   | { readonly kind: "workerDrained"; readonly worker: WorkerId }

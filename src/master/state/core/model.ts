@@ -652,6 +652,8 @@ export const worker = struct({
   draining: appended(boolean),
   /** Rate limit for draining. Absent means unlimited. */
   drainBytesPerSecond: appended(unsigned()),
+  /** The worker has been silent for longer than its write-back lease. Registering clears this. */
+  isSuspect: appended(boolean),
 });
 export type Worker = Infer<typeof worker>;
 

@@ -485,10 +485,10 @@ export function liveHoldersOf(reader: PointReader, record: BlockFile): WorkerId[
   return record.holders.filter((holder) => workerOf(reader, holder)?.state === "live");
 }
 
-/** Returns whether the worker is live and not draining, and so accepts new dirty replicas. */
+/** Returns whether the worker is live and neither suspect nor draining. */
 export function acceptsNewReplicas(reader: PointReader, id: WorkerId): boolean {
   const worker = workerOf(reader, id);
-  return worker?.state === "live" && worker.draining !== true;
+  return worker?.state === "live" && worker.isSuspect !== true && worker.draining !== true;
 }
 
 /**

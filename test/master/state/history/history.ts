@@ -21,7 +21,7 @@ export const allKinds = Object.keys(makers) as readonly Command["kind"][];
 /** Destructive commands are rare, so that objects live long enough to be used. */
 const rare: ReadonlySet<Command["kind"]> = new Set([
   ...(["deleteTree", "unmount", "rmdir", "closeSession", "workerLost", "deleteLineage"] as const),
-  ...(["forgetWorker", "drainWorker"] as const),
+  ...(["forgetWorker", "drainWorker", "workerSuspect"] as const),
   ...(["deleteDataPolicy", "bootstrap", "refuseCommand", "touchSessions"] as const),
 ]);
 /** These commands create the objects that other commands need. */

@@ -102,6 +102,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     uuid: present.one(["one", "two", "three", ""]),
     ...{ host: "host", address: "127.0.0.1:1", tiers: [] },
   }),
+  workerSuspect: (present) => ({ kind: "workerSuspect", worker: present.id(present.workers()) }),
   workerLost: (present) => ({ kind: "workerLost", worker: present.id(present.workers()) }),
   holderGone: (present) => {
     const worker = present.id(present.workers());

@@ -219,5 +219,8 @@ function isReleased(
   // Allow eviction only if a worker responsible for retaining this block file has reported a
   // complete replica. The metadata alone is not enough: that worker may have lost the data.
   const others = wholeReplicas(metastore, locations, { ...blockFile, size: usage.size });
-  return usage.references === 0 || others.some((other) => usage.holders.includes(other));
+  const responds = (other: WorkerId) => parts.registry.silentMs(other) < 3000;
+  return (
+    usage.references === 0 || others.some((each) => usage.holders.includes(each) && responds(each))
+  );
 }

@@ -150,7 +150,7 @@ export class Layouts {
    * Returns the first page of the layout of the file that a queued upload must write, or undefined
    * if the file is gone. The upload's UFS path is still valid, because renames queued later wait
    * for the upload to finish.
-   * @throws WeirError `Lost` if some data is not readable anywhere
+   * @throws WeirError `Lost` if some data is not readable anywhere; `Busy` if `awaitsSuspect`
    */
   async layoutToPersist({ action, arrival }: WritebackOp): Promise<FileLayout | undefined> {
     if (action.kind !== "persist") return undefined;
@@ -165,6 +165,10 @@ export class Layouts {
     if (this.isLost(layout) || (hasMore && (await this.isMissing(action.inode)))) {
       const { path } = action;
       throw new WeirError("Lost", `Cannot persist "${path}": no live worker has all of its bytes`);
+    }
+    if (this.awaitsSuspect(layout)) {
+      const reason = "the worker that has its bytes does not respond";
+      throw new WeirError("Busy", `Cannot persist "${action.path}" yet: ${reason}`);
     }
     return layout;
   }
@@ -207,10 +211,11 @@ export class Layouts {
     const file = inodeOf(this.#reader, inode);
     if (file === undefined || file.kind !== "file") return false;
     if (isUncomputed(this.#reader, file)) return true;
-    if (first !== undefined && first.end === undefined) return hasLostBytes(first, without);
+    const isLost = (worker: WorkerId) => worker === without;
+    if (first !== undefined && first.end === undefined) return hasLostBytes(first, isLost);
     for (let from: number | undefined = 0; from !== undefined; ) {
       const layout: FileLayout = await this.layoutOf(inode, from, undefined, layoutPageExtents);
-      if (hasLostBytes(layout, without)) return true;
+      if (hasLostBytes(layout, isLost)) return true;
       from = layout.end;
     }
     return false;
@@ -220,6 +225,12 @@ export class Layouts {
   isLost(layout: FileLayout): boolean {
     const file = inodeOf(this.#reader, layout.status.inode);
     return (file !== undefined && isUncomputed(this.#reader, file)) || hasLostBytes(layout);
+  }
+
+  /** Returns true if no data is lost, but some is only on suspect workers. */
+  awaitsSuspect(layout: FileLayout): boolean {
+    const isSuspect = (worker: WorkerId) => workerOf(this.#reader, worker)?.isSuspect === true;
+    return !hasLostBytes(layout) && hasLostBytes(layout, isSuspect);
   }
 
   #fileOf(inode: InodeId, version?: number): Inode {
@@ -358,11 +369,11 @@ function hole(from: number, to: number): Segment {
   return { fileOffset: from, length: to - from, block: undefined, locations: [] };
 }
 
-function hasLostBytes(layout: FileLayout, without?: WorkerId): boolean {
+function hasLostBytes(layout: FileLayout, isLost = (_: WorkerId) => false): boolean {
   return layout.segments.some(
     ({ block, locations }) =>
       block !== undefined &&
-      locations.every((worker) => worker === without) &&
+      locations.every(isLost) &&
       block.staged === undefined &&
       layout.ufs?.writeId !== block.writeId,
   );

@@ -317,7 +317,10 @@ export class Replicator {
       const whole = wholeReplicas(reader, locations, { inode, writeId, size });
       const staying = workersOf(reader).filter(({ id }) => acceptsNewReplicas(reader, id)).length;
       const min = Math.max(1, Math.min(minOf(part, target), staying));
-      if (holders.filter((each) => whole.includes(each)).length < min) continue;
+      // A holder that has just fallen silent may never return.
+      const responding = new Set(this.#options.targets().map(({ id }) => id));
+      if (holders.filter((each) => whole.includes(each) && responding.has(each)).length < min)
+        continue;
       if (diskNeed(reader, inode, [writeId], holders) === "required") continue;
       const blockFiles = [{ inode, writeId }];
       // A suspect worker may return. `addHolder` releases it if its replica is really replaced.

@@ -143,7 +143,7 @@ export async function partsOf(
   return [...parts, { writeId, size, isStored: true, holders, leaving: [], wanted: 0 }];
 }
 
-/** Returns the live workers that reported a complete replica of a block file. */
+/** Returns the live workers, except suspect ones, that reported a complete replica of a block file. */
 export function wholeReplicas(
   reader: PointReader,
   locations: Locations,
@@ -151,8 +151,12 @@ export function wholeReplicas(
 ): WorkerId[] {
   const { blockSizeBytes } = clusterOf(reader)!;
   return locations.workersOf(options).filter((worker) => {
-    const isLive = workerOf(reader, worker)?.state === "live";
-    return isLive && locations.holds(worker, options, options.size, blockSizeBytes);
+    const { state, isSuspect } = workerOf(reader, worker) ?? {};
+    return (
+      state === "live" &&
+      !isSuspect &&
+      locations.holds(worker, options, options.size, blockSizeBytes)
+    );
   });
 }
 

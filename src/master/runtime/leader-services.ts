@@ -51,8 +51,11 @@ import type { RecallTimers } from "../directory-leases/recall-timers.ts";
 import { LeaseRecalls } from "../directory-leases/recalls.ts";
 import { PropertyLoader } from "../ufs-sync/property-loader.ts";
 import { NameObserver } from "../ufs-sync/name-observer.ts";
+import { isAbsent } from "../workers/process-probe.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 
+/** Polling interval while waiting for a suspect worker to return or be lost. */
+const suspectPollMs = 1000;
 /** Polling interval while waiting for a worker's first heartbeat. */
 const heartbeatPollMs = 200;
 /**
@@ -230,7 +233,14 @@ export class LeaderServices {
       mayGetSpace: () => this.checkpoints.mayFreeSpace(),
       writeReplicasFor: (lineage, durationMs) =>
         this.checkpoints.writeReplicasFor(lineage, durationMs),
-      layoutOf: (inode, max) => layouts.layoutOf(inode, 0, undefined, max),
+      layoutOf: async (inode, max) => {
+        // A job that cannot read its input would use up its attempts.
+        for (;;) {
+          const layout = await layouts.layoutOf(inode, 0, undefined, max);
+          if (!layouts.awaitsSuspect(layout) || leaderTerm.signal.aborted) return layout;
+          await sleepOn(clock, suspectPollMs, leaderTerm.signal);
+        }
+      },
       formerLayoutOf: (inode, input, max) => layouts.formerLayoutOf(inode, input, max),
       isMissing: (inode, first) => layouts.isMissing(inode, first),
       jobAttempts: config.master.jobAttempts,
@@ -336,6 +346,7 @@ export class LeaderServices {
         .map(({ id }) => id);
     startHousekeeping({
       ...shared,
+      isAbsent,
       repair: copier.repair.bind(copier),
       isShortOfSpace: () => shortOfSpace().length > 0,
     });

@@ -3,12 +3,13 @@
  * which adds to the load that may have silenced it, so that needs evidence or a long wait:
  *
  * - After `workerSuspectMs` it is suspect. Its write-back lease has expired by then.
- * - After `workerRestartMs` it is lost if it has no connection. The kernel closes the sockets of a
- *   process that has exited, but not those of one that is stalled.
+ * - After `workerRestartMs` it is lost if it has exited: it has no connection to this master, and
+ *   its address is unused or another worker's. Neither proves much alone, because a worker closes
+ *   its connection to a stalled master, and masters need not be able to reach workers.
  * - After `workerTimeoutMs` it is lost in any case.
  *
  * Invariant: the silence that is counted never exceeds the real one, which the lease relies on. It
- * leaves out the time before this leader term, and the time in which this process was stalled.
+ * leaves out this process's own stalls and, until a worker is suspect, earlier leader terms.
  */
 import type { Config } from "../../lib/config/config.ts";
 import type { WorkerId } from "../../lib/ids.ts";
@@ -21,6 +22,8 @@ import type { TaskDispatcher } from "./task-dispatcher.ts";
 
 /** Steps are twice as frequent, so a longer gap is a stall in which heartbeats went unread. */
 const maxGapMs = 1000;
+/** More frequent probes could fill the listen queue of a stalled worker. */
+const probeIntervalMs = 5000;
 
 export type WorkerTimeouts = Pick<
   Config["master"],
@@ -40,6 +43,8 @@ export function workerTimeoutsOf(master: WorkerTimeouts): WorkerTimeouts {
 export interface FailureDetectorOptions extends LeaderContext, WorkerTimeouts {
   readonly registry: WorkerRegistry;
   readonly dispatcher: Pick<TaskDispatcher, "withhold">;
+  /** Returns true if no process listens at a worker's address. */
+  readonly isAbsent: (address: string) => Promise<boolean>;
 }
 
 interface Silence {
@@ -54,6 +59,7 @@ export class FailureDetector {
   readonly #options: FailureDetectorOptions;
   #silences: ReadonlyMap<WorkerId, Silence> = new Map();
   #steppedMs = 0;
+  readonly #nextProbeMs = new Map<WorkerId, number>();
 
   constructor(options: FailureDetectorOptions) {
     this.#options = options;
@@ -61,11 +67,16 @@ export class FailureDetector {
 
   async step(): Promise<void> {
     const { reader, clock, dispatcher, propose, leaderTerm, logger } = this.#options;
+    // Probe first, so that a heartbeat that arrives meanwhile still counts.
+    const due = workersOf(reader).filter((each) => this.#isProbeDue(each));
+    const absent = new Set(due.length === 0 ? [] : await this.#absentOf(due));
     const nowMs = clock.monotonicMs();
     const watched = workersOf(reader).filter((each) => each.state === "live" || !each.isSuspect);
     const silences = new Map(watched.map((each) => [each.id, this.#silenceOf(each, nowMs)]));
     [this.#silences, this.#steppedMs] = [silences, nowMs];
-    const commands = watched.flatMap((each) => this.#verdictOn(each, silences.get(each.id)!.ms));
+    const commands = watched.flatMap((each) =>
+      this.#verdictOn(each, silences.get(each.id)!.ms, absent.has(each.id)),
+    );
     if (commands.length === 0) return;
     for (const { kind, worker } of commands) {
       logger.warn({ worker }, kind === "workerLost" ? "a worker is lost" : "a worker is suspect");
@@ -79,12 +90,34 @@ export class FailureDetector {
     );
   }
 
+  #isProbeDue({ id, state }: Worker): boolean {
+    const { registry, clock, workerRestartMs } = this.#options;
+    if (state !== "live" || registry.mayBeRunning(id)) return false;
+    const isLate = (this.#silences.get(id)?.ms ?? 0) >= workerRestartMs;
+    return isLate && clock.monotonicMs() >= (this.#nextProbeMs.get(id) ?? 0);
+  }
+
+  async #absentOf(due: readonly Worker[]): Promise<WorkerId[]> {
+    const { reader, registry, clock, isAbsent } = this.#options;
+    const running = workersOf(reader).filter(({ id }) => registry.mayBeRunning(id));
+    const taken = new Set(running.map(({ address }) => address));
+    const probe = async ({ id, address }: Worker) => {
+      this.#nextProbeMs.set(id, clock.monotonicMs() + probeIntervalMs);
+      return taken.has(address) || (await isAbsent(address)) ? [id] : [];
+    };
+    return (await Promise.all(due.map(probe))).flat();
+  }
+
   #silenceOf({ id, state, isSuspect }: Worker, nowMs: number): Silence {
     const heardMs = this.#options.registry.lastHeardMs(id);
     const before = this.#silences.get(id);
     const wasAccused = state !== "live" || isSuspect === true;
     const hasRegistered = before?.wasAccused === true && !wasAccused;
-    if (before === undefined || hasRegistered) return { heardMs, ms: 0, wasAccused };
+    if (before === undefined || hasRegistered) {
+      // Otherwise frequent elections would keep a suspect worker from ever being lost.
+      const ms = isSuspect === true ? nowMs - (heardMs ?? nowMs) : 0;
+      return { heardMs, ms, wasAccused };
+    }
     const gapMs = Math.min(nowMs - this.#steppedMs, maxGapMs);
     const ms = heardMs === before.heardMs ? before.ms + gapMs : Math.min(nowMs - heardMs!, gapMs);
     return { heardMs, ms, wasAccused };
@@ -94,10 +127,14 @@ export class FailureDetector {
     return silentMs <= this.#options.workerSuspectMs;
   }
 
-  #verdictOn({ id: worker, state, isSuspect }: Worker, silentMs: number): Verdict[] {
-    const { registry, workerRestartMs, workerTimeoutMs } = this.#options;
+  #verdictOn(
+    { id: worker, state, isSuspect }: Worker,
+    silentMs: number,
+    isAbsent: boolean,
+  ): Verdict[] {
+    const { workerRestartMs, workerTimeoutMs } = this.#options;
     const holdsLease = this.#holdsLease(silentMs) && isSuspect !== true;
-    const hasExited = silentMs > workerRestartMs && !registry.mayBeRunning(worker);
+    const hasExited = isAbsent && silentMs > workerRestartMs;
     if (state === "live" && (hasExited || silentMs > workerTimeoutMs))
       return [{ kind: "workerLost", worker, ...(holdsLease && { holdsLease }) }];
     return holdsLease || isSuspect === true ? [] : [{ kind: "workerSuspect", worker }];

@@ -36,7 +36,7 @@ function answering(machine: ObservedMachine, locations: Locations) {
       }),
     } as unknown as MasterParts,
   );
-  const call = { signal: new AbortController().signal, connection: { id: 1 } };
+  const call = { signal: new AbortController().signal, connection: { id: 1, onClose: () => {} } };
   const answer = async (beat: Partial<Heartbeat>) => {
     const rest = { changed: [], removed: [], usedBytes: [], freeSlots: 1, waitMs: 0 };
     const asked = { ...rest, complete: true, ...beat };
@@ -53,15 +53,18 @@ describe("a heartbeat response", () => {
     const options = { session, holders: [holder], writeType: "MUST_CACHE" } as const;
     const { inode, writeId } = machine.write("/x", 50, options);
     const locations = new Locations();
-    const { answer } = answering(machine, locations);
+    const { answer, clock } = answering(machine, locations);
     const released = async (sequence: number) => {
       const changed = [{ inode, writeId, blocks: [0], kept: true, length: 50 }];
       const beat = { worker: other, incarnation: "b", sequence, full: sequence === 0, changed };
       return (await answer(beat)).released;
     };
     assert.deepEqual(await released(0), [], "the holder has not told of its copy, or has lost it");
+    await answer({ worker: holder, incarnation: "a", sequence: 0, full: true });
     locations.put(holder, inode, writeId, [0], 50);
     assert.deepEqual(await released(1), [{ inode, writeId }]);
+    clock.advance(3000);
+    assert.deepEqual(await released(2), [], "the holder may have died since its report");
   });
 
   it("releases a replica once persisted, without a new report", async () => {

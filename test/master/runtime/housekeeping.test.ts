@@ -92,6 +92,7 @@ describe("Housekeeping", () => {
       leaderTerm,
       clock,
       logger: silentLogger,
+      isAbsent: () => Promise.resolve(false),
       workerSuspectMs: 10_000,
       workerRestartMs: 10_000,
       workerTimeoutMs: 10_000,

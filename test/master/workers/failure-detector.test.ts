@@ -1,8 +1,11 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { type AddressInfo, createServer } from "node:net";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { workerOf } from "../../../src/master/state/core/queries.ts";
 import { FailureDetector } from "../../../src/master/workers/failure-detector.ts";
+import { isAbsent } from "../../../src/master/workers/process-probe.ts";
 import { fencedOps } from "../../../src/master/writeback/fence.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";
 
@@ -12,9 +15,11 @@ describe("A worker that falls silent", () => {
   let fixture: LeaderFixture;
   let detector: FailureDetector;
   let worker: WorkerId;
+  let isListening: boolean;
   let close: (isByPeer: boolean) => void;
 
   beforeEach(async () => {
+    isListening = false;
     fixture = new LeaderFixture();
     const { machine, registry, dispatcher, propose, leaderTerm, clock } = fixture;
     worker = machine.worker("one");
@@ -22,6 +27,7 @@ describe("A worker that falls silent", () => {
     detector = new FailureDetector({
       ...{ reader: machine.state, registry, dispatcher, propose, leaderTerm, clock, ...timeouts },
       logger: silentLogger,
+      isAbsent: () => Promise.resolve(!isListening),
     });
     await detector.step();
   });
@@ -57,6 +63,14 @@ describe("A worker that falls silent", () => {
     assert.deepEqual(fenced(), new Set());
   });
 
+  it("has not exited while its port is open", async () => {
+    close(true);
+    isListening = true;
+    assert.equal(await after(60), "live, suspect");
+    isListening = false;
+    assert.equal(await after(6), "lost, suspect");
+  });
+
   it("has not exited if the connection timed out", async () => {
     close(false);
     assert.equal(await after(60), "live, suspect");
@@ -79,5 +93,16 @@ describe("A worker that falls silent", () => {
     await after(31);
     fixture.machine.done(forget);
     assert.equal(await after(0), "gone, suspect");
+  });
+});
+
+describe("A probe of a worker's address", () => {
+  it("tells an open port from a closed one", async () => {
+    const server = createServer().listen(0, "127.0.0.1");
+    await once(server, "listening");
+    const address = `127.0.0.1:${(server.address() as AddressInfo).port}`;
+    assert.equal(await isAbsent(address), false);
+    await once(server.close(), "close");
+    assert.equal(await isAbsent(address), true);
   });
 });

@@ -98,11 +98,19 @@ export async function observeWeir(
   const limits = { deadlineMs: 5000, idempotent: true };
   const { clusterId, members } = await client.masters.call(masterApi.clusterMembers, {}, limits);
   const ownHost = new RegExp(`^${cluster.name}-worker-(\\d+)(?=[.:])`);
-  const own = (await client.replicas.workers()).flatMap(({ id, address, state, draining }) => {
-    const [pod, ordinal] = ownHost.exec(address) ?? [];
-    if (pod === undefined) return [];
-    return { id, pod, ordinal: Number(ordinal), isLive: state === "live", isDraining: !!draining };
-  });
+  const own = (await client.replicas.workers()).flatMap(
+    ({ id, address, state, draining, isSuspect }) => {
+      const [pod, ordinal] = ownHost.exec(address) ?? [];
+      if (pod === undefined) return [];
+      return {
+        id,
+        pod,
+        ordinal: Number(ordinal),
+        isLive: state === "live" && !isSuspect,
+        isDraining: !!draining,
+      };
+    },
+  );
   // Count unpersisted data only after reading the list. A worker that was listed as draining
   // already accepted no new writes, so its count cannot rise afterwards.
   const withCount = async (worker: WorkerState) =>

@@ -39,14 +39,14 @@ export function requireHolders(context: Context, holders: readonly WorkerId[]): 
 
 /**
  * Checks the workers on which a writer stored new data. Fails with `Stale` if any is draining or
- * decommissioned, or if all are lost, so that the writer retries on other workers.
+ * decommissioned, or if all are lost or suspect, so that the writer retries on other workers.
  */
 export function requireActiveHolders(context: Context, holders: readonly WorkerId[]): void {
   const all = holders.map((holder) => workerOf(context.state, holder)!);
   const leaving = all.find(({ state, draining }) => state === "gone" || draining === true);
   if (leaving !== undefined) refuse("Stale", `worker ${leaving.id} no longer accepts new data`);
-  if (all.every(({ state }) => state === "lost")) {
-    refuse("Stale", `worker ${holders.join(", ")} is lost`);
+  if (all.every(({ state, isSuspect }) => state === "lost" || isSuspect)) {
+    refuse("Stale", `worker ${holders.join(", ")} is lost or does not respond`);
   }
 }
 

@@ -20,6 +20,7 @@ import { type MasterParts, readBarrier } from "./context.ts";
 import { wholeReplicas } from "../replication/target-replicas.ts";
 import type { Heartbeat } from "../workers/registry.ts";
 import { stagingOf } from "../state/writeback/staging.ts";
+import { prepareLeaseGrant } from "../writeback/lease-grant.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 import { hasRole } from "../../security/principal.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
@@ -78,6 +79,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     const { leaderTerm } = leadership;
     const released = leaderTerm === undefined ? [] : releasedOf(parts, beat);
     const writebackLeaseMs = Math.floor(workerSuspectMs * writebackLeasePart);
+    const grantLease = prepareLeaseGrant(parts, writebackLeaseMs);
     // Limit the long poll to a third of the worker's write-back lease. The lease must last for two
     // polls: it starts with this poll and is renewed when the next one ends. If it expired in
     // between, long write-backs would be cancelled on every attempt.
@@ -93,6 +95,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       hasSlot || resync || register || followsOther || waitMs === 0
         ? []
         : await registry.poll({ ...beat, waitMs }, connection.id, signal);
+    const grantedMs = await grantLease();
     return {
       term: leadership.status?.term ?? 0,
       leader: leadership.leaderTerm !== undefined,
@@ -107,7 +110,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       // Whether the worker may send its full block report now; only a few may do so at once. Check
       // again here, because another worker may have finished during the long poll.
       slot: hasSlot || registry.takeSlot(beat),
-      writebackLeaseMs,
+      writebackLeaseMs: grantedMs,
       cancelled: parts.leading()?.dispatcher.cancelledOf(beat.worker) ?? [],
       ...mastersOf(raft),
     };

@@ -71,8 +71,8 @@ const aside = struct({
 
 /**
  * Length of a worker's write-back lease, as a fraction of the timeout after which its tasks are
- * reassigned. The lease starts when the worker sends a heartbeat that the leader acknowledges. The
- * rest of the timeout covers clock drift and the time a deposed leader needs to step down.
+ * reassigned. The lease starts when the worker sends a heartbeat that the leader acknowledges with
+ * the confirmation of a quorum. The rest of the timeout covers clock drift.
  */
 export const writebackLeasePart = 0.5;
 

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { setImmediate } from "node:timers/promises";
 import { loadConfig } from "../../../src/lib/config/config.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
@@ -14,7 +15,11 @@ import { ManualClock } from "../../support/manual-clock.ts";
 type Handler = (request: unknown, call: unknown) => Promise<unknown>;
 
 /** Sets up the heartbeat handler of a leader in term 2. */
-function answering(machine: ObservedMachine, locations: Locations) {
+function answering(
+  machine: ObservedMachine,
+  locations: Locations,
+  readIndex = () => Promise.resolve(0),
+) {
   const handlers = new Map<string, Handler>();
   const server = {
     handle: ({ name }: { name: string }, handler: Handler) => handlers.set(name, handler),
@@ -26,9 +31,9 @@ function answering(machine: ObservedMachine, locations: Locations) {
   serveWorkers(
     server as unknown as RpcServer,
     {
-      ...{ metastore: machine.state, locations, registry, config: loadConfig({}) },
+      ...{ metastore: machine.state, locations, registry, clock, config: loadConfig({}) },
       leadership: { leaderTerm: { term: 2 }, status: { term: 2 } },
-      raft: { members: () => [], status: {} },
+      raft: { members: () => [], status: {}, readIndex },
       leading: () => ({
         releases,
         replicas: { copier: { isBeingCopied: () => false } },
@@ -109,6 +114,21 @@ describe("a heartbeat response", () => {
     clock.advance(writebackLeaseMs! / 2 - 1);
     assert.equal(registry.openPolls().length, 0);
     await waiting;
+  });
+
+  it("extends the write-back lease only if a quorum confirms the leader", async () => {
+    const leaseWith = async (readIndex: () => Promise<number>) => {
+      const machine = ObservedMachine.start();
+      const { answer, clock } = answering(machine, new Locations(), readIndex);
+      const beat = { worker: machine.worker("a"), incarnation: "a", full: true, sequence: 0 };
+      const answered = answer(beat);
+      await setImmediate();
+      clock.advance(loadConfig({}).master.workerTimeoutMs);
+      return (await answered).writebackLeaseMs;
+    };
+    assert.notEqual(await leaseWith(() => Promise.resolve(0)), 0);
+    assert.equal(await leaseWith(() => Promise.reject(new Error("deposed"))), 0);
+    assert.equal(await leaseWith(() => new Promise(() => undefined)), 0, "cut off");
   });
 
   it("carries tasks only for workers that follow this leader", async () => {

@@ -94,10 +94,10 @@ class Master {
     serveWorkers(
       server as unknown as RpcServer,
       {
-        ...{ ufs: state, registry, locations, proposer, config },
+        ...{ ufs: state, registry, locations, proposer, config, clock },
 
         leadership: { leaderTerm, status: { term }, whenLeading: () => Promise.resolve() },
-        raft: { members: () => [], status: {} },
+        raft: { members: () => [], status: {}, readIndex: () => Promise.resolve(0) },
         leading: () => this.services,
         leader: () => Promise.resolve(this.services),
       } as unknown as MasterParts,

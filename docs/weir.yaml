@@ -28,6 +28,9 @@ master:
   # Minimum election timeout in ticks. The actual timeout is random, up to twice this value. Must be
   # at least 3 × `heartbeatTicks`.
   electionTicks: 16
+  # Maximum number of ticks by which recent delays, as on a busy machine, extend the election
+  # timeout. 0 keeps the timeout fixed.
+  electionGraceTicks: 144
   # Maximum number of applied log entries retained for slow followers.
   retainedEntries: 50000
   # Maximum size of the retained log entries, which use both memory and disk.

@@ -246,6 +246,8 @@ function settingsOf({ faults }: RunOptions, setup: Setup, { disks, bucket }: Sur
       ...(root && { rootUri: root.uri, rootOptions: root.options }),
       // Force a snapshot for any master that is down for a few seconds.
       ...(faults.includes("damage-snapshot") && { retainedEntries: 50 }),
+      // Masters that have adapted to one pause or partition would outlast the next ones.
+      ...(faults.some((kind) => /^(pause|cut)-/.test(kind)) && { electionGraceTicks: 8 }),
       ...setup.settings?.master,
     },
     // A worker that stops while its UFS is cut off must be back before the run ends.

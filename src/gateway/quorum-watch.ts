@@ -32,6 +32,8 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
   readonly #masters: MasterConnection;
   readonly #logger: Logger;
   #state: QuorumState = "electing";
+  /** When a master last named a leader. */
+  #followedMs = Number.NEGATIVE_INFINITY;
   #isClosed = false;
 
   constructor(masters: MasterConnection, { master }: Config, logger: Logger) {
@@ -39,7 +41,10 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
     this.#masters = masters;
     this.#logger = logger;
     this.setMaxListeners(0);
-    void this.#poll(toleratedElections * master.electionTicks * master.tickMs);
+    void this.#poll({
+      toleranceMs: toleratedElections * master.electionTicks * master.tickMs,
+      maxGraceMs: master.electionGraceTicks * master.tickMs,
+    });
   }
 
   get state(): QuorumState {
@@ -68,7 +73,8 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
     this.#isClosed = true;
   }
 
-  async #poll(toleranceMs: number): Promise<void> {
+  async #poll(limits: { toleranceMs: number; maxGraceMs: number }): Promise<void> {
+    const { toleranceMs, maxGraceMs } = limits;
     let leaderlessSinceMs: number | undefined;
     while (!this.#isClosed) {
       const candidates = [...new Set([...this.#masters.each, this.#masters.leader])];
@@ -81,7 +87,12 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
         const nowMs = systemClock.monotonicMs();
         leaderlessSinceMs ??= nowMs;
         const reasons = (error as AggregateError).errors.map(String);
-        this.#enter(nowMs - leaderlessSinceMs < toleranceMs ? "electing" : "lost", reasons);
+        // The election begins only once the followers have given up on a silent leader.
+        const graceMs = Math.min(Math.max(0, this.#followedMs - leaderlessSinceMs), maxGraceMs);
+        this.#enter(
+          nowMs - leaderlessSinceMs < graceMs + toleranceMs ? "electing" : "lost",
+          reasons,
+        );
       }
       await sleep(pollMs[this.#state]);
     }
@@ -99,6 +110,7 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
     );
     this.emit("contact", master);
     if (role === "leader") return master;
+    if (leaderAddress !== undefined) this.#followedMs = systemClock.monotonicMs();
     const { each } = this.#masters;
     const leader = leaderAddress === undefined ? undefined : this.#masters.at(leaderAddress);
     if (leader && each.includes(master) && !each.includes(leader)) return this.#probe(leader);

@@ -262,6 +262,7 @@ async function start(
     tickMs: config.master.tickMs,
     heartbeatTicks: config.master.heartbeatTicks,
     electionTicks: config.master.electionTicks,
+    maxGraceTicks: config.master.electionGraceTicks,
     retainedEntries: config.master.retainedEntries,
     retainedBytes: config.master.retainedBytes,
     snapshotDirectory: join(directory, "incoming"),

@@ -3,7 +3,8 @@
  * has no clock, disk or network, so a whole cluster can be replayed from one seed.
  *
  * The host must
- * 1. Deliver `tick` at a steady rate, and every incoming message as `receive`.
+ * 1. Deliver `tick` at a steady rate, and every incoming message as `receive`. Report missed ticks
+ *    as `stalled` instead of delivering them late.
  * 2. Execute outputs in order. Send `send` immediately. Write `persist` after all earlier writes
  *    and report `persisted`. Then send `sendAfterPersist`, even if `persist` was empty. Apply
  *    `apply` in order and report `applied`.
@@ -27,7 +28,7 @@ import { read, sendReadRequests } from "./reads/reads.ts";
 import { receive } from "./receive.ts";
 import { onSnapshotDone, sendAppends, startReads } from "./replication/replication.ts";
 import { type CoreOptions, type Persist, State } from "./state.ts";
-import { tick } from "./tick.ts";
+import { onStalled, tick } from "./tick.ts";
 import { resign, startTransfer, type TransferStarted } from "./election/transfer.ts";
 import type { Configuration, Entry, Index, Message, NodeId, Role, Term } from "./types.ts";
 
@@ -38,6 +39,8 @@ export type Input =
    * election.
    */
   | { readonly kind: "tick"; readonly hold?: boolean }
+  /** This process did not run for a while, and missed this many ticks. */
+  | { readonly kind: "stalled"; readonly ticks: number }
   | { readonly kind: "receive"; readonly message: Message }
   /** Requests a read index for a linearizable read. The result appears in `reads` under `id`. */
   | { readonly kind: "read"; readonly id: number }
@@ -159,6 +162,10 @@ export class RaftCore {
   get isChangingMembers(): boolean {
     return isChanging(this.#state);
   }
+  /** The ticks by which recent delays have extended the election timeout. */
+  get graceTicks(): number {
+    return this.#state.grace.ticks;
+  }
   /** True if this node is the only voter. */
   get isAlone(): boolean {
     return isSoleVoter(this.#state.configuration, this.#state.id);
@@ -236,6 +243,9 @@ export class RaftCore {
     switch (input.kind) {
       case "tick":
         tick(state, input.hold ?? false);
+        return;
+      case "stalled":
+        onStalled(state, input.ticks);
         return;
       case "receive":
         receive(state, input.message);

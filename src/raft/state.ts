@@ -9,6 +9,7 @@
  * 3. `term` never decreases. Within a term, `vote` is set at most once.
  */
 import type { Random } from "../lib/clock.ts";
+import { GracePeriod } from "./election/grace-period.ts";
 import { hasQuorum, isVoter, membersOf } from "./membership/configuration.ts";
 import { ConfigurationHistory } from "./membership/configuration-history.ts";
 import { ForwardedReads } from "./reads/forwarded-reads.ts";
@@ -44,8 +45,13 @@ export interface CoreOptions {
   readonly baseTerm: Term;
   /** The state machine's last applied index. Must be at least `baseIndex`. */
   readonly appliedIndex: Index;
-  /** Minimum election timeout. The actual timeout is random, from one to two times this value. */
+  /**
+   * Minimum election timeout. The actual timeout is random, from one to two times this value, and
+   * follows a grace period if there were delays recently.
+   */
   readonly electionTicks: number;
+  /** Limit on the grace period. Defaults to 0, which keeps the timeout from adapting. */
+  readonly maxGraceTicks?: number | undefined;
   readonly heartbeatTicks: number;
   readonly random: Random;
   /** Maximum payload bytes per append. */
@@ -119,9 +125,10 @@ export class State {
   leader: NodeId | undefined;
   /**
    * On a follower: ticks since it last heard from the leader or granted a vote. On the leader:
-   * ticks since it last checked that it still has a quorum.
+   * ticks since it last checked that it still has a quorum. Stays 0 during the grace period.
    */
   electionElapsed = 0;
+  readonly grace: GracePeriod;
   /**
    * The current election timeout in ticks. Normally random in [electionTicks, 2 × electionTicks),
    * but derived from `failoverRank` just after the leader's process has exited.
@@ -175,6 +182,7 @@ export class State {
     this.electionTicks = options.electionTicks;
     this.heartbeatTicks = options.heartbeatTicks;
     this.random = options.random;
+    this.grace = new GracePeriod(options);
     this.maxAppendBytes = options.maxAppendBytes ?? 1024 * 1024;
     this.maxInflight = options.maxInflight ?? 2;
     this.maxInflightBytes = options.maxInflightBytes ?? 4 * 1024 * 1024;
@@ -237,18 +245,18 @@ export class State {
   }
 
   /**
-   * Whether a leader made contact within the minimum election timeout. If so, this node ignores
-   * vote requests (vote stickiness).
+   * Whether a leader made contact within the grace period plus the minimum election timeout. If so,
+   * this node ignores vote requests (vote stickiness).
    */
   get hearsLeader(): boolean {
     return this.leader !== undefined && this.electionElapsed < this.electionTicks;
   }
 
-  /** Returns whether a quorum, including this leader, responded within an election timeout. */
-  hasActiveQuorum(configuration: Configuration): boolean {
+  /** Returns whether a quorum, including this leader, responded within `withinTicks`. */
+  hasActiveQuorum(configuration: Configuration, withinTicks = this.electionTicks): boolean {
     return hasQuorum(
       configuration,
-      (id) => id === this.id || (this.progress.get(id)?.isActive(this.electionTicks) ?? false),
+      (id) => id === this.id || (this.progress.get(id)?.isActive(withinTicks) ?? false),
     );
   }
 
@@ -290,6 +298,7 @@ export class State {
 
   setHardState(term: Term, vote: NodeId | undefined): void {
     if (this.term === term && this.vote === vote) return;
+    if (this.term !== term) this.grace.endTerm();
     this.term = term;
     this.vote = vote;
     this.hardStateChanged = true;

@@ -9,11 +9,22 @@ import type { State } from "./state.ts";
 
 /** Advances one tick. `hold` prevents campaigning while the local disk is stalled. */
 export function tick(state: State, hold: boolean): void {
-  state.electionElapsed++;
+  // The grace period only protects a known leader. It delays neither an election that is under way
+  // nor the one that follows the exit of the leader's process.
+  if (state.leader !== undefined && state.grace.coversSilence) state.electionElapsed = 0;
+  else state.electionElapsed++;
+  state.grace.tick();
   if (state.fastFailoverTicks > 0) state.fastFailoverTicks--;
   tickReads(state);
   if (state.role === "leader") tickLeader(state);
   else tickOthers(state, hold);
+}
+
+/** Handles a stall of this process, in which it missed `ticks` ticks. */
+export function onStalled(state: State, ticks: number): void {
+  state.grace.stalled(ticks);
+  // The followers kept counting, so missed ticks bring the next heartbeat forward.
+  if (state.role === "leader") state.heartbeatElapsed += ticks;
 }
 
 /** Campaigns once the election timeout has elapsed. */
@@ -33,6 +44,7 @@ function tickLeader(state: State): void {
   for (const progress of state.progress.values()) {
     progress.tick(state.log.lastIndex, electionTicks);
   }
+  if (state.hasActiveQuorum(state.configuration, state.heartbeatTicks)) state.grace.heard();
   if (state.electionElapsed >= electionTicks) {
     // CheckQuorum: step down if no quorum has responded (section 6.2 of the dissertation).
     state.electionElapsed = 0;

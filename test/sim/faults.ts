@@ -67,6 +67,8 @@ export interface Faults {
   encodes: boolean;
   /** Percentage of the other nodes that are notified of a process exit. */
   toldOfEndPercent: number;
+  /** Limit on the adaptive part of the election timeout. */
+  maxGraceTicks: number;
 }
 
 export function drawFaults(random: Random): Faults {
@@ -96,6 +98,7 @@ export function drawFaults(random: Random): Faults {
     damageOneIn: Number.POSITIVE_INFINITY,
     encodes: oneIn(3),
     toldOfEndPercent: oneIn(2) ? 0 : random.below(101),
+    maxGraceTicks: 0,
   };
 }
 

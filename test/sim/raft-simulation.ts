@@ -63,6 +63,11 @@ export interface SimulationOptions {
 const namespaceOneIn = 4;
 /** One in this many seeds concentrates on one family of faults. */
 const emphasizedOneIn = 5;
+/**
+ * The limits on the grace period, which seeds use in turn. Most are short, because a long one
+ * outlasts the faults and leaves few elections.
+ */
+const graceLimits = [0, 4, 0, 8, 0, 0, 72];
 
 /**
  * Runs one seed.
@@ -94,6 +99,7 @@ export class RaftSimulation {
     const isEmphasized = options.seed % emphasizedOneIn === emphasizedOneIn - 1;
     this.world = new World(random, {
       ...(isEmphasized ? emphasized(drawn, random) : drawn),
+      maxGraceTicks: graceLimits[options.seed % graceLimits.length]!,
       ...options.bug?.faults,
       ...options.faults,
     });

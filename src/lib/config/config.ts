@@ -100,6 +100,11 @@ export const configSchema = z
          * Must be at least 3 × `heartbeatTicks`.
          */
         electionTicks: z.number().int().min(2).default(16),
+        /**
+         * Maximum number of ticks by which recent delays, as on a busy machine, extend the election
+         * timeout. 0 keeps the timeout fixed.
+         */
+        electionGraceTicks: z.number().int().min(0).default(144),
         /** Maximum number of applied log entries retained for slow followers. */
         retainedEntries: z.number().int().min(1).default(50_000),
         /** Maximum size of the retained log entries, which use both memory and disk. */

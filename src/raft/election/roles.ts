@@ -44,6 +44,7 @@ export function becomeLeader(state: State): void {
   state.role = "leader";
   state.leader = state.id;
   state.heartbeatElapsed = 0;
+  state.grace.heard();
   const next = (state.log.lastIndex + 1) as Index;
   for (const id of state.others) {
     const progress = new Progress(id, next);

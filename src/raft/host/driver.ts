@@ -94,6 +94,9 @@ export class Driver {
   /** Members whose process has ended. */
   #gone: NodeId[] = [];
   #isTickDue = false;
+  #tickedMs: number;
+  /** Consecutive ticks at which a journal write was overdue. */
+  #overdueTicks = 0;
   #isCycleDue = false;
   #isStopped = false;
   /** Callbacks to run in the next cycle. */
@@ -131,6 +134,7 @@ export class Driver {
     for (const entry of journal.state.entries) {
       if (entry.index <= machine.appliedIndex) this.#weigh(entry);
     }
+    this.#tickedMs = clock.monotonicMs();
     this.#ticker = new Ticker({
       clock,
       tickMs,
@@ -248,8 +252,11 @@ export class Driver {
     const { core } = this;
     const { journal, tickMs, electionTicks } = this.#options;
     const longestTimeoutMs = 2 * electionTicks * tickMs;
-    const isStalled = journal.oldestWriteAgeMs() > longestTimeoutMs && !core.isAlone;
-    if (isStalled && core.role === "leader") {
+    const isOverdue = journal.oldestWriteAgeMs() > longestTimeoutMs && !core.isAlone;
+    this.#reportMissedTicks();
+    // A write also ages while this process waits for a CPU, so the disk gets the grace period too.
+    this.#overdueTicks = isOverdue ? this.#overdueTicks + 1 : 0;
+    if (this.#overdueTicks > core.graceTicks && core.role === "leader") {
       this.#options.logger.warn(
         { writeAgeMs: journal.oldestWriteAgeMs() },
         "stepping down because the disk is stalled",
@@ -260,8 +267,15 @@ export class Driver {
       // a follower that has written the whole log, which shows that it had free space.
       core.step({ kind: "transfer", to: undefined });
     }
-    core.step({ kind: "tick", hold: isStalled });
+    core.step({ kind: "tick", hold: isOverdue });
     this.#compact();
+  }
+
+  #reportMissedTicks(): void {
+    const nowMs = this.#options.clock.monotonicMs();
+    const ticks = Math.floor((nowMs - this.#tickedMs) / this.#options.tickMs) - 1;
+    this.#tickedMs = nowMs;
+    if (ticks > 0) this.core.step({ kind: "stalled", ticks });
   }
 
   #execute(output: Output): void {

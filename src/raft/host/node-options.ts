@@ -91,6 +91,8 @@ export interface RaftNodeOptions {
   readonly tickMs: number;
   readonly heartbeatTicks: number;
   readonly electionTicks: number;
+  /** See `CoreOptions.maxGraceTicks`. */
+  readonly maxGraceTicks?: number;
   /** How much of the already applied log to keep for slow followers. The stricter limit applies. */
   readonly retainedEntries: number;
   readonly retainedBytes: number;

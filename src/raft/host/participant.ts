@@ -186,7 +186,7 @@ export class Participant {
 
   #makeDriver(log: StartingLog): Driver {
     const { identity, transport, journal, machine, random } = this.#options;
-    const { electionTicks, heartbeatTicks, onStatus, onFatal } = this.#options;
+    const { electionTicks, maxGraceTicks, heartbeatTicks, onStatus, onFatal } = this.#options;
     const { hardState } = journal.state;
     const core = new RaftCore({
       id: identity.nodeId!,
@@ -198,6 +198,7 @@ export class Participant {
       appliedIndex: machine.appliedIndex as Index,
       ...log,
       electionTicks,
+      maxGraceTicks,
       heartbeatTicks,
       random,
     });

@@ -93,6 +93,7 @@ function followLeader(state: State, leader: NodeId): void {
   state.unansweredPreVote = undefined;
   if (state.role === "follower" && state.leader === leader) state.electionElapsed = 0;
   else becomeFollower(state, state.term, leader);
+  state.grace.heard();
 }
 
 // Message handling on the leader

@@ -160,7 +160,8 @@ describe("Masters", function () {
 
   before(async () => {
     const directory = await mkdtemp(join(tmpdir(), "weir-masters-"));
-    cluster = await MasterCluster.start(directory);
+    // With a grace period, keepalive probes could notice a paused leader before the followers do.
+    cluster = await MasterCluster.start(directory, { master: { electionGraceTicks: 0 } });
     connection = cluster.connect();
     worker = await ListingWorker.start(cluster);
   });

@@ -30,7 +30,7 @@ export type Moments = Readonly<Record<Exclude<Step, "reported">, (call: StoreCal
 
 /** Short failure timeouts to keep tests fast. An isolated leader still stays leader for a while. */
 export const impatience = {
-  master: { workerTimeoutMs: 2000, electionTicks: 32, retiredGraceMs: 2000 },
+  master: { workerTimeoutMs: 2000, electionTicks: 32, electionGraceTicks: 0, retiredGraceMs: 2000 },
   worker: { heartbeatMs: 250 },
 };
 

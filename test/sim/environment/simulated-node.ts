@@ -328,6 +328,7 @@ export class SimulatedNode {
         ...log,
         appliedIndex: machine.index as Index,
         electionTicks,
+        maxGraceTicks: world.faults.maxGraceTicks,
         heartbeatTicks,
         random: world.random,
         maxAppendBytes: 96,

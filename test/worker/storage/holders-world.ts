@@ -94,7 +94,7 @@ class Master {
     serveWorkers(
       server as unknown as RpcServer,
       {
-        ...{ ufs: state, registry, locations, proposer, config, clock },
+        ...{ metastore: state, registry, locations, proposer, config, clock },
 
         leadership: { leaderTerm, status: { term }, whenLeading: () => Promise.resolve() },
         raft: { members: () => [], status: {}, readIndex: () => Promise.resolve(0) },

@@ -49,6 +49,10 @@ export class Operator {
   /** Returns whether all acknowledged data would survive the loss of this node's disk. */
   mayLose(node: SimulatedNode): boolean {
     const nodes = this.#options.nodes();
+    // A crash can roll an uncommitted configuration back to one that needs this node.
+    if (nodes.some(({ core, isRetired }) => !isRetired && core?.isChangingMembers === true)) {
+      return false;
+    }
     return nodes.every(({ known: configuration, isLost, isRetired }) => {
       if (isLost || isRetired) return true;
       if (configuration.outgoing.length > 0 || configuration.learners.length > 0) return false;

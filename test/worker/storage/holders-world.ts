@@ -111,7 +111,7 @@ class Master {
   /** Handles a worker's RPC on the given connection. */
   async call(method: { readonly name: string }, connection: number, request: unknown) {
     const { signal } = this.#controller;
-    const call = { signal, connection: { id: connection } };
+    const call = { signal, connection: { id: connection, onClose: () => {} } };
     return await this.#handlers.get(method.name)!(request, call);
   }
 

@@ -8,7 +8,7 @@ import type { Logger } from "../lib/logger.ts";
 import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import type { Caller } from "../rpc/protocol/namespace.ts";
 import { Atimes } from "./metadata/atimes.ts";
-import { AwakeClock } from "./session/awake-clock.ts";
+import { AwakeClock } from "../lib/awake-clock.ts";
 import { ReplicaChoice, distanceTo } from "./read/replica-choice.ts";
 import { Layouts, type RecoveryWait } from "./read/layouts.ts";
 import { LocalStorage } from "./short-circuit/local-storage.ts";

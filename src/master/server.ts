@@ -5,6 +5,7 @@
 import { randomUUID } from "node:crypto";
 import { mkdir } from "node:fs/promises";
 import { join } from "node:path";
+import { AwakeClock } from "../lib/awake-clock.ts";
 import { type Clock, sleep, systemClock, systemRandom, timeoutSignal } from "../lib/clock.ts";
 import type { ClusterSecret } from "../lib/config/cluster-secret.ts";
 import type { Config, MasterAddress } from "../lib/config/config.ts";
@@ -198,6 +199,11 @@ async function start(
   });
   const leadership: Leadership = new Leadership({
     clock,
+    termClock: (ended) => {
+      const awake = new AwakeClock(clock);
+      ended.addEventListener("abort", () => awake.close());
+      return awake;
+    },
     logger,
     lastClusterTimeMs: () => clockOf(metastore).clusterTimeMs,
     isBootstrapped: () => clusterOf(metastore) !== undefined,

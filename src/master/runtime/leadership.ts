@@ -40,6 +40,11 @@ export interface LeaderTerm {
 
 interface LeadershipOptions {
   clock: Clock;
+  /**
+   * Returns the clock that advances cluster time until `ended` aborts. It should stop while this
+   * process is paused, since no client can renew its session then. Default: `clock`.
+   */
+  termClock?: (ended: AbortSignal) => Clock;
   logger: Logger;
   /** Cluster time of the last applied entry. */
   lastClusterTimeMs: () => number;
@@ -59,7 +64,7 @@ export class Leadership {
   #status: RaftStatus | undefined;
   #appliedTerm = 0;
   #leaderTerm:
-    | { leaderTerm: LeaderTerm; controller: AbortController; clusterTimeMs: number }
+    | { leaderTerm: LeaderTerm; controller: AbortController; clusterTimeMs: () => number }
     | undefined;
   /** Callbacks waiting for a change of leadership. */
   readonly #waiting = new Set<() => void>();
@@ -204,8 +209,7 @@ export class Leadership {
     const applied = this.#options.lastClusterTimeMs();
     const running = this.#leaderTerm;
     if (running === undefined) return applied;
-    const elapsedMs = Math.floor(this.#clock.monotonicMs() - running.leaderTerm.sinceMs);
-    return Math.max(applied, running.clusterTimeMs + elapsedMs);
+    return Math.max(applied, running.clusterTimeMs());
   }
 
   /** Ends the leader term at shutdown. */
@@ -241,7 +245,10 @@ export class Leadership {
       signal: controller.signal,
       sinceMs: this.#clock.monotonicMs(),
     };
-    this.#leaderTerm = { leaderTerm, controller, clusterTimeMs: this.#options.lastClusterTimeMs() };
+    const clock = this.#options.termClock?.(controller.signal) ?? this.#clock;
+    const [baseMs, beganMs] = [this.#options.lastClusterTimeMs(), clock.monotonicMs()];
+    const clusterTimeMs = () => baseMs + Math.floor(clock.monotonicMs() - beganMs);
+    this.#leaderTerm = { leaderTerm, controller, clusterTimeMs };
     this.#options.logger.info({ term: leaderTerm.term }, "leadership began");
     this.#options.onLeaderTerm(leaderTerm);
     this.#release();

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { AwakeClock } from "../../../src/client/session/awake-clock.ts";
+import { AwakeClock } from "../../src/lib/awake-clock.ts";
 
 describe("awake clock", () => {
   it("stops while the process is suspended, but not for normal ticks or short delays", () => {
@@ -28,5 +28,10 @@ describe("awake clock", () => {
     assert.equal(passed(), 1800);
     nowMs += 300;
     assert.equal(passed(), 2100);
+    // A short delay that turns into a suspension does not set the clock back.
+    nowMs += 600;
+    assert.equal(passed(), 2700);
+    nowMs += 600;
+    assert.equal(passed(), 2700);
   });
 });

@@ -1,16 +1,18 @@
-/** A clock for retry deadlines that counts only the time this process was running. */
-import type { Clock } from "../../lib/clock.ts";
+/** A clock for deadlines that counts only the time this process was running. */
+import type { Clock } from "./clock.ts";
 
 const tickMs = 500;
 
 /**
  * A clock that does not advance while the process is suspended (SIGSTOP or system sleep). Retry
- * deadlines therefore leave a resumed process time to reconnect.
+ * deadlines therefore leave a resumed process time to reconnect. It never runs backwards or faster
+ * than the underlying clock.
  */
 export class AwakeClock implements Clock {
   readonly #clock: Clock;
   #tickedMs: number;
   #pausedMs = 0;
+  #latestMs = Number.NEGATIVE_INFINITY;
   #stopTicking: () => void = () => undefined;
 
   constructor(clock: Clock) {
@@ -22,7 +24,8 @@ export class AwakeClock implements Clock {
   monotonicMs(): number {
     const nowMs = this.#clock.monotonicMs();
     // Also subtract a suspension that has just ended and that `#tick` has not yet recorded.
-    return nowMs - this.#pausedMs - this.#lateMs(nowMs);
+    this.#latestMs = Math.max(this.#latestMs, nowMs - this.#pausedMs - this.#lateMs(nowMs));
+    return this.#latestMs;
   }
 
   wallMs(): number {

@@ -44,7 +44,7 @@ export class Callers {
 
 /** Returns a thread's supplementary groups (proc(5)), or none if the thread is not visible. */
 function groupsOf(pid: number): number[] {
-  const line = statusOf(pid)?.match(/^Groups:(.*)$/m)?.[1] ?? "";
+  const line = procFileOf(pid, "status")?.match(/^Groups:(.*)$/m)?.[1] ?? "";
   return line
     .split(/\s+/)
     .filter((each) => each !== "")
@@ -53,16 +53,30 @@ function groupsOf(pid: number): number[] {
 
 /** Returns whether a thread has a fatal signal pending; false if the thread is not visible. */
 export function isDying(pid: number): boolean {
-  const pending = statusOf(pid)?.match(/^SigPnd:\s*([0-9a-f]+)$/m)?.[1];
+  const pending = procFileOf(pid, "status")?.match(/^SigPnd:\s*([0-9a-f]+)$/m)?.[1];
   return pending !== undefined && (BigInt(`0x${pending}`) & killBit) !== 0n;
+}
+
+/**
+ * Returns whether a thread is exiting because a signal has killed its process. The signal is no
+ * longer pending then. False if the thread is not visible.
+ */
+export function isExitingOnSignal(pid: number): boolean {
+  // An exiting thread has given up its memory. Check that first: reading `stat` blocks while the
+  // process is in execve(2), which may itself be waiting for this mount.
+  if (procFileOf(pid, "status")?.includes("\nVmSize:") !== false) return false;
+  // Field 52 of proc_pid_stat(5) is the wait status. Field 2, the name, can contain spaces.
+  const stat = procFileOf(pid, "stat") ?? "";
+  const waitStatus = Number(stat.slice(stat.lastIndexOf(")") + 2).split(" ")[52 - 3]);
+  return (waitStatus & 0x7f) !== 0;
 }
 
 /** SIGKILL in the pending mask. The kernel sets it on every thread for any fatal signal. */
 const killBit = 1n << 8n;
 
-function statusOf(pid: number): string | undefined {
+function procFileOf(pid: number, name: "stat" | "status"): string | undefined {
   try {
-    return readFileSync(`/proc/${pid}/status`, "latin1");
+    return readFileSync(`/proc/${pid}/${name}`, "latin1");
   } catch {
     return undefined;
   }

@@ -11,7 +11,7 @@ import type { Activity, AccessDetails } from "../activity.ts";
 import { errnoFor } from "../failures.ts";
 import { isControlFile } from "../control-files.ts";
 import { SavedState } from "../saved-state.ts";
-import { isDying } from "./callers.ts";
+import { isDying, isExitingOnSignal } from "./callers.ts";
 import { type Device, type DeviceListener, maxBytes } from "./device.ts";
 import { isIdempotent, markRequests } from "./handover.ts";
 import { negotiate } from "./protocol/negotiation.ts";
@@ -34,6 +34,8 @@ const notServed = -38;
 const interrupted = -4;
 /** How long a restart waits for requests in flight. After that, the restart is cancelled. */
 const drainTimeoutMs = 30_000;
+/** How long the exit of a killed process waits for the commit of each file that it had open. */
+const killedFlushMs = 3000;
 
 interface InFlight {
   /**
@@ -200,6 +202,7 @@ export class KernelServer implements DeviceListener {
     this.#unanswered.add(unique, pid, waiting && (() => waiting.abort()));
     const request: InFlight = { copy, kind: body.kind, waiting, isInterrupted: false };
     this.#inFlight.set(unique, request);
+    const unwatch = body.kind === "flush" ? this.#releaseIfKilled(header) : undefined;
     let response: KernelResponse;
     try {
       response = await service.serve(header, body, waiting?.signal);
@@ -221,12 +224,26 @@ export class KernelServer implements DeviceListener {
       return;
     } finally {
       this.#inFlight.delete(unique);
+      unwatch?.();
     }
     ended(response.errno ?? 0, sizeOf(body, response));
     message?.release();
     const isSent = this.#unanswered.settle(unique) && this.#send(unique, response);
     if (!isSent) response.onLost?.();
     response.onDone?.();
+  }
+
+  /**
+   * Lets a killed process exit while the commit of its writes continues. The kernel sends no
+   * interrupt for the FLUSH of an exiting process, which would otherwise outlast an outage.
+   * Returns a function that cancels this.
+   */
+  #releaseIfKilled({ unique, pid }: Header): () => void {
+    return this.#options.clock.after(killedFlushMs, () => {
+      if (isExitingOnSignal(pid) && this.#unanswered.settle(unique)) {
+        this.#send(unique, { reply: emptyReply, errno: interrupted });
+      }
+    });
   }
 
   #init(unique: number, offered: Extract<Body, { kind: "init" }>): void {

@@ -12,13 +12,13 @@
  */
 import { GrowingBlocks } from "../../blocks/block-checksums.ts";
 import { type BlockFileId, blockFileName, type BlockFileWriter } from "../../blocks/types.ts";
-import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import { WritableTierFile } from "./tier-file.ts";
-import type { ColocatedWorker } from "./colocated-workers.ts";
+import { callTimeoutMs, type ColocatedWorker } from "./colocated-workers.ts";
 
 /**
  * Maximum space to reserve beyond the current write. The extra space also never exceeds the number
@@ -49,6 +49,8 @@ const nothing = async (): Promise<void> => undefined;
 export class LocalWriter implements BlockFileWriter {
   readonly #parts: LocalWriterParts;
   readonly #blocks: GrowingBlocks;
+  /** The connection on which the worker knows this writer. */
+  readonly #link: object | undefined;
   #next: BlockFileWriter | undefined;
   #file: WritableTierFile;
   #length = 0;
@@ -63,6 +65,7 @@ export class LocalWriter implements BlockFileWriter {
   constructor(parts: LocalWriterParts, file: WritableTierFile) {
     this.#parts = parts;
     this.#file = file;
+    this.#link = parts.shared.connection.link;
     this.#next = parts.next;
     this.#blocks = new GrowingBlocks(parts.begun.blockSizeBytes);
   }
@@ -209,6 +212,16 @@ export class LocalWriter implements BlockFileWriter {
   }
 
   #call<Request, Response>(method: Method<Request, Response>, request: Request): Promise<Response> {
-    return this.#parts.shared.connection.call(method, request, { deadlineMs: attemptTimeoutMs });
+    const { connection } = this.#parts.shared;
+    if (connection.link === this.#link) {
+      return connection.call(method, request, { deadlineMs: attemptTimeoutMs });
+    }
+    // The write has ended with its connection, so a silent worker is not worth waiting for.
+    return connection
+      .call(method, request, { deadlineMs: callTimeoutMs })
+      .catch((cause: unknown) => {
+        if (!hasCode(cause, "DeadlineExceeded")) throw cause;
+        throw new WeirError("Unavailable", `${this.#operation}: the worker is silent`, { cause });
+      });
   }
 }

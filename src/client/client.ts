@@ -139,6 +139,14 @@ export class WeirClient {
     return listProblems(this.masters, this.#connection.config);
   }
 
+  /**
+   * Lets calls wait for up to `limitMs` while no leader responds or a worker is silent, instead of
+   * failing after `client.operationTimeoutMs`. 0, the default, also ends the running waits.
+   */
+  waitOutOutages(limitMs: number): void {
+    this.masters.outages!.limitMs = limitMs;
+  }
+
   /** Continues the session of a process that has exited; see `Session.resume`. */
   resumeSession(ticket: SessionTicket, keptDrafts: readonly InodeId[]): Promise<void> {
     return this.#connection.session.resume(ticket, keptDrafts);

@@ -19,12 +19,16 @@ import { Session, type SessionTicket } from "./session/session.ts";
 import type { BufferLimits } from "./shared-parts.ts";
 import { loadCredentials } from "../security/tls/credentials.ts";
 import { withTokenRenewal } from "./token-renewal.ts";
+import type { Outages } from "../rpc/leader-discovery/outages.ts";
 
 /**
  * The cache of leased directory listings holds this many times `client.cacheEntries` entries,
  * because its entries take less memory than those of the ordinary metadata cache.
  */
 const leasedPerCacheEntry = 4;
+
+/** Limits of auxiliary requests, which their callers repeat. */
+const quickly = { deadlineMs: 5000, idempotent: true, failsFast: true };
 
 export interface ClientOptions {
   readonly config: Config;
@@ -68,14 +72,23 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   const credentials = loadCredentials(config, options.role ?? "admin");
   const caller = permittedCaller(credentials, options.caller ?? defaultCaller(credentials));
   const clock = systemClock;
-  const masters = new MasterConnection({
+  const { operationTimeoutMs } = config.client;
+  const outages: Outages = {
+    ...{ clock, operationTimeoutMs, limitMs: 0, leaderlessAtMs: Number.NEGATIVE_INFINITY },
+    workers: () =>
+      masters.call(masterApi.workers, { consistency: "stale" }, quickly).then(
+        ({ workers }) => workers,
+        () => [],
+      ),
+  };
+  const masters: MasterConnection = new MasterConnection({
     masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
     logger,
     clock,
     credentials,
+    outages,
     holder: options.leases === true ? () => session.current : undefined,
   }).as(caller);
-  const { operationTimeoutMs } = config.client;
   const cache = new MetadataCache(clock, config.client.cacheEntries);
   const session: Session = new Session({
     ...{ masters, clock, logger, clientName: name, operationTimeoutMs },
@@ -93,8 +106,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   }
   const security = masters.credentials && {
     credentials: masters.credentials,
-    login: (signal: AbortSignal) =>
-      masters.call(masterApi.natsLogin, {}, { deadlineMs: 5000, idempotent: true, signal }),
+    login: (signal: AbortSignal) => masters.call(masterApi.natsLogin, {}, { ...quickly, signal }),
   };
   const blockConnection = await connectBlocks({ ...config.nats, security, name, logger });
   const transport = createBlockClient(blockConnection, {

@@ -318,10 +318,18 @@ export class InodeClient implements FileSystem {
 
   /** Waits until the UFS has at least `version` (default: current). See `untilPersisted`. */
   waitPersisted(inode: InodeId, version?: number, conflictIndex?: number): Promise<void> {
-    const { clock, config } = this.#options;
+    const { clock, config, masters } = this.#options;
+    const { outages } = masters;
     const { operationTimeoutMs: attemptTimeoutMs } = config.client;
     const progress = (inode: InodeId) => this.#metadata.persistProgress(inode);
-    return untilPersisted(inode, { clock, version, conflictIndex, attemptTimeoutMs, progress });
+    return untilPersisted(inode, {
+      clock,
+      version,
+      conflictIndex,
+      attemptTimeoutMs,
+      outages,
+      progress,
+    });
   }
 
   /** Returns whether a directory's path policy, or else this client's default, is write-through. */

@@ -27,8 +27,6 @@ import { type Lru, lru } from "../lib/collections/lru.ts";
 import { Reservations } from "./commit/reservations.ts";
 import { SmallWrites } from "./commit/small-writes.ts";
 
-/** Reads try a worker last if its latest heartbeat is older than this. */
-const silentMs = 3000;
 const maxSyncedFiles = 10_000;
 
 export interface BufferLimits {
@@ -105,7 +103,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     clock,
     random: systemRandom,
     distance: (id) => distanceTo(workers.get(id)?.address, local.sharesNow(id)),
-    distrusts: (id) => workers.distrusts(id) || (workers.get(id)?.silentMs ?? 0) > silentMs,
+    distrusts: (id) => workers.distrusts(id) || workers.isSilent(id),
   });
   const { leaseHolder } = options;
   const prefetcher =

@@ -7,6 +7,7 @@ import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import type { WorkerInfo } from "../rpc/protocol/namespace.ts";
 import { workerApi } from "../rpc/protocol/worker-api.ts";
+import { isSilent } from "../rpc/leader-discovery/outages.ts";
 
 /**
  * A cached worker list older than `freshMs` is still used, but refreshed in the background. If it
@@ -67,8 +68,22 @@ export class Workers {
     this.#fetchedMs = Number.NEGATIVE_INFINITY;
   }
 
+  /**
+   * Returns whether the worker has failed recently, or has been silent since it failed. A silent
+   * worker can stay live for minutes, and each new try would stall a write.
+   */
   distrusts(id: WorkerId): boolean {
-    return (this.#distrustedUntilMs.get(id) ?? 0) > this.#clock.monotonicMs();
+    const untilMs = this.#distrustedUntilMs.get(id);
+    if (untilMs === undefined) return false;
+    if (untilMs > this.#clock.monotonicMs() || this.isSilent(id)) return true;
+    this.#distrustedUntilMs.delete(id);
+    return false;
+  }
+
+  /** Returns whether the cached list shows the worker as live but without recent heartbeats. */
+  isSilent(id: WorkerId): boolean {
+    const worker = this.#known.get(id);
+    return worker !== undefined && isSilent(worker);
   }
 
   /**

@@ -12,7 +12,11 @@ const deadlineMs = 800;
 export async function whyUnusable(masters: MasterConnection): Promise<string | undefined> {
   try {
     const request = { consistency: "linearizable" } as const;
-    await masters.call(masterApi.workers, request, { deadlineMs, idempotent: true });
+    await masters.call(masterApi.workers, request, {
+      deadlineMs,
+      idempotent: true,
+      failsFast: true,
+    });
     return undefined;
   } catch (error) {
     return hasCode(error, "Unauthenticated")

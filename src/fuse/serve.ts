@@ -124,6 +124,7 @@ async function main(): Promise<void> {
     logger,
     writeback: (state.value<Config["fuse"]>("options").inherited ?? config.fuse).writeback,
     operationTimeoutMs: config.client.operationTimeoutMs,
+    outages: client.masters.outages,
     unsynced: state.value<boolean>("unsynced"),
   });
   const mounted = await startFuse(config, files, logger, {
@@ -131,6 +132,8 @@ async function main(): Promise<void> {
     metrics: monitor.metrics,
     descriptor: hasDevice ? inheritedDescriptor.device : undefined,
   });
+  // Only now, so that mounting an unreachable cluster fails after the ordinary timeout.
+  client.waitOutOutages(config.fuse.outageTimeoutMs);
   connection = mounted.connection;
   files.setTop(mounted.rootInode);
   monitor.whyNotReady = () => whyUnusable(client.masters);
@@ -147,6 +150,7 @@ async function main(): Promise<void> {
     });
   });
   const stop = async () => {
+    client.waitOutOutages(0);
     await notifySupervisor({ kind: "stopping" });
     await ending;
     ending = mounted.stop().finally(() => files.close());

@@ -32,7 +32,7 @@ export class TrafficReporter {
     let last: Promise<unknown> | undefined;
     return new TrafficReporter(totals, async (report) => {
       if (trafficKeys.every((key) => report.traffic[key] === 0)) return last;
-      const limits = { deadlineMs: reportDeadlineMs, idempotent: false };
+      const limits = { deadlineMs: reportDeadlineMs, idempotent: false, failsFast: true };
       return (last = masters.call(masterApi.reportTraffic, report, limits));
     });
   }

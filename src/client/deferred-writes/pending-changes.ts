@@ -13,6 +13,7 @@ import type { FileStatus, Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { BufferedFile } from "./buffered-file.ts";
 import { CountedMap, type Effects, Overlay } from "./overlay.ts";
 import { CommitQueue } from "./queue.ts";
+import type { Outages } from "../../rpc/leader-discovery/outages.ts";
 
 const maxTracked = 10_000;
 
@@ -25,6 +26,7 @@ export interface DeferralOptions {
    */
   readonly writeback: boolean;
   readonly operationTimeoutMs: number;
+  readonly outages?: Outages | undefined;
   /**
    * A flag that survives a restart of the mount process. It is set while there are queued changes
    * or unreported errors. `inherited` is the value that the previous process left.
@@ -66,13 +68,14 @@ export class PendingChanges {
   #isAcknowledged = true;
 
   constructor(options: DeferralOptions) {
-    const { clock, operationTimeoutMs, writeback, unsynced } = options;
+    const { clock, operationTimeoutMs, outages, writeback, unsynced } = options;
     this.#options = options;
     this.clock = clock;
     this.queue = new CommitQueue({
       overlay: this.overlay,
       clock,
       operationTimeoutMs,
+      outages,
       isOrdered: writeback,
       onFailure: (effects, error) => this.#onFailure(effects, error),
       onEmptyChanged: () => this.#save(),

@@ -16,6 +16,7 @@ import type { InodeClient } from "../inode-client.ts";
 import { GroupCommit } from "./group-commit.ts";
 import type { Effects, Overlay } from "./overlay.ts";
 import { Salvage } from "./salvage.ts";
+import { type Outages, OutageWait } from "../../rpc/leader-discovery/outages.ts";
 
 /** How long the first change of a batch waits for others. */
 const batchDelayMs = 85;
@@ -55,6 +56,7 @@ interface QueueOptions {
   readonly clock: Clock;
   readonly isOrdered: boolean;
   readonly operationTimeoutMs: number;
+  readonly outages?: Outages | undefined;
   readonly onFailure: (effects: Effects, error: WeirError) => void;
   /** Called whenever the value of `isEmpty` changes. */
   readonly onEmptyChanged: () => void;
@@ -124,11 +126,13 @@ export class CommitQueue {
     const last = awaited.at(-1)!;
     this.#waiters++;
     this.#schedule();
+    const wait = new OutageWait(this.#options.outages);
     try {
       while (this.#changes.includes(last)) {
         const [oldest] = this.#changes;
         await waitAtMost(this.#options.operationTimeoutMs, last.ended);
         if (this.#changes[0] !== oldest) continue;
+        if (wait.leftMs > 0 || (await wait.extendIfSilent("any"))) continue;
         const text =
           "Cannot commit the mount's queued changes: the cluster has not accepted them yet";
         throw new WeirError("DeadlineExceeded", text, { outcome: "unknown" });

@@ -69,7 +69,7 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
       release: (leases) => this.#release(leases),
       fetch: async () => {
         if (session.current === undefined) return { appliedIndex: 0, leases: [], recalls: [] };
-        const limits = { deadlineMs: 2000, idempotent: true };
+        const limits = { deadlineMs: 2000, idempotent: true, failsFast: true };
         return masters.call(masterApi.directoryLeases, { session: session.current }, limits);
       },
       onEnded: (directory) => this.listings.drop(directory),

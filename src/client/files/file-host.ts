@@ -29,6 +29,7 @@ export function makeFileHost(
   const { operationTimeoutMs, writeType } = config.client;
   const { local, workers, budget, replicas, readBytes, awakeClock: clock } = shared;
   const { recoveryWaitMs } = config.master;
+  const { outages } = options.masters;
   /** Persists a file for fsync when no disk tier has space. Returns the persisted version. */
   const syncToUfs = async (
     inode: InodeId,
@@ -40,7 +41,7 @@ export function makeFileHost(
     if (isUnnamed && status.nlink === 0) {
       const limits = { deadlineMs: operationTimeoutMs, idempotent: true };
       const stage = () => options.masters.call(masterApi.stageUnnamed, { inode }, limits);
-      await untilStaged(status, stage, { clock, timeoutMs: operationTimeoutMs });
+      await untilStaged(status, stage, { clock, timeoutMs: operationTimeoutMs, outages });
       return status.version;
     }
     // Do not persist an unlinked file, since nobody could open it after a power loss.
@@ -58,7 +59,7 @@ export function makeFileHost(
   };
   return {
     reads: {
-      ...{ layouts, local, workers, blocks, budget, replicas, clock },
+      ...{ layouts, local, workers, blocks, budget, replicas, clock, outages },
       ...{ operationTimeoutMs, recoveryWaitMs, readBytes, prefetcher: shared.prefetcher },
       partitions: shared.partitions,
     },
@@ -69,9 +70,13 @@ export function makeFileHost(
     // Fetch the file's layout with the client's own credentials. That needs read permission, which
     // the user who calls fsync may lack.
     syncDirtyData: (inode, { isUnnamed }) =>
-      syncDirtyData(inode, { layouts: shared.layouts, workers, clock, operationTimeoutMs }).catch(
-        (error: unknown) => syncToUfs(inode, error, isUnnamed),
-      ),
+      syncDirtyData(inode, {
+        layouts: shared.layouts,
+        workers,
+        clock,
+        operationTimeoutMs,
+        outages,
+      }).catch((error: unknown) => syncToUfs(inode, error, isUnnamed)),
     isSessionResumed: () => options.session.isResumed,
     onWritten: (bytes) => void (shared.writtenBytes += bytes),
     ...callbacks,
@@ -84,9 +89,10 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
   const attemptTimeoutMs = Math.max(config.master.recoveryWaitMs, operationTimeoutMs);
   const { workers, files, background, spent, ownVersions, local } = shared;
   const { sharing } = local;
+  const { outages } = masters;
   let turn = 0;
   return {
-    ...{ session, clock, logger, operationTimeoutMs, spent },
+    ...{ session, clock, logger, operationTimeoutMs, outages, spent },
     blockFiles: new BlockFileOpener({ blocks, sharing, clock, logger }),
     budget: shared.writeBudget,
     synced: shared.synced,
@@ -121,7 +127,7 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
     stageSealed: (inode, size) => {
       const within = { deadlineMs: operationTimeoutMs, idempotent: true };
       const stage = () => masters.call(masterApi.stageSealed, { inode }, within);
-      return untilStaged({ inode, size }, stage, { clock, timeoutMs: operationTimeoutMs });
+      return untilStaged({ inode, size }, stage, { clock, timeoutMs: operationTimeoutMs, outages });
     },
     blockSizeBytes: (inode) => layouts.blockSizeBytes(inode),
     getStatus: (inode) => metadata.freshStatus(inode),

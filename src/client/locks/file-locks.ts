@@ -26,6 +26,7 @@ import type { InodeMetadata } from "../metadata/inode-metadata.ts";
 import type { ResponseFreshness } from "../metadata/cache.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
 import type { LockOptions } from "../file-system.ts";
+import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
 
 /**
  * How often a blocked lock request polls the masters. Polling can be rare while the change feed
@@ -304,10 +305,11 @@ export class FileLocks {
    */
   async #awaitRollback(inode: InodeId, owner: Pick<LockRange, "family" | "owner">): Promise<void> {
     const { unlocking } = this.#shared;
-    const { clock, config } = this.#options;
+    const { clock, config, masters } = this.#options;
     const endMs = clock.monotonicMs() + config.client.operationTimeoutMs;
+    const wait = new OutageWait(masters.outages);
     while (unlocking.has(ownerKey(inode, owner))) {
-      if (clock.monotonicMs() >= endMs) {
+      if (clock.monotonicMs() >= endMs && wait.leftMs === 0) {
         const text = `${locking(inode)}: an earlier lock of the same owner is still being released`;
         throw new WeirError("DeadlineExceeded", text);
       }

@@ -19,8 +19,7 @@ import { maxLoweredDirectories, type ClientCommand } from "../../rpc/protocol/cl
 import type { BlockToken } from "../../security/block-tokens.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import type { Observation } from "../../rpc/protocol/conflicts.ts";
-import type { Clock } from "../../lib/clock.ts";
-import { retryWhileBusy } from "../retry-while-busy.ts";
+import { type RetryLimits, retryWhileBusy } from "../retry-while-busy.ts";
 import { untilApplied } from "../write/until-persisted.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 
@@ -70,7 +69,7 @@ export interface PruneOptions {
 
 export class InodeCommands {
   readonly #session: Session;
-  readonly #limits: { readonly clock: Clock; readonly operationTimeoutMs: number };
+  readonly #limits: RetryLimits;
   readonly #cache: MetadataCache;
   readonly #metadata: InodeMetadata;
   readonly #files: ReadonlyMap<InodeId, SharedFile>;
@@ -79,12 +78,12 @@ export class InodeCommands {
 
   /** `files` are the files open in this client. */
   constructor(
-    { session, cache, config, clock }: InodeClientOptions,
+    { masters, session, cache, config, clock }: InodeClientOptions,
     metadata: InodeMetadata,
     files: ReadonlyMap<InodeId, SharedFile>,
   ) {
     const { writeType, operationTimeoutMs } = config.client;
-    this.#limits = { clock, operationTimeoutMs };
+    this.#limits = { clock, operationTimeoutMs, outages: masters.outages };
     this.#session = session;
     this.#cache = cache;
     this.#metadata = metadata;

@@ -33,6 +33,7 @@ import type { Prefetcher } from "../prefetch/prefetcher.ts";
 import { isSmallSize } from "../prefetch/small-file.ts";
 import { ReadAhead, type ReadBudget, ReadRun } from "./read-ahead.ts";
 import type { Workers } from "../workers.ts";
+import { isSilence, type Outages, OutageWait } from "../../rpc/leader-discovery/outages.ts";
 
 /**
  * Limit on how much of a file's block locations are fetched in advance, in ranges of
@@ -73,6 +74,7 @@ export interface ReadSources {
   readonly clock: Clock;
   readonly operationTimeoutMs: number;
   readonly recoveryWaitMs: number;
+  readonly outages?: Outages | undefined;
 }
 
 export class FileReader {
@@ -229,6 +231,7 @@ export class FileReader {
     const { clock, operationTimeoutMs, recoveryWaitMs } = this.#sources;
     const startMs = clock.monotonicMs();
     let endMs = startMs + operationTimeoutMs;
+    const wait = new OutageWait(this.#sources.outages);
     this.#run.note(offset, target.length);
     for (let attempt = 0; ; attempt++) {
       const { version, size } = this.#status;
@@ -244,7 +247,9 @@ export class FileReader {
         return length;
       } catch (error) {
         if (!isRetryable(error) || this.#closed) throw error;
-        if (clock.monotonicMs() >= endMs) throw error;
+        if (isSilence(error) || isSilence((error as Error).cause)) wait.extend();
+        else await wait.extendIfSilent(this.#dirtyHolders(offset, offset + length));
+        if (clock.monotonicMs() >= endMs && wait.leftMs === 0) throw error;
         if (attempt > 0) await sleep(backoffMs(attempt, 20, 500));
         const requestedAtMs = clock.monotonicMs();
         await this.#refetchLayout(offset, offset + length, error);
@@ -419,6 +424,15 @@ export class FileReader {
   #holders({ ufs }: FileLayout, { locations }: Segment): readonly WorkerId[] {
     if (ufs === undefined) return locations;
     return [...locations, ...this.#sources.workers.liveNow().map((worker) => worker.id)];
+  }
+
+  /** Returns the workers that have the parts of [from, to) that are not in the UFS. */
+  #dirtyHolders(from: number, to: number): WorkerId[] {
+    const layout = this.#known(from);
+    return (layout?.segments ?? []).flatMap(({ fileOffset, length, block, locations }) => {
+      const overlaps = fileOffset < to && from < fileOffset + length;
+      return overlaps && block && sourceOf(layout!, block) === undefined ? locations : [];
+    });
   }
 
   /**

@@ -18,6 +18,7 @@ import type { LeaseGrant } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { ResponseFreshness, PostOpAttributesListener } from "../metadata/cache.ts";
+import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
 
 /**
  * How far a new sequence number may be ahead of the oldest unanswered one. This must stay below the
@@ -184,6 +185,8 @@ export class Session {
   ): Promise<Mutated> {
     const { isPatient = false } = this.#options;
     const endMs = this.#clock.monotonicMs() + (isPatient ? patientTimeoutMs : this.#timeoutMs);
+    const wait = new OutageWait(this.#options.masters.outages);
+    const leftMs = () => Math.max(endMs - this.#clock.monotonicMs(), wait.leftMs);
     for (;;) {
       const open = await (isPatient ? this.#usableBy(endMs) : this.#usable());
       if (options.session !== undefined && options.session !== open.id)
@@ -191,15 +194,18 @@ export class Session {
       const sequence = open.nextSequence++;
       open.outstanding.add(sequence);
       try {
-        const sent = await this.#send(open, sequence, commands, options.atomic ?? false, endMs);
-        const isLate = this.#clock.monotonicMs() + 2 * reservedPauseMs >= endMs;
+        const sent = await this.#send(open, sequence, commands, options.atomic ?? false, {
+          leftMs,
+          wait,
+        });
+        const isLate = leftMs() <= 2 * reservedPauseMs;
         if (isLate || !meetsReservation(commands, sent.results)) return sent;
         await sleep(reservedPauseMs);
       } catch (error) {
         if (!hasCode(error, "SessionExpired")) throw error;
         this.#expire(open);
         if (error.outcome === "unknown" || options.session !== undefined) throw error;
-        if (this.#clock.monotonicMs() >= endMs) throw error;
+        if (leftMs() <= 0) throw error;
       } finally {
         open.outstanding.delete(sequence);
         for (const wake of this.#shared.waiters.splice(0)) wake();
@@ -233,7 +239,7 @@ export class Session {
       .call(
         masterApi.closeSession,
         { session: open.id },
-        { deadlineMs: Math.min(2000, this.#timeoutMs), idempotent: true },
+        { deadlineMs: Math.min(2000, this.#timeoutMs), idempotent: true, failsFast: true },
       )
       .catch((error: unknown) => {
         this.#logger.debug({ error: String(error) }, "session not closed, it will expire");
@@ -251,7 +257,7 @@ export class Session {
     sequence: number,
     commands: readonly ClientCommand[],
     atomic: boolean,
-    endMs: number,
+    { leftMs, wait }: { readonly leftMs: () => number; readonly wait: OutageWait },
   ): Promise<Mutated> {
     const requestedAtMs = this.#clock.monotonicMs();
     let mayBeApplied = false;
@@ -264,12 +270,13 @@ export class Session {
         atomic,
         commands,
       };
-      const deadlineMs = Math.max(1, endMs - this.#clock.monotonicMs());
+      const deadlineMs = Math.max(1, leftMs());
       try {
         const { position, results, postOpAttributes, writeTokens, leases } =
           await this.#options.masters.call(masterApi.mutate, request, {
             deadlineMs,
             idempotent: mayBeApplied,
+            wait,
           });
         // The state machine reports an expired session as a command result.
         const [first] = results;
@@ -298,7 +305,7 @@ export class Session {
           !mayBeApplied &&
           error.outcome === "unknown" &&
           hasCode(error, "Unavailable", "NotLeader", "Busy") &&
-          this.#clock.monotonicMs() < endMs;
+          leftMs() > 0;
         if (!retry) {
           if (mayBeApplied || error.outcome === "unknown") {
             this.#shared.observer?.onUnknownOutcome(request);
@@ -325,7 +332,7 @@ export class Session {
         // The masters have not responded for half the session timeout, so the session may have
         // expired. Check that first, since a command sent under an expired session can have an
         // unknown outcome.
-        await this.#keepAlive(open);
+        await this.#keepAlive(open, this.#timeoutMs);
       } else if (open === this.#shared.open) {
         return open;
       }
@@ -374,7 +381,7 @@ export class Session {
     };
     const scheduleKeepAlive = () => {
       open.stopKeeping = this.#clock.after(timeoutMs / 3, () => {
-        this.#keepAlive(open)
+        this.#keepAlive(open, Math.min(this.#timeoutMs, timeoutMs / 3))
           .catch((error: unknown) => {
             this.#logger.warn({ error: String(error) }, "session keep-alive failed");
           })
@@ -389,12 +396,12 @@ export class Session {
     return open;
   }
 
-  async #keepAlive(open: OpenSession): Promise<void> {
+  async #keepAlive(open: OpenSession, deadlineMs: number): Promise<void> {
     try {
       await this.#options.masters.call(
         masterApi.keepSession,
         { session: open.id },
-        { deadlineMs: Math.min(this.#timeoutMs, open.timeoutMs / 3), idempotent: true },
+        { deadlineMs, idempotent: true },
       );
       open.lastHeardMs = this.#clock.monotonicMs();
     } catch (error) {

@@ -21,6 +21,7 @@ import type { WriteLog } from "./log.ts";
 import { maxUnsentBytes, WriteFlowControl } from "./flow-control.ts";
 import type { WriteTargets } from "./targets.ts";
 import { SpaceWait } from "./space-wait.ts";
+import { isSilence, OutageWait } from "../../rpc/leader-discovery/outages.ts";
 
 /**
  * Polling interval while waiting for another worker, for a write that requires all its replicas.
@@ -70,6 +71,13 @@ interface Flush {
   readonly sync: boolean;
   /** Whether this is the last commit to the block file. */
   readonly isLast: boolean;
+}
+
+/** The number of failed attempts at a step, and the time that is left for further ones. */
+interface Retry {
+  readonly attempt: number;
+  readonly endMs: number;
+  readonly wait: OutageWait;
 }
 
 interface UploadParts {
@@ -170,6 +178,7 @@ export class BlockFileUpload {
   ): Promise<T> {
     const { clock, operationTimeoutMs } = this.#targets;
     let endMs = clock.monotonicMs() + operationTimeoutMs;
+    const wait = new OutageWait(this.#targets.outages);
     for (let attempt = 0; ; attempt++) {
       await this.#send(to, flush);
       const extents = await this.#extentsOf(pieces);
@@ -191,7 +200,7 @@ export class BlockFileUpload {
       } catch (error) {
         if (!hasCode(error, "Stale")) throw error;
         if (attempt === 0) endMs = this.#withTimeForAnother(endMs);
-        await this.#replace(error, { attempt, endMs });
+        await this.#replace(error, { attempt, endMs, wait });
       }
     }
   }
@@ -199,6 +208,7 @@ export class BlockFileUpload {
   async #send(to: number, flush: Flush | undefined): Promise<void> {
     const { clock, operationTimeoutMs } = this.#targets;
     let endMs = clock.monotonicMs() + operationTimeoutMs;
+    let wait = new OutageWait(this.#targets.outages);
     let lastError: unknown;
     let spaceWait: SpaceWait | undefined;
     for (let attempt = 0; ; attempt++) {
@@ -212,7 +222,10 @@ export class BlockFileUpload {
             this.#sent + first.length === to &&
             first.length <= wholeBytes;
           const whole = isWhole ? { content: first, sync: flush.sync } : undefined;
-          const { writer, base } = (this.#blockFile ??= await this.#open(endMs, attempt, whole));
+          const { writer, base } = (this.#blockFile ??= await this.#open(
+            { attempt, endMs, wait },
+            whole,
+          ));
           if (writer.length < end - base) await writeChunks(writer, chunks);
           this.#flowControl.taken(end - this.#sent);
           this.#sent = end;
@@ -224,6 +237,7 @@ export class BlockFileUpload {
           spaceWait ??= new SpaceWait(this.#inode, this.#targets);
           await this.#waitForSpace(spaceWait, error);
           endMs = clock.monotonicMs() + operationTimeoutMs;
+          wait = new OutageWait(this.#targets.outages);
           lastError = error;
           continue;
         }
@@ -231,7 +245,7 @@ export class BlockFileUpload {
         // If the deadline cut the last attempt short, the previous error is more informative.
         const isCutShort = hasCode(error, "DeadlineExceeded") && clock.monotonicMs() >= endMs;
         if (attempt === 0 || !isCutShort) lastError = error;
-        await this.#replace(lastError, { attempt, endMs });
+        await this.#replace(lastError, { attempt, endMs, wait });
       }
     }
   }
@@ -399,13 +413,14 @@ export class BlockFileUpload {
     void this.#blockFile?.writer.abort().catch(() => undefined);
   }
 
-  async #open(endMs: number, attempt: number, whole?: WholeContent): Promise<BlockFile> {
+  async #open({ attempt, endMs, wait }: Retry, whole?: WholeContent): Promise<BlockFile> {
     if (this.#isSealed) await this.#lease.renew();
     this.#isSealed = false;
     const writeReplicas = this.#writeReplicas();
     const chain = await this.#targets.chain({ inode: this.#inode, writeReplicas, attempt });
     this.#isWriteIdSpent = whole !== undefined;
-    const writer = await this.#openOn(chain, { resumeAt: 0, endMs, whole });
+    const extendedMs = Math.max(endMs, this.#targets.clock.monotonicMs() + wait.leftMs);
+    const writer = await this.#openOn(chain, { resumeAt: 0, endMs: extendedMs, whole });
     return { writer, chain, base: this.#sent, named: false, unsynced: false, isScattered: false };
   }
 
@@ -452,13 +467,14 @@ export class BlockFileUpload {
   }
 
   /** Prepares to resend uncommitted data to another chain, under a new write id. */
-  async #replace(
-    error: unknown,
-    { attempt, endMs }: { attempt: number; endMs: number },
-  ): Promise<void> {
+  async #replace(error: unknown, { attempt, endMs, wait }: Retry): Promise<void> {
     const { clock, logger } = this.#targets;
     const failure = toWeirError(error, `Cannot write inode ${this.#inode}`);
-    if (!isRetryable(failure) || clock.monotonicMs() >= endMs) throw failure;
+    if (!isRetryable(failure)) throw failure;
+    // Any silent worker could take the data once it responds again.
+    if (isSilence(failure)) wait.extend();
+    else await wait.extendIfSilent("any");
+    if (clock.monotonicMs() >= endMs && wait.leftMs === 0) throw failure;
     const old = this.#blockFile;
     this.#blockFile = undefined;
     // Discard the failed block file before the backoff, since other writers may need its space.
@@ -548,11 +564,6 @@ function isRetryable(failure: WeirError): boolean {
     ...(["Unavailable", "DeadlineExceeded", "Busy", "Unauthenticated"] as const),
     ...(["NotFound", "Stale", "Corrupt", "ProtocolError", "Internal"] as const),
   );
-}
-
-/** Returns whether a request was sent but got no response. */
-function isSilence(error: unknown): boolean {
-  return hasCode(error, "Unavailable", "DeadlineExceeded") && error.outcome === "unknown";
 }
 
 function deadlineExceeded(inode: InodeId): WeirError {

@@ -10,6 +10,7 @@ import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { DirtyBlockFile, Layouts } from "../read/layouts.ts";
 import type { Workers } from "../workers.ts";
+import { type Outages, OutageWait } from "../../rpc/leader-discovery/outages.ts";
 
 /** Block files per RPC. */
 const pageLength = 1000;
@@ -28,6 +29,7 @@ interface SyncParts {
   readonly workers: Workers;
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly operationTimeoutMs: number;
+  readonly outages?: Outages | undefined;
 }
 
 /** The result of one attempt to sync a file on all workers that store its data. */
@@ -41,11 +43,12 @@ interface Round {
 /**
  * Asks the workers that store a file's unpersisted data to sync it to disk, and returns the synced
  * file version. MUST_CACHE data may stay in memory. Unreachable workers are retried until the
- * operation timeout.
+ * operation timeout, which an outage extends.
  * @throws WeirError `Unavailable` if no worker could sync some part of the file
  */
 export async function syncDirtyData(inode: InodeId, parts: SyncParts): Promise<number> {
   const endMs = parts.clock.monotonicMs() + parts.operationTimeoutMs;
+  const wait = new OutageWait(parts.outages);
   let failed: DirtyBlockFiles = new Map();
   for (let round = 0; ; ) {
     const { status, blockFiles } = await parts.layouts.dirtyBlockFiles(inode);
@@ -60,8 +63,10 @@ export async function syncDirtyData(inode: InodeId, parts: SyncParts): Promise<n
     });
     const left = [...blockFiles].filter(([writeId]) => !synced.has(writeId));
     if (left.length === 0) return status.version;
+    await wait.extendIfSilent(left.flatMap(([, { holders }]) => [...holders]));
+    const hasTime = parts.clock.monotonicMs() < endMs || wait.leftMs > 0;
     const mayComeBack = ({ holders }: DirtyBlockFile) =>
-      parts.clock.monotonicMs() < endMs && [...holders].some((each) => unreachable.has(each));
+      hasTime && [...holders].some((each) => unreachable.has(each));
     failed = new Map(left.filter(([, blockFile]) => !mayComeBack(blockFile)));
     if (failed.size > 0) round++;
     if (failed.size === left.length) continue;
@@ -159,6 +164,6 @@ async function syncAt(
       for (const [place, writeId] of page.entries()) if (!failed.has(place)) synced.add(writeId);
     }
   } catch (error) {
-    if (hasCode(error, "Unavailable")) unreachable.add(worker);
+    if (hasCode(error, "Unavailable", "DeadlineExceeded")) unreachable.add(worker);
   }
 }

@@ -12,6 +12,7 @@ import type { Session } from "../session/session.ts";
 import type { WriteBudget } from "./budget.ts";
 import type { Lru } from "../../lib/collections/lru.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
+import type { Outages } from "../../rpc/leader-discovery/outages.ts";
 
 export interface WriteTargets {
   readonly session: Pick<Session, "current" | "ensure" | "mutate" | "execute">;
@@ -19,6 +20,7 @@ export interface WriteTargets {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly operationTimeoutMs: number;
+  readonly outages?: Outages | undefined;
   readonly budget: WriteBudget;
   /** The last fully synced version of recent files, used to skip repeated fsyncs. */
   readonly synced: Lru<InodeId, number>;

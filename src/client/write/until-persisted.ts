@@ -6,6 +6,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
+import { type Outages, OutageWait } from "../../rpc/leader-discovery/outages.ts";
 
 const firstPauseMs = 20;
 const longestPauseMs = 250;
@@ -33,12 +34,14 @@ export async function untilPersisted(
     /** The file's `conflictIndex` before it was written. Without it, conflicts are ignored. */
     readonly conflictIndex?: number | undefined;
     readonly attemptTimeoutMs: number;
+    readonly outages?: Outages | undefined;
     progress(inode: InodeId): Promise<PersistProgress>;
   },
 ): Promise<void> {
   const { clock, attemptTimeoutMs } = options;
   const never = new AbortController().signal;
   const beganMs = clock.monotonicMs();
+  const wait = new OutageWait(options.outages);
   let target = options.version;
   for (let retries = 0; ; retries++) {
     const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
@@ -76,7 +79,9 @@ export async function untilPersisted(
       error !== undefined ||
       status.persistence === "none" ||
       quietMs > attemptTimeoutMs + status.size / slowestBytesPerMs;
-    if (isStuck && waitedMs + pauseMs >= attemptTimeoutMs) {
+    const isLate = isStuck && waitedMs + pauseMs >= attemptTimeoutMs && wait.leftMs === 0;
+    // The upload may be assigned to a silent worker, or need the data that it holds.
+    if (isLate && !(await wait.extendIfSilent("any"))) {
       const reason = `it is still queued after ${Math.round(waitedMs / 1000)} s${detail}`;
       throw new WeirError("DeadlineExceeded", `${operation}: ${reason}`, { outcome: "unknown" });
     }

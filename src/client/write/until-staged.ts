@@ -4,6 +4,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { StagingProgress } from "../../rpc/protocol/durability.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { slowestBytesPerMs } from "./until-persisted.ts";
+import { type Outages, OutageWait } from "../../rpc/leader-discovery/outages.ts";
 
 const pauseMs = 50;
 
@@ -15,15 +16,25 @@ const pauseMs = 50;
 export async function untilStaged(
   { inode, size }: Pick<FileStatus, "inode" | "size">,
   stage: () => Promise<StagingProgress>,
-  { clock, timeoutMs }: { readonly clock: Pick<Clock, "monotonicMs">; readonly timeoutMs: number },
+  {
+    clock,
+    timeoutMs,
+    outages,
+  }: {
+    readonly clock: Pick<Clock, "monotonicMs">;
+    readonly timeoutMs: number;
+    readonly outages?: Outages | undefined;
+  },
 ): Promise<void> {
   const endMs = clock.monotonicMs() + timeoutMs + size / slowestBytesPerMs;
+  const wait = new OutageWait(outages);
   for (let healthyAtMs = clock.monotonicMs(); ; ) {
     const { isDone, error } = await stage();
     if (isDone) return;
     const nowMs = clock.monotonicMs();
     if (error === undefined) healthyAtMs = nowMs;
-    if (nowMs >= Math.min(endMs, healthyAtMs + timeoutMs)) {
+    const isLate = nowMs >= Math.min(endMs, healthyAtMs + timeoutMs) && wait.leftMs === 0;
+    if (isLate && !(await wait.extendIfSilent("any"))) {
       const reason = `neither a disk tier nor the UFS accepted the data (${error ?? "timed out"})`;
       throw new WeirError("Unavailable", `Cannot sync inode ${inode}: ${reason}`);
     }

@@ -354,7 +354,7 @@ export const configSchema = z
     /** Settings for the SDK, the CLI and FUSE mounts. */
     client: z
       .strictObject({
-        /** Timeout of one operation, including retries. */
+        /** Timeout of one operation, including retries. See also `fuse.outageTimeoutMs`. */
         operationTimeoutMs: milliseconds.default(30_000),
         /**
          * Write type for new files, unless the caller or a path policy sets one. `MUST_CACHE` only
@@ -532,6 +532,11 @@ export const configSchema = z
          * small files need no request to a master.
          */
         leases: z.boolean().default(true),
+        /**
+         * How long a call waits while no leader responds or a worker that it needs is silent. If
+         * only `client.operationTimeoutMs` is set, that value applies here too.
+         */
+        outageTimeoutMs: milliseconds.default(300_000),
         /** Forbids executing programs from the mount. */
         noExec: z.boolean().default(false),
         /** Source name shown by df(1) and mount(8). */
@@ -607,7 +612,13 @@ export function loadConfig(sources: ConfigSources): Config {
     if (value !== undefined) setKey(raw, path.split("."), value);
   }
   const parsed = configSchema.safeParse(raw, { reportInput: true });
-  if (parsed.success) return parsed.data;
+  if (parsed.success) {
+    const { client, fuse } = raw as { [Key in "client" | "fuse"]?: Partial<Config[Key]> };
+    // A user who has chosen a timeout for operations expects it to bound a mount's calls too.
+    const timeoutMs = fuse?.outageTimeoutMs ?? client?.operationTimeoutMs;
+    if (timeoutMs !== undefined) parsed.data.fuse.outageTimeoutMs = timeoutMs;
+    return parsed.data;
+  }
   const lines = parsed.error.issues.map((issue) => {
     const key = issue.path.join(".").replace(/([:=\s]).*/s, "$1…") || "(top level)";
     if (issue.code === "unrecognized_keys") {

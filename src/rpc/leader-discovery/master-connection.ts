@@ -16,6 +16,7 @@ import type { Caller } from "../protocol/namespace.ts";
 import { otherLeader } from "./leader-probe.ts";
 import { isRemote, leaderAddressOf } from "../tcp/wire.ts";
 import type { Credentials } from "../../security/tls/credentials.ts";
+import { type Outages, OutageWait } from "./outages.ts";
 
 const firstPauseMs = 5;
 const longestPauseMs = 100;
@@ -38,6 +39,10 @@ export interface CallOptions {
    * consistency.
    */
   readonly from?: "leader" | "any" | undefined;
+  /** Keeps `deadlineMs` even during an outage. For calls on which no program is blocked. */
+  readonly failsFast?: boolean | undefined;
+  /** The wait of the operation that this call is a part of. Default: a wait of its own. */
+  readonly wait?: OutageWait | undefined;
 }
 
 export interface MasterConnectionOptions {
@@ -53,6 +58,8 @@ export interface MasterConnectionOptions {
   readonly reader?: number | undefined;
   /** Absent for a cluster that runs without security. */
   readonly credentials?: Credentials | undefined;
+  /** Absent if calls end at their deadline even during an outage. */
+  readonly outages?: Outages | undefined;
 }
 
 export class MasterConnection {
@@ -108,6 +115,10 @@ export class MasterConnection {
     return this.#options.credentials;
   }
 
+  get outages(): Outages | undefined {
+    return this.#options.outages;
+  }
+
   /** The connection to the master that is believed to lead. */
   get leader(): RpcClient {
     return this.#known[this.#targets.current]!;
@@ -120,7 +131,8 @@ export class MasterConnection {
 
   /**
    * Calls the leader. Retries until the deadline after `NotLeader` or `Busy`, and after a lost
-   * connection or leadership if the call is `idempotent` or was certainly not applied.
+   * connection or leadership if the call is `idempotent` or was certainly not applied. An outage
+   * extends the deadline (see `Outages`).
    * @throws WeirError the leader's error, or `Unavailable` if no leader was found in time.
    *   `Unauthenticated` once authentication has failed with a majority of the masters.
    *   `outcome` is `unknown` if any attempt may have been applied.
@@ -133,18 +145,17 @@ export class MasterConnection {
     const tried = options.from === "any" ? this.#targets.reader : this.#targets.current;
     // Fast path: retry state is allocated only after a failure.
     const { deadlineMs, signal } = options;
+    const wait = options.wait ?? new OutageWait(options.failsFast ? undefined : this.outages);
     const watched = { deadlineMs, signal, watched: true };
     return this.#known[tried]!.call(method, asked, watched).catch((thrown: unknown) =>
-      this.#retry(
-        { method, request: asked, options, endMs: startMs + options.deadlineMs },
-        tried,
-        thrown,
-      ),
+      this.#retry({ method, request: asked, options, startMs, wait }, tried, thrown),
     );
   }
 
   async #retry<Q, S>(call: Call<Q, S>, firstTried: number, firstThrown: unknown): Promise<S> {
-    const { method, request, options, endMs } = call;
+    const { method, request, options, startMs, wait } = call;
+    const elapsedMs = () => this.#clock.monotonicMs() - startMs;
+    const leftMs = () => Math.max(options.deadlineMs - elapsedMs(), wait.leftMs);
     const { signal, idempotent } = options;
     let pauseMs = firstPauseMs;
     let mayBeApplied = false;
@@ -163,11 +174,17 @@ export class MasterConnection {
     const tooLate = (failure: WeirError) =>
       new WeirError(
         ["NotLeader", "Unauthenticated"].includes(failure.code) ? "Unavailable" : failure.code,
-        `Cannot finish "${method.name}" within ${Math.round(options.deadlineMs)} ms: ${reasons(failure)}`,
+        `Cannot finish "${method.name}" within ${Math.round(Math.max(options.deadlineMs, elapsedMs()))} ms: ${reasons(failure)}`,
         { cause: failure, outcome: mayBeApplied ? "unknown" : "notApplied" },
       );
     for (;;) {
-      const failure = toWeirError(thrown, `Cannot call "${method.name}"`);
+      let failure = toWeirError(thrown, `Cannot call "${method.name}"`);
+      const isOutage = wait.isExtensible && (await this.#isOutage(failure, tried, wait));
+      if (isOutage && failure.code === "DeadlineExceeded") {
+        // The attempt has timed out, but the call has not. Treat that like a lost connection.
+        const { message, outcome } = failure;
+        failure = new WeirError("Unavailable", message, { cause: failure, outcome });
+      }
       const unknown = failure.outcome === "unknown";
       const isRefused = failure.code === "Unauthenticated" && !isRemote(failure);
       if (isRefused) refusals.set(tried, failure.message);
@@ -175,7 +192,7 @@ export class MasterConnection {
       const isRetryable = isRemote(failure)
         ? failure.code === "NotLeader" ||
           failure.code === "Busy" ||
-          (failure.code === "Unavailable" && unknown)
+          (failure.code === "Unavailable" && (unknown || isOutage))
         : failure.code === "Unavailable" || (isRefused && refusals.size <= this.each.length / 2);
       if (!isRetryable || (unknown && !idempotent)) {
         // If a retry timed out, on the client or on the master, report the error that caused the
@@ -208,7 +225,7 @@ export class MasterConnection {
         else hintsFollowed = 0;
       }
       if (pauses) {
-        if (this.#clock.monotonicMs() + pauseMs >= endMs) throw tooLate(failure);
+        if (pauseMs >= leftMs()) throw tooLate(failure);
         try {
           await sleep(pauseMs, signal);
         } catch (cause) {
@@ -221,14 +238,28 @@ export class MasterConnection {
       }
 
       tried = this.#targets.current;
-      const remainingMs = endMs - this.#clock.monotonicMs();
       try {
-        const watched = { deadlineMs: remainingMs, signal, watched: true };
+        const watched = { deadlineMs: leftMs(), signal, watched: true };
         return await this.#known[tried]!.call(method, request, watched);
       } catch (next) {
         thrown = next;
       }
     }
+  }
+
+  /** Returns whether an outage explains the failure of a call, and if so extends `wait`. */
+  async #isOutage(failure: WeirError, tried: number, wait: OutageWait): Promise<boolean> {
+    const { code } = failure;
+    const isUnanswered =
+      code === "Unavailable" || (code === "DeadlineExceeded" && this.#known[tried]!.isSilent);
+    if (code === "NotLeader" || (isUnanswered && !isRemote(failure))) {
+      this.outages!.leaderlessAtMs = this.#clock.monotonicMs();
+      return true;
+    }
+    // The leader reads the UFS through a worker. It may still be waiting for a silent one, but it
+    // gives up only if no other responds; any other `Unavailable` comes from the UFS itself.
+    if (code === "DeadlineExceeded") return wait.extendIfSilent("any");
+    return code === "Unavailable" && wait.extendIfSilent("all");
   }
 
   /** Returns the connection to any master by `host:port`; undefined if that is invalid. */
@@ -290,5 +321,6 @@ interface Call<Q, S> {
   readonly method: Method<Q, S>;
   readonly request: Q;
   readonly options: CallOptions;
-  readonly endMs: number;
+  readonly startMs: number;
+  readonly wait: OutageWait;
 }

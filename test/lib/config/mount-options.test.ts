@@ -23,6 +23,19 @@ describe("mount options", () => {
     assert.throws(() => configOf("cache_entries=many"), /client\.cacheEntries/);
   });
 
+  it("limit the wait during an outage, which otherwise follows an explicit timeout", () => {
+    const limitOf = (options: string, operationTimeoutMs?: number) => {
+      const flags = {
+        ...settingsOfOptions(options),
+        "client.operationTimeoutMs": operationTimeoutMs,
+      };
+      return loadConfig({ flags }).fuse.outageTimeoutMs;
+    };
+    assert.equal(limitOf(""), 300_000);
+    assert.equal(limitOf("", 4000), 4000);
+    assert.equal(limitOf("outage_timeout=60", 4000), 60_000);
+  });
+
   it("name credential files, and refuse a token without repeating it", () => {
     const { clusterName, security } = configOf("cluster=prod,certs=/c,token_file=/t");
     assert.deepEqual([clusterName, security.certsDir, security.tokenFile], ["prod", "/c", "/t"]);

@@ -1,0 +1,86 @@
+/**
+ * Lets a mount's calls wait out an outage, like a hard NFS mount with a limit. An outage is a time
+ * in which no leader responds, or in which a worker is silent but not declared lost.
+ *
+ * Invariants
+ * 1. Only evidence of an outage extends a wait, each time by one operation timeout. Other failures,
+ *    such as a full tier or an unreachable UFS, keep their ordinary timeout.
+ * 2. No wait is extended past `limitMs` from its start.
+ */
+import type { Clock } from "../../lib/clock.ts";
+import { hasCode } from "../../lib/errors.ts";
+import type { WorkerId } from "../../lib/ids.ts";
+import type { WorkerInfo } from "../protocol/namespace.ts";
+
+/** A worker counts as silent if its latest heartbeat is older than this. */
+const maxHeartbeatAgeMs = 3000;
+
+export function isSilent({ state, silentMs }: WorkerInfo): boolean {
+  return state === "live" && silentMs > maxHeartbeatAgeMs;
+}
+
+/** Returns whether a request was sent but got no response. */
+export function isSilence(error: unknown): boolean {
+  return hasCode(error, "Unavailable", "DeadlineExceeded") && error.outcome === "unknown";
+}
+
+/** The outage policy of one client, shared by all its operations. */
+export interface Outages {
+  readonly clock: Pick<Clock, "monotonicMs">;
+  readonly operationTimeoutMs: number;
+  /** The longest wait; 0 turns waiting off. A change also applies to the running waits. */
+  limitMs: number;
+  /** When a call last found no leader. That delays every operation, so all waits are extended. */
+  leaderlessAtMs: number;
+  /** Asks the masters for the workers. Returns none if they do not respond. */
+  workers(): Promise<readonly WorkerInfo[]>;
+}
+
+/** The time that outages add to one operation. Without `outages`, they add none. */
+export class OutageWait {
+  readonly #outages: Outages | undefined;
+  readonly #startMs: number;
+  #extendedAtMs = Number.NEGATIVE_INFINITY;
+
+  constructor(outages: Outages | undefined) {
+    this.#outages = outages;
+    this.#startMs = outages?.clock.monotonicMs() ?? 0;
+  }
+
+  /** How much longer the operation may continue, even if its ordinary deadline has passed. */
+  get leftMs(): number {
+    if (this.#outages === undefined) return 0;
+    const { clock, operationTimeoutMs, limitMs, leaderlessAtMs } = this.#outages;
+    const seenAtMs = Math.max(this.#extendedAtMs, leaderlessAtMs);
+    const endMs = Math.min(seenAtMs + operationTimeoutMs, this.#startMs + limitMs);
+    return Math.max(0, endMs - clock.monotonicMs());
+  }
+
+  /** Whether evidence of an outage would keep the operation going past its ordinary timeout. */
+  get isExtensible(): boolean {
+    if (this.#outages === undefined) return false;
+    const { clock, operationTimeoutMs, limitMs } = this.#outages;
+    return limitMs > Math.max(operationTimeoutMs, clock.monotonicMs() - this.#startMs);
+  }
+
+  /** Records that this operation has just run into an outage. */
+  extend(): void {
+    this.#extendedAtMs = this.#outages?.clock.monotonicMs() ?? 0;
+  }
+
+  /**
+   * Extends the wait if the masters report silent workers, and returns whether it did. `needed`
+   * selects the workers: any one, all live ones together, or one of a list.
+   */
+  async extendIfSilent(needed: "any" | "all" | readonly WorkerId[]): Promise<boolean> {
+    if (!this.isExtensible) return false;
+    const live = (await this.#outages!.workers()).filter(({ state }) => state === "live");
+    const silent = live.filter(isSilent);
+    const isOutage =
+      typeof needed === "string"
+        ? silent.length > 0 && (needed === "any" || silent.length === live.length)
+        : silent.some(({ id }) => needed.includes(id));
+    if (isOutage) this.extend();
+    return isOutage;
+  }
+}

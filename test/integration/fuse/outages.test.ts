@@ -1,0 +1,171 @@
+/** Tests that calls on a mount wait while masters or workers are paused, and then succeed. */
+import assert from "node:assert/strict";
+import { type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { mkdtemp, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { buffer, text } from "node:stream/consumers";
+import { WeirClient } from "../../../src/client/client.ts";
+import { sleep } from "../../../src/lib/clock.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+
+const operationTimeoutMs = 3000;
+const sessionTimeoutMs = 8000;
+/** Longer than both timeouts, so that an outage outlasts them. */
+const outageMs = 9000;
+const size = 3_000_000;
+
+/** Writes a file under a lock, and after a line on its input writes more, syncs and closes it. */
+const writer = `
+import fcntl, os, signal, sys
+signal.signal(signal.SIGINT, signal.SIG_DFL)
+fd = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT)
+fcntl.flock(fd, fcntl.LOCK_EX)
+os.write(fd, b"a" * ${size})
+print(flush=True)
+input()
+os.write(fd, b"b" * ${size})
+os.fsync(fd)
+os.close(fd)
+`;
+
+interface Program {
+  readonly child: ChildProcessWithoutNullStreams;
+  /** Resolves with "ok", the fatal signal or the error output. */
+  readonly outcome: Promise<string>;
+}
+
+describe("a mount during an outage [needs: fuse] [needs: root] [slow]", function () {
+  this.timeout(120_000);
+  let directory: string;
+  let cluster: LocalCluster;
+  let mount: ControlledProcess;
+  let client: WeirClient;
+  const programs: Program[] = [];
+
+  function start(command: string, ...args: string[]): Program {
+    // Start outside the mount, because `spawn` blocks until the child has changed its directory.
+    const child = spawn(command, args, { cwd: directory });
+    const outcome = Promise.all([once(child, "exit"), text(child.stderr)]).then(([, errors]) =>
+      child.exitCode === 0 ? "ok" : (child.signalCode ?? errors),
+    );
+    programs.push({ child, outcome });
+    return { child, outcome };
+  }
+
+  async function startWriter(name: string): Promise<Program> {
+    const program = start("python3", "-c", writer, `mnt/${name}`);
+    await once(program.child.stdout, "readable");
+    return program;
+  }
+
+  async function assertSucceed(...waiting: Program[]): Promise<void> {
+    const outcomes = await Promise.all(waiting.map(({ outcome }) => outcome));
+    assert.deepEqual(outcomes, Array<string>(waiting.length).fill("ok"));
+  }
+
+  async function assertWritten(name: string): Promise<void> {
+    const expected = Buffer.concat([Buffer.alloc(size, "a"), Buffer.alloc(size, "b")]);
+    assert.ok(expected.equals(await buffer(client.readFile(`/${name}`))));
+  }
+
+  async function whilePaused(paused: readonly ControlledProcess[], action: () => Promise<unknown>) {
+    for (const each of paused) each.pause();
+    try {
+      await action();
+    } finally {
+      for (const each of paused) each.resume();
+    }
+  }
+
+  before(async () => {
+    directory = await mkdtemp(join(tmpdir(), "weir-fuse-outages-"));
+    cluster = await LocalCluster.start({
+      ...{ directory, startTimeoutMs: 60_000 },
+      overrides: { master: { workerTimeoutMs: 600_000, sessionTimeoutMs } },
+    });
+    mount = cluster.process("fuse", "fuse", [], {
+      WEIR_FUSE_TRANSPORT: "kernel",
+      WEIR_FUSE_OUTAGE_TIMEOUT_MS: "300000",
+      WEIR_CLIENT_OPERATION_TIMEOUT_MS: String(operationTimeoutMs),
+    });
+    mount.start();
+    await mount.ready(60_000);
+    client = await WeirClient.connect({
+      config: cluster.config,
+      logger: silentLogger,
+      name: "test",
+    });
+  });
+
+  after(async () => {
+    for (const { child } of programs) child.kill("SIGKILL");
+    await client?.close();
+    await mount?.stop();
+    await cluster?.close();
+    await rm(directory, { recursive: true, force: true });
+  });
+
+  it("waits for a quorum up to the limit, but lets killed programs exit", async () => {
+    const config = { ...cluster.config, client: { ...cluster.config.client, operationTimeoutMs } };
+    const limited = await WeirClient.connect({ config, logger: silentLogger, name: "limited" });
+    limited.waitOutOutages(outageMs);
+    const [kept, killed, interrupted] = await Promise.all([
+      startWriter("quorum"),
+      startWriter("killed"),
+      startWriter("interrupted"),
+    ]);
+    const waiting = [kept];
+    await whilePaused(cluster.masters.slice(0, 2), async () => {
+      const exceeded = assert.rejects(limited.stat("/"), { code: "Unavailable" });
+      kept.child.stdin.end("\n");
+      waiting.push(start("mkdir", "mnt/made"), start("df", "mnt"));
+      interrupted.child.stdin.end("\n");
+      // This program is in no call, but its exit closes a file.
+      killed.child.kill("SIGKILL");
+      assert.equal(await killed.outcome, "SIGKILL");
+      interrupted.child.kill("SIGINT");
+      assert.equal(await interrupted.outcome, "SIGINT");
+      await exceeded;
+    }).finally(() => limited.close());
+    await assertSucceed(...waiting);
+    await assertWritten("quorum");
+  });
+
+  it("keeps its session, locks and write leases while all masters are paused", async () => {
+    const program = await startWriter("frozen");
+    await whilePaused(cluster.masters, () => sleep(outageMs));
+    program.child.stdin.end("\n");
+    await assertSucceed(program);
+    await assertWritten("frozen");
+  });
+
+  it("waits while all workers are silent", async () => {
+    await client.writeFile("/dirty", randomBytes(size), { writeType: "MUST_CACHE" });
+    const program = await startWriter("silent");
+    const waiting = [program];
+    await whilePaused(cluster.workers, async () => {
+      program.child.stdin.end("\n");
+      waiting.push(start("cp", "mnt/dirty", "copy"), start("sync", "mnt/dirty"));
+      waiting.push(start("sh", "-ec", "echo small > mnt/small"));
+      await sleep(outageMs);
+    });
+    await assertSucceed(...waiting);
+    await assertSucceed(start("cmp", "mnt/dirty", "copy"));
+    await assertWritten("silent");
+  });
+
+  it("finishes an open write on the other holder while either one is silent", async () => {
+    for (const worker of cluster.workers) {
+      const program = await startWriter(worker.name);
+      await whilePaused([worker], async () => {
+        program.child.stdin.end("\n");
+        await assertSucceed(program);
+      });
+      await assertWritten(worker.name);
+    }
+  });
+});

@@ -221,6 +221,9 @@ fuse:
   subdirectory: /
   # Treats root as `security.anonymousUid` on this mount, as in exports(5).
   rootSquash: false
+  # How long a call waits while no leader responds or a worker that it needs is silent. If only
+  # `client.operationTimeoutMs` is set, that value applies here too.
+  outageTimeoutMs: 300000
   # Forbids executing programs from the mount.
   noExec: false
   # Source name shown by df(1) and mount(8).

@@ -8,6 +8,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { buffer, text } from "node:stream/consumers";
 import { WeirClient } from "../../../src/client/client.ts";
+import { mountedAt } from "../../../src/fuse/mount-point.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
@@ -167,5 +168,15 @@ describe("a mount during an outage [needs: fuse] [needs: root] [slow]", function
       });
       await assertWritten(worker.name);
     }
+  });
+
+  it("ends the waiting calls when it is stopped", async () => {
+    const program = await startWriter("stopped");
+    await whilePaused(cluster.masters, async () => {
+      program.child.stdin.end("\n");
+      await mount.stop();
+      assert.match(await program.outcome, /Error/);
+    });
+    assert.equal(await mountedAt(cluster.config.fuse.mountPoint), undefined);
   });
 });

@@ -3,6 +3,7 @@
  * resulting errors contain no credentials.
  */
 import { type ErrorCode, toWeirError, WeirError, hasCode } from "../lib/errors.ts";
+import { failureClassOf } from "./failure-class.ts";
 import type { OperationControl } from "./types.ts";
 
 const codeOfS3Name: Readonly<Record<string, ErrorCode>> = {
@@ -18,6 +19,8 @@ const codeOfS3Name: Readonly<Record<string, ErrorCode>> = {
   ExpiredToken: "PermissionDenied",
   InvalidToken: "PermissionDenied",
   TokenRefreshRequired: "PermissionDenied",
+  // The object is archived.
+  InvalidObjectState: "PermissionDenied",
   InvalidStorageClass: "InvalidArgument",
   CredentialsProviderError: "PermissionDenied",
   PreconditionFailed: "Stale",
@@ -97,7 +100,10 @@ export function s3Error(thrown: unknown, operation: string, signal?: AbortSignal
   if (certificate !== undefined) return certificate;
   const { name, code, message, $metadata } = (thrown ?? {}) as ServiceFailure;
   const status = $metadata?.httpStatusCode;
+  // A response to HEAD has no body, and so no error code. S3's usual 503 is SlowDown.
+  const isBareSlowDown = status === 503 && (name === "Unknown" || name === "503");
   const meaning =
+    (isBareSlowDown ? "Busy" : undefined) ??
     (typeof name === "string" ? codeOfS3Name[name] : undefined) ??
     (connectionErrorCodes.has(code) ? "Unavailable" : undefined) ??
     (status === undefined ? undefined : codeOfStatus(status));
@@ -212,7 +218,7 @@ export function requireComplete(missingBytes: number, operation: string): void {
 }
 
 export function isUnreachable(thrown: unknown): boolean {
-  return hasCode(thrown, "Unavailable", "DeadlineExceeded");
+  return failureClassOf(thrown) === "outage";
 }
 
 const partialCause = new Error("the rest of the UFS is available");

@@ -24,11 +24,11 @@ export async function* chunksOf(...parts: (string | Uint8Array)[]): AsyncIterabl
 export async function readWhole(
   ufs: UnderFileSystem,
   path: string,
-  options: { offset?: number; length?: number; fingerprint?: string } = {},
+  options: { offset?: number; length?: number; fingerprint?: string; buffered?: boolean } = {},
 ): Promise<Buffer> {
   const pieces: Uint8Array[] = [];
-  const { offset = 0, length = 2 ** 40, fingerprint } = options;
-  for await (const piece of ufs.read(path, { offset, length, fingerprint })) pieces.push(piece);
+  const { offset = 0, length = 2 ** 40 } = options;
+  for await (const piece of ufs.read(path, { ...options, offset, length })) pieces.push(piece);
   return Buffer.concat(pieces);
 }
 

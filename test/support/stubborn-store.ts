@@ -1,9 +1,9 @@
-/** A UFS that a test can make hang, respond slowly or report that it is unavailable. */
+/** A UFS that a test can make hang, respond slowly or report that it is unavailable or busy. */
 import { WeirError } from "../../src/lib/errors.ts";
 import type { UnderFileSystem } from "../../src/ufs/types.ts";
 
 export class StubbornStore {
-  mood: "well" | "silent" | "away" = "well";
+  mood: "well" | "silent" | "away" | "busy" = "well";
   /** Names of the calls received. */
   readonly calls: string[] = [];
   inFlight = 0;
@@ -44,6 +44,7 @@ export class StubbornStore {
     this.calls.push(call);
     if (this.mood === "away")
       throw new WeirError("Unavailable", "Cannot reach the store: it is away");
+    if (this.mood === "busy") throw new WeirError("Busy", "Cannot use the store: slow down");
     this.inFlight++;
     if (this.mood === "silent") await new Promise<void>((resolve) => this.#held.push(resolve));
     this.inFlight--;

@@ -3,6 +3,7 @@ import type { BlockBlobClient, ContainerClient } from "@azure/storage-blob";
 import { sleep } from "../../lib/clock.ts";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
 import { codeOfStatus, connectionError, refuseIfAborted } from "../errors.ts";
+import { isRetryableStatus } from "../failure-class.ts";
 import { Retries } from "../resilience/retries.ts";
 
 /** Limits the wait for a response. The SDK has no timeout of its own. */
@@ -12,7 +13,8 @@ const retries = new Retries();
 /** The error codes of the Blob service whose HTTP status would be misleading. */
 const serviceCodes: Readonly<Record<string, ErrorCode>> = {
   BlobAlreadyExists: "Stale",
-  BlobArchived: "NotSupported",
+  BlobArchived: "PermissionDenied",
+  BlobBeingRehydrated: "PermissionDenied",
   BlobImmutableDueToLegalHold: "PermissionDenied",
   BlobImmutableDueToPolicy: "PermissionDenied",
   BlobUsesCustomerSpecifiedEncryption: "PermissionDenied",
@@ -65,7 +67,7 @@ export async function request<T>(
       return await send({ abortSignal });
     } catch (thrown) {
       const error = azureError(thrown, operation, abortSignal);
-      const isThrottled = (thrown as SdkFailure).statusCode === 503;
+      const isThrottled = isRetryableStatus((thrown as SdkFailure).statusCode);
       if (!isThrottled && error.code !== "Unavailable") throw error;
       const errorType = isThrottled ? "THROTTLING" : "TRANSIENT";
       token = await retries.refreshRetryTokenForRetry(token, { errorType }).catch(() => {

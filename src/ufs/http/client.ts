@@ -10,6 +10,7 @@ import { setTimeout as pause } from "node:timers/promises";
 import type { Dispatcher } from "undici";
 import { WeirError } from "../../lib/errors.ts";
 import { connectionError } from "../errors.ts";
+import { isRetryableStatus } from "../failure-class.ts";
 import { Retries } from "../resilience/retries.ts";
 
 export interface HttpRequest {
@@ -208,8 +209,8 @@ function retryableFailureOf(result: HttpResponse | WeirError) {
     return { errorType: "TRANSIENT", ...(isTimeout ? { error: { name: "TimeoutError" } } : {}) };
   }
   const { status, headers } = result;
-  if (![429, 500, 502, 503, 504].includes(status)) return undefined;
+  if (!isRetryableStatus(status)) return undefined;
   const seconds = Number(headers["retry-after"]);
-  if (!(seconds > 0)) return { errorType: status === 429 ? "THROTTLING" : "TRANSIENT" };
+  if (!(seconds > 0)) return { errorType: "THROTTLING" };
   return { errorType: "THROTTLING", retryAfterHint: new Date(Date.now() + seconds * 1000) };
 }

@@ -7,10 +7,13 @@
  * 2. While the UFS is unhealthy, it receives only probes, one at a time.
  * 3. The number of reads and lookups in flight is bounded. Cancelled calls that still hang count
  *    too, because on a local UFS each of them blocks a thread.
+ * 4. Throttling lowers that bound, and each success raises it again (AIMD). Throttled reads and
+ *    lookups are repeated here, because a program waits for them. Write-back repeats changes.
  */
-import type { Clock } from "../../lib/clock.ts";
+import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import { cancellation } from "../errors.ts";
+import { cancellation, refuseIfAborted } from "../errors.ts";
+import { failureClassOf } from "../failure-class.ts";
 import { cannot, cannotRename } from "../paths.ts";
 import { CircuitBreaker } from "./circuit-breaker.ts";
 import type {
@@ -56,6 +59,12 @@ export const defaultLimits: Omit<GuardLimits, "inFlight"> = {
 
 /** A call that is cancelled after waiting this long counts as a UFS failure. */
 const slowCancelMs = 5000;
+/** A throttled read or lookup is not repeated once it has taken this long. */
+const throttledLimitMs = 40_000;
+/** Delay before it is repeated. Its requests have already backed off (retries.ts). */
+const throttledPauseMs = 1000;
+/** Throttling lowers the concurrency limit to no less than this share. */
+const minConcurrencyShare = 1 / 8;
 
 type Change<T> = (ufs: UnderFileSystem, signal: AbortSignal) => Promise<T>;
 
@@ -69,6 +78,8 @@ export class GuardedUfs implements UnderFileSystem {
   readonly #onWritten: ((bytes: number) => void) | undefined;
   #ufs: Promise<UnderFileSystem> | undefined;
   #inFlight = 0;
+  /** The current concurrency limit, at most `limits.inFlight`. */
+  #maxInFlight: number;
   /** Number of unfinished calls. */
   #calls = 0;
   #isRetired = false;
@@ -88,6 +99,7 @@ export class GuardedUfs implements UnderFileSystem {
     this.#open = options.open;
     this.#clock = options.clock;
     this.#limits = options.limits;
+    this.#maxInFlight = options.limits.inFlight;
     this.#onWritten = options.onWritten;
     this.health = new CircuitBreaker(options.clock, () => this.#probe());
   }
@@ -149,21 +161,24 @@ export class GuardedUfs implements UnderFileSystem {
     const signal = joined(options.signal, controller.signal);
     let source: AsyncIterator<Uint8Array> | undefined;
     let hangs = true;
+    const step = (run: () => Promise<IteratorResult<Uint8Array>>) =>
+      this.#step(operation, this.#limits.stepMs, options.signal, run);
     this.#calls++;
     try {
-      for (;;) {
-        const next = await this.#withSlot(operation, options.signal, () =>
-          this.#step(operation, this.#limits.stepMs, options.signal, async () => {
-            source ??= (await this.#opened())
-              .read(path, { ...options, signal })
-              [Symbol.asyncIterator]();
-            return source.next();
-          }),
-        );
-        if (next.done === true) break;
+      // Only the first step can be repeated, because an iterator that has thrown is finished.
+      let next = await this.#whileThrottled(operation, options.signal, () =>
+        step(async () => {
+          source = (await this.#opened())
+            .read(path, { ...options, signal })
+            [Symbol.asyncIterator]();
+          return source.next();
+        }),
+      );
+      while (next.done !== true) {
         hangs = false;
         yield next.value;
         hangs = true;
+        next = await this.#withSlot(operation, options.signal, () => step(() => source!.next()));
       }
       hangs = false;
     } finally {
@@ -176,7 +191,7 @@ export class GuardedUfs implements UnderFileSystem {
   }
 
   #readBuffered(operation: string, path: string, options: ReadOptions): Promise<Uint8Array[]> {
-    return this.#withSlot(operation, options.signal, () =>
+    return this.#whileThrottled(operation, options.signal, () =>
       this.#step(operation, this.#limits.stepMs, options.signal, async (signal) => {
         const ufs = await this.#opened();
         const chunks: Uint8Array[] = [];
@@ -363,7 +378,7 @@ export class GuardedUfs implements UnderFileSystem {
     signal: AbortSignal | undefined,
     run: (ufs: UnderFileSystem, signal: AbortSignal, onProgress: () => void) => Promise<T>,
   ): Promise<T> {
-    return this.#withSlot(operation, signal, () =>
+    return this.#whileThrottled(operation, signal, () =>
       this.#step(operation, this.#limits.callMs, signal, async (own, onProgress) =>
         run(await this.#opened(), own, onProgress),
       ),
@@ -488,6 +503,39 @@ export class GuardedUfs implements UnderFileSystem {
     return { promise: guard(), settled };
   }
 
+  /** Like `#withSlot`, but adapts the concurrency limit, and repeats a throttled call. */
+  async #whileThrottled<T>(
+    operation: string,
+    signal: AbortSignal | undefined,
+    step: () => { promise: Promise<T>; settled: Promise<unknown> },
+  ): Promise<T> {
+    const { inFlight } = this.#limits;
+    const untilMs = this.#clock.monotonicMs() + throttledLimitMs;
+    for (;;) {
+      let hasStarted = false;
+      try {
+        const value = await this.#withSlot(operation, signal, () => {
+          hasStarted = true;
+          return step();
+        });
+        this.#maxInFlight = Math.min(this.#maxInFlight + 1, inFlight);
+        this.#admitWaiting();
+        return value;
+      } catch (thrown) {
+        // A call that found no slot was throttled only if the limit had been lowered.
+        const isThrottled =
+          failureClassOf(thrown) === "throttled" && (hasStarted || this.#maxInFlight < inFlight);
+        if (!isThrottled) throw thrown;
+        this.#maxInFlight = Math.ceil(
+          Math.max(this.#maxInFlight / 2, inFlight * minConcurrencyShare),
+        );
+        if (this.#clock.monotonicMs() >= untilMs) throw thrown;
+      }
+      await sleepOn(this.#clock, throttledPauseMs, signal ?? new AbortController().signal);
+      refuseIfAborted(signal, operation);
+    }
+  }
+
   /** Runs one UFS call once the concurrency limit allows it. */
   async #withSlot<T>(
     operation: string,
@@ -495,7 +543,7 @@ export class GuardedUfs implements UnderFileSystem {
     step: () => { promise: Promise<T>; settled: Promise<unknown> },
   ): Promise<T> {
     this.health.refuseIfUnhealthy(operation);
-    if (this.#inFlight >= this.#limits.inFlight) await this.#waitForSlot(operation, signal);
+    if (this.#inFlight >= this.#maxInFlight) await this.#waitForSlot(operation, signal);
     else this.#inFlight++;
     let running: ReturnType<typeof step>;
     try {
@@ -509,9 +557,15 @@ export class GuardedUfs implements UnderFileSystem {
   }
 
   #releaseSlot(): void {
-    const next = this.#waiting.shift();
-    if (next === undefined) this.#inFlight--;
-    else next();
+    this.#inFlight--;
+    this.#admitWaiting();
+  }
+
+  #admitWaiting(): void {
+    while (this.#waiting.length > 0 && this.#inFlight < this.#maxInFlight) {
+      this.#inFlight++;
+      this.#waiting.shift()!();
+    }
   }
 
   /** Waits until a running call ends, so that this one fits within the concurrency limit. */
@@ -529,7 +583,7 @@ export class GuardedUfs implements UnderFileSystem {
       const onAbort = () => end(() => reject(cancellation(signal!, operation)));
       const cancel = this.#clock.after(this.#limits.callMs, () => {
         end(() => {
-          const detail = `${this.#limits.inFlight} other requests are waiting for the UFS`;
+          const detail = `${this.#inFlight} other requests are waiting for the UFS`;
           reject(new WeirError("Busy", `${operation}: ${detail}`));
         });
       });

@@ -6,6 +6,8 @@
  */
 
 import { backoffMs } from "../../lib/backoff.ts";
+import { httpStatusOf } from "../errors.ts";
+import { isRetryableStatus } from "../failure-class.ts";
 
 /** p-map options that limit the concurrent UFS requests of one listing, rename or batch. */
 export const requestConcurrency = { concurrency: 16 } as const;
@@ -14,15 +16,15 @@ interface Kind {
   /** Upper bound of the first delay. The bound doubles with each retry. */
   readonly firstPauseMs: number;
   readonly longestPauseMs: number;
-  /** Limit on the sum of all delays. */
+  /** The sum of all delays. The last one is shortened to fit, so jitter cannot end retries early. */
   readonly totalPauseMs: number;
 }
 
-const throttling: Kind = { firstPauseMs: 500, longestPauseMs: 4000, totalPauseMs: 7000 };
+const throttling: Kind = { firstPauseMs: 500, longestPauseMs: 4000, totalPauseMs: 6000 };
 const kinds: Readonly<Record<string, Kind>> = {
-  /** HTTP 500, 502, 503 and 504, dropped connections, and clock skew. */
-  TRANSIENT: { firstPauseMs: 100, longestPauseMs: 800, totalPauseMs: 2000 },
-  /** S3 SlowDown and HTTP 429. */
+  /** Failed or dropped connections, and clock skew. */
+  TRANSIENT: { firstPauseMs: 100, longestPauseMs: 800, totalPauseMs: 1750 },
+  /** Responses that report throttling or an outage. */
   THROTTLING: throttling,
 };
 const maxAttempts = 8;
@@ -57,7 +59,8 @@ export class Retries {
       readonly error?: { readonly name?: string };
     },
   ): Promise<Token> {
-    const kind = kinds[error.errorType];
+    // The SDK recognizes throttling by the error code, which a response to HEAD lacks.
+    const kind = isRetryableStatus(httpStatusOf(error.error)) ? throttling : kinds[error.errorType];
     const count = token.getRetryCount() + 1;
     const spentMs = (token as Token).spentMs;
     const attempts = error.error?.name === "TimeoutError" ? maxTimeoutAttempts : maxAttempts;
@@ -66,8 +69,9 @@ export class Retries {
     const longest = backoffMs(count - 1, kind.firstPauseMs, kind.longestPauseMs);
     const drawnMs = drawn(longest, this.#random());
     const requestedAtMs = (error.retryAfterHint?.getTime() ?? 0) - Date.now();
-    const pauseMs = Math.max(drawnMs, requestedAtMs);
-    if (spentMs + pauseMs > kind.totalPauseMs) return Promise.reject(new Error("No retries left"));
+    const leftMs = kind.totalPauseMs - spentMs;
+    if (leftMs <= 0 || requestedAtMs > leftMs) return Promise.reject(new Error("No retries left"));
+    const pauseMs = Math.min(Math.max(drawnMs, requestedAtMs), leftMs);
     return Promise.resolve(tokenOf(count, pauseMs, spentMs + pauseMs));
   }
 

@@ -8,6 +8,7 @@
 import type { IncomingMessage } from "node:http";
 import type { S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../../lib/clock.ts";
+import { isRetryableStatus } from "../failure-class.ts";
 import { throttledPauseMs } from "../resilience/retries.ts";
 import { requestPayerHeader } from "./middleware.ts";
 
@@ -125,7 +126,7 @@ export class QuickGet {
       }
       // Drain the short error body so that the connection can be reused.
       body.resume();
-      if (statusCode === 429 || statusCode === 503) await sleep(throttledPauseMs(), signal);
+      if (isRetryableStatus(statusCode)) await sleep(throttledPauseMs(), signal);
     } catch (thrown) {
       if (signal?.aborted) throw thrown;
     }

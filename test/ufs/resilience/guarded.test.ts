@@ -196,6 +196,44 @@ describe("a guarded UFS", () => {
       assert.equal(stubborn.inFlight, 0);
     });
 
+    it("repeats throttled reads and lookups, with fewer in flight until they succeed", async () => {
+      stubborn.mood = "busy";
+      stubborn.calls.length = 0;
+      const reads = [readWhole(guarded, "f"), readWhole(guarded, "f", { buffered: true })];
+      const all = Promise.all([
+        ...reads.map(async (each) => String(await each)),
+        guarded.stat("f"),
+      ]);
+      all.catch(() => undefined);
+      await eventually("all to be throttled", () => stubborn.calls.length === 3);
+      await turn();
+      stubborn.mood = "silent";
+      clock.advance(1000);
+      await reached();
+      await turn();
+      assert.equal(stubborn.inFlight, 1);
+      stubborn.recover();
+      assert.deepEqual((await all).slice(0, 2), ["content", "content"]);
+
+      stubborn.mood = "silent";
+      const later = Array.from({ length: 9 }, () => guarded.stat("f"));
+      await eventually("the full limit", () => stubborn.inFlight === limits.inFlight);
+      stubborn.recover();
+      await Promise.all(later);
+    });
+
+    it("fails a call that stays throttled, but still counts the UFS as healthy", async () => {
+      stubborn.mood = "busy";
+      let error: unknown;
+      guarded.stat("f").catch((thrown: unknown) => (error = thrown));
+      await eventually("the call to fail", () => {
+        clock.advance(5000);
+        return error !== undefined;
+      });
+      assert(hasCode(error, "Busy"));
+      assert.equal(guarded.health.unhealthy, undefined);
+    });
+
     it("counts abandoned calls that still hang", async () => {
       stubborn.mood = "silent";
       const all = Array.from({ length: 4 }, () => guarded.stat("f").catch((e: unknown) => e));

@@ -29,6 +29,13 @@ describe("retry delays", () => {
     );
   });
 
+  it("outlast five seconds of throttling, whatever the jitter", async () => {
+    for (const random of [0, 0.25, 0.5, 0.75, 0.999]) {
+      const all = await pauses("THROTTLING", () => random);
+      assert.ok(all.reduce((a, b) => a + b) > 5000, String(all));
+    }
+  });
+
   it("follow the server's Retry-After unless it is too long", async () => {
     const [first = 0] = await pauses("THROTTLING", () => 0, new Date(Date.now() + 3000));
     assert.ok(first > 2000 && first <= 3000, String(first));

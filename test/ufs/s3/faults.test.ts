@@ -21,7 +21,7 @@ import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { chunksOf, put, readWhole, removeTree } from "../../contract/ufs.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type S3Server, s3Server } from "../../support/servers/s3-server.ts";
-import { S3Tap, type TappedAnswer } from "../../support/servers/s3-tap.ts";
+import { S3Tap, slowDown, type TappedAnswer } from "../../support/servers/s3-tap.ts";
 
 const mebibyte = 1024 ** 2;
 const partBytes = 16 * mebibyte;
@@ -94,6 +94,12 @@ describe("a bucket with server or network faults [needs: s3]", function () {
     await removeTree(ufs, "d");
     assert.equal(await ufs.stat("d"), undefined);
     assert.ok(next > troubles.length);
+  });
+
+  it("treats a 503 without a body as throttling, and not as an outage", async () => {
+    await putDirectly("f", "x");
+    tap.beforeCall = () => Promise.resolve(slowDown);
+    await assert.rejects(ufs.stat("f", "file"), { code: "Busy" });
   });
 
   it("reads successive objects on the fast path and falls back to the SDK on errors", async () => {

@@ -1,7 +1,7 @@
 /** Waits for write-back of a file to the UFS. */
 import { backoffMs } from "../../lib/backoff.ts";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
-import { WeirError, undefinedOn } from "../../lib/errors.ts";
+import { knownCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -22,7 +22,7 @@ export type PersistProgress = Omit<
 /**
  * Waits until the UFS has at least `version` (default: the current one). There is no time limit
  * while write-back makes progress.
- * @throws WeirError `Unavailable` if the UFS rejected the file; `DeadlineExceeded` if write-back
+ * @throws WeirError the UFS's error if it rejected the file; `DeadlineExceeded` if write-back
  *   fails for `attemptTimeoutMs`, or stalls for that plus an allowance for the file's size; `Busy`
  *   during an overwrite; `Conflict` if the file has become a conflict copy
  */
@@ -70,9 +70,13 @@ export async function untilPersisted(
     }
     // The state "none" means that no write-back is queued. If the file is still at the awaited
     // version, the UFS has rejected it. A newer version may simply not be queued yet.
-    if (status.persistence === "none" && status.version === target) {
+    const isRejected =
+      status.persistence === "none" ? status.version === target : now.refusal !== undefined;
+    if (isRejected) {
       const reason = `the UFS rejected it, see \`weir writeback ls\`${detail}`;
-      throw new WeirError("Unavailable", `${operation}: ${reason}`, { outcome: "unknown" });
+      throw new WeirError(knownCode(now.refusal ?? "Unavailable"), `${operation}: ${reason}`, {
+        outcome: "unknown",
+      });
     }
     const waitedMs = clock.monotonicMs() - beganMs;
     const isStuck =

@@ -89,6 +89,7 @@ export function serveWriteback(server: RpcServer, parts: MasterParts): void {
     return {
       ...{ appliedIndex: metastore.appliedIndex, status: statusOf(node), storedVersion },
       error: op?.failed?.error ?? (progress?.isInFlight === true ? undefined : progress?.error),
+      refusal: op?.failed?.code ?? (progress?.isInFlight === true ? undefined : progress?.refusal),
       quietMs: op === undefined ? 0 : Math.min(ageMs, queue.quietMs(mountId)),
       policyWriteType:
         node.kind === "directory" ? nearestValue(metastore, inode, "writeType") : undefined,

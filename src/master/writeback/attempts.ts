@@ -3,7 +3,7 @@
  * result, or with its operation back in the queue for a retry after a backoff.
  */
 import { sleepOn } from "../../lib/clock.ts";
-import { toWeirError, type WeirError, type ErrorCode } from "../../lib/errors.ts";
+import { toWeirError, type WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { UfsObstacle } from "../../rpc/protocol/conflicts.ts";
@@ -39,20 +39,13 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import { failureClassOf } from "../../ufs/failure-class.ts";
 
 /** Maximum write-back results per log entry. Kept small, because applying blocks the event loop. */
 const resultsPerEntry = 64;
 const initialBackoffMs = 1000;
 const maxBackoffMs = 60_000;
-/** UFS errors that no retry can fix. */
-const permanentCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
-  "InvalidArgument",
-  "NotSupported",
-  "NameTooLong",
-  "ReadOnly",
-  "TooLarge",
-]);
-/** Attempts before an operation with a permanent error is marked as failed. */
+/** Attempts before a refused operation is marked as failed. Another worker may have more rights. */
 const permanentErrorAttempts = 5;
 /** Delay before recomputing a lost file, since a restarting worker may still have its data. */
 const recomputeDelayMs = 5000;
@@ -300,7 +293,7 @@ export class WritebackAttempts {
     }
   }
 
-  /** Records whether the UFS responded. An unreachable UFS gets a lower concurrency limit. */
+  /** Records whether the UFS served a request. An outage or throttling lowers the concurrency. */
   #setReachable({ mountId }: WritebackOp, isReachable: boolean): void {
     const queue = this.#queues.get(mountId);
     if (queue === undefined) return;
@@ -311,9 +304,8 @@ export class WritebackAttempts {
   #failed(pending: PendingWriteback, error: WeirError): void {
     const { op } = pending;
     const { reader, logger, clock } = this.#options;
-    if (error.code === "Unavailable" || error.code === "DeadlineExceeded") {
-      this.#setReachable(op, false);
-    }
+    const failure = failureClassOf(error);
+    if (failure === "outage" || failure === "throttled") this.#setReachable(op, false);
     if (isSuperseded(reader, op)) {
       this.#pause(pending);
       return;
@@ -328,6 +320,7 @@ export class WritebackAttempts {
     }
     pending.attempts++;
     pending.error = error.message;
+    pending.refusal = failure === "refused" ? error.code : undefined;
     pending.isLost = error.code === "Lost";
     if (pending.isLost) void this.#recompute(pending);
     // Retry outside the batch to isolate the cause of the failure.
@@ -352,8 +345,7 @@ export class WritebackAttempts {
     }
     // Retrying refused tags would delay the uploads that are queued behind them.
     const isTagging = op.action.kind === "setAttributes" && op.action.properties !== undefined;
-    const isPermanent =
-      permanentCodes.has(error.code) && (isTagging || attempts >= permanentErrorAttempts);
+    const isPermanent = failure === "refused" && (isTagging || attempts >= permanentErrorAttempts);
     if (isPermanent) {
       logger.error({ op: op.id, error: error.message }, "write-back operation failed permanently");
       const { message, code } = error;

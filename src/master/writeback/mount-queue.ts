@@ -11,6 +11,7 @@
  *    operation that could not run in a batch runs individually from then on.
  * 4. Uploads of the same file run in order, even if they use different paths.
  */
+import type { ErrorCode } from "../../lib/errors.ts";
 import { getHeapStatistics } from "node:v8";
 import type { WritebackOpId } from "../../lib/ids.ts";
 import { SortedIds } from "../../lib/collections/sorted-ids.ts";
@@ -46,6 +47,8 @@ export interface PendingWriteback {
   phase: "waiting" | "paused" | "ready" | "inFlight" | "done";
   attempts: number;
   error: string | undefined;
+  /** The code of `error`, if the UFS refused the last attempt. */
+  refusal?: ErrorCode | undefined;
   /** True if the last attempt found that the file's data is lost. */
   isLost: boolean;
   /** Earliest monotonic time for the next attempt. */

@@ -55,6 +55,7 @@ export interface WritebackProgress {
   /** Failed attempts in this leader term. */
   readonly attempts: number;
   readonly error: string | undefined;
+  readonly refusal: PendingWriteback["refusal"];
 }
 
 interface MountState extends MountProgress {
@@ -168,8 +169,8 @@ export class WritebackQueue {
   progressOf(mount: MountId, op: WritebackOpId): WritebackProgress | undefined {
     const pending = this.#queues.get(mount)?.writeback.get(op);
     if (pending === undefined) return undefined;
-    const { phase, attempts, error } = pending;
-    return { isInFlight: phase === "inFlight", attempts, error };
+    const { phase, attempts, error, refusal } = pending;
+    return { isInFlight: phase === "inFlight", attempts, error, refusal };
   }
 
   /** Returns the newest loaded operation on exactly this path. */

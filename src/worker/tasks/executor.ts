@@ -2,7 +2,7 @@
 import { statfs } from "node:fs/promises";
 import pMap from "p-map";
 import type { BlockClient } from "../../blocks/types.ts";
-import { partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
+import { hasCode, partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import {
   type RunJobTask,
@@ -100,21 +100,10 @@ export class TaskExecutor {
       }
       case "writebackOp": {
         const ufs = this.#options.mounts.use(task.mount);
-        const actions = [task, ...(task.others ?? [])].map(({ action }) => action);
-        const obstacles = await replacedParents(ufs, actions, {
-          directories: task.directories,
-          attempt,
+        return this.#writeBack(task, ufs, attempt).catch(async (thrown: unknown) => {
+          if (hasCode(thrown, "PermissionDenied")) await requireMountAccess(ufs, thrown, signal);
+          throw thrown;
         });
-        if (task.others !== undefined) {
-          const free = actions.filter((_, i) => obstacles[i] === undefined);
-          const outcomes = await performBatch(free, ufs, this.#options, attempt);
-          const batch = obstacles.map((obstacle) => (obstacle ? { obstacle } : outcomes.shift()!));
-          return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, batch };
-        }
-        const [obstacle] = obstacles;
-        const executor = new WritebackExecutor(ufs, this.#options, attempt);
-        const done = obstacle ? { obstacle } : await executor.perform(task.action, task.parents);
-        return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, ...done };
       }
       case "readProperties": {
         const ufs = this.#options.mounts.use(task.mount);
@@ -149,6 +138,29 @@ export class TaskExecutor {
     }
   }
 
+  async #writeBack(
+    task: Extract<Task, { kind: "writebackOp" }>,
+    ufs: UnderFileSystem,
+    attempt: Attempt,
+  ): Promise<TaskResult> {
+    const { taskId } = task;
+    const actions = [task, ...(task.others ?? [])].map(({ action }) => action);
+    const obstacles = await replacedParents(ufs, actions, {
+      directories: task.directories,
+      attempt,
+    });
+    if (task.others !== undefined) {
+      const free = actions.filter((_, i) => obstacles[i] === undefined);
+      const outcomes = await performBatch(free, ufs, this.#options, attempt);
+      const batch = obstacles.map((obstacle) => (obstacle ? { obstacle } : outcomes.shift()!));
+      return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, batch };
+    }
+    const [obstacle] = obstacles;
+    const executor = new WritebackExecutor(ufs, this.#options, attempt);
+    const done = obstacle ? { obstacle } : await executor.perform(task.action, task.parents);
+    return { kind: "ufsDone", taskId, op: task.op, fingerprint: undefined, ...done };
+  }
+
   async *#readJobInput(...args: Parameters<JobOptions["readFile"]>): AsyncIterable<Uint8Array> {
     for await (const chunk of this.#options.readFile(...args)) {
       this.jobInputBytes += chunk.length;
@@ -174,6 +186,22 @@ export class TaskExecutor {
       if (next === undefined) this.#runningJobs -= 1;
       else next();
     }
+  }
+}
+
+/**
+ * Turns a denial into an outage if the mount cannot be listed either, as with expired credentials.
+ * Otherwise the leader would give up every queued operation, and none would resume after renewal.
+ */
+async function requireMountAccess(
+  ufs: UnderFileSystem,
+  denial: WeirError,
+  signal: AbortSignal,
+): Promise<void> {
+  try {
+    await ufs.list("", { limit: 0, signal });
+  } catch {
+    throw new WeirError("Unavailable", denial.message, { cause: denial, outcome: denial.outcome });
   }
 }
 

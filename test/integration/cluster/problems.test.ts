@@ -118,10 +118,10 @@ function describeBucket(): void {
   let options: Record<string, string>;
   const keysBelow = async (Prefix: string) =>
     ((await s3.listObjectsV2({ Bucket, Prefix })).Contents ?? []).map(({ Key }) => Key);
-  const denyWrites = (paths: RegExp) => {
+  const denyWrites = (paths: RegExp, code = "AccessDenied") => {
     tap.beforeCall = ({ method, path }) => {
       const isAllowed = method === "GET" || method === "HEAD" || !paths.test(path);
-      return Promise.resolve(isAllowed || { status: 403, code: "AccessDenied" });
+      return Promise.resolve(isAllowed || { status: 403, code });
     };
   };
 
@@ -147,7 +147,7 @@ function describeBucket(): void {
     const { Versions = [], DeleteMarkers = [] } = await s3.listObjectVersions({ Bucket });
     const { Uploads = [] } = await s3.listMultipartUploads({ Bucket });
     assert.deepEqual([...Versions, ...DeleteMarkers, ...Uploads], []);
-    denyWrites(/denied/);
+    denyWrites(/^$/);
   });
 
   it("accepts keys of up to 1,024 bytes, and rejects any operation that creates a longer one", async () => {
@@ -205,6 +205,8 @@ function describeBucket(): void {
   });
 
   it("reports a write that keeps failing, and persists the files beside it", async () => {
+    // A full bucket. Write-back would give up after a denial.
+    denyWrites(/denied/, "QuotaExceeded");
     await client.mkdir("/s3/work");
     await client.writeFile("/s3/work/denied", data);
     await client.setAttributes("/s3/work", { mode: 0o700 });

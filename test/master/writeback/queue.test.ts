@@ -431,7 +431,7 @@ describe("WritebackQueue", () => {
     let refuses = true;
     const { seen } = recorder((task) =>
       refuses && shown(task) === "mkdir bad"
-        ? { kind: "failed", taskId: task.taskId, code: "PermissionDenied", message: "no" }
+        ? { kind: "failed", taskId: task.taskId, code: "NoSpace", message: "no" }
         : obey(task),
     );
     machine.mkdir("/bad");
@@ -459,7 +459,7 @@ describe("WritebackQueue", () => {
     const { machine, clock } = fixture;
     const { seen, worker } = recorder((task) =>
       task.action.kind === "persist"
-        ? { kind: "failed", taskId: task.taskId, code: "PermissionDenied", message: "no" }
+        ? { kind: "failed", taskId: task.taskId, code: "NoSpace", message: "no" }
         : obey(task),
     );
     const queue = startQueue();
@@ -473,6 +473,22 @@ describe("WritebackQueue", () => {
     clock.advance(3000);
     await drained();
     assert.equal(seen.filter((each) => each === "persist f").length, 5);
+  });
+
+  it("stops retrying an upload to which access is denied", async () => {
+    const { machine, clock } = fixture;
+    const { worker } = recorder(({ taskId }) => {
+      return { kind: "failed", taskId, code: "PermissionDenied", message: "no" };
+    });
+    const queue = startQueue();
+    machine.write("/f", 10, { holders: [worker], session: machine.openSession() });
+    const { id, mountId } = machine.pending()[0]!;
+    await eventually("the refusal", () => queue.progressOf(mountId, id)?.attempts === 1);
+    assert.equal(queue.progressOf(mountId, id)?.refusal, "PermissionDenied");
+    await eventually("it to be given up", () => {
+      clock.advance(60_000);
+      return machine.pending()[0]?.failed?.code === "PermissionDenied";
+    });
   });
 
   it("reports a permanent failure and retries it on request", async () => {

@@ -137,6 +137,8 @@ export const storageMethods = {
       tagging: appended(struct({ writeType: optional(writeType), failure: optional(text) })),
       /** For a directory: the write type that a path policy sets. */
       policyWriteType: appended(writeType),
+      /** The `ErrorCode` of `error`, if it is a refusal by the UFS. */
+      refusal: appended(text),
     }),
   ),
   /** Lists write-back operations by mount and id, starting after `after`. */

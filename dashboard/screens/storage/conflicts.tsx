@@ -21,6 +21,7 @@ const outcomes: Record<Conflict["kind"], string> = {
   notRenamed: "Not renamed",
   notLinked: "Not linked",
   refused: "Name refused",
+  leftBehind: "Left behind",
 };
 
 const columns: Column<Conflict>[] = [

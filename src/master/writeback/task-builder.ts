@@ -306,6 +306,7 @@ export function done(
     skipped,
     rights,
     lacksTags,
+    leftBehind: result.leftBehind,
   };
 }
 

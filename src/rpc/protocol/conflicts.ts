@@ -112,6 +112,7 @@ export const conflictKind = word(
   "notRenamed",
   "notLinked",
   "refused",
+  "leftBehind",
 );
 export type ConflictKind = Infer<typeof conflictKind>;
 

@@ -49,6 +49,7 @@ const conflict = z.object({
     "notRenamed",
     "notLinked",
     "refused",
+    "leftBehind",
   ]),
   path: shownPath,
   detail: z.string(),

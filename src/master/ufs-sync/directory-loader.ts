@@ -11,7 +11,7 @@
  */
 import pMap from "p-map";
 import { toWeirError } from "../../lib/errors.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import type { InodeId, MountId } from "../../lib/ids.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { unlistedMoveOf } from "../state/policies/migrations.ts";
 import { edgeOf, primaryLinkOf, inodeOf } from "../state/core/queries.ts";
@@ -37,6 +37,8 @@ const defaultPrefetch = { directories: 256, names: 4096 };
 const prefetchConcurrency = 8;
 /** Backoff after a directory fails to sync. */
 const backoffMs = 2000;
+/** How long a reader waits for a sync while the mount's UFS is known not to respond. */
+const silentWaitMs = 100;
 /**
  * Creating a file in a directory that is not fully loaded costs a UFS lookup. After this many
  * creations, the whole directory is loaded in the background.
@@ -90,10 +92,15 @@ export class DirectoryLoader {
   /** For each directory that failed to sync, the monotonic time before which it is not retried. */
   readonly #backoffUntilMs = lru<InodeId, number>(cacheCapacity);
   /**
-   * Directories whose running sync has already taken longer than `syncWaitMs`. Further readers get
+   * Directories whose running sync has already outlasted the wait of a reader. Further readers get
    * the cached metadata without waiting.
    */
   readonly #overdue = new Set<InodeId>();
+  /**
+   * Mounts on which a sync received nothing within `syncWaitMs`, and none has succeeded since.
+   * Without this, a path lookup would wait in full for each of its directories.
+   */
+  readonly #silentMounts = new Set<MountId>();
   #isPrefetching = false;
 
   constructor(options: DirectoryLoaderOptions) {
@@ -218,14 +225,24 @@ export class DirectoryLoader {
     const work = isSingleLookup
       ? this.#lookUpSince(directory, name, since)
       : this.#runSince(directory, since).then(() => undefined);
-    const settled = work.catch((thrown: unknown) => {
-      if (this.#options.leaderTerm.signal.aborted) return;
-      this.#backoffUntilMs.set(directory, clock.monotonicMs() + backoffMs);
-      const { message } = toWeirError(thrown, "Cannot sync a directory");
-      logger.warn({ directory, error: message }, "directory sync failed; serving cached metadata");
-    });
+    const { mountId } = inode;
+    const settled = work.then(
+      () => this.#silentMounts.delete(mountId),
+      (thrown: unknown) => {
+        if (this.#options.leaderTerm.signal.aborted) return;
+        this.#backoffUntilMs.set(directory, clock.monotonicMs() + backoffMs);
+        const { message } = toWeirError(thrown, "Cannot sync a directory");
+        logger.warn(
+          { directory, error: message },
+          "directory sync failed; serving cached metadata",
+        );
+      },
+    );
     const ended = settled.then(() => true);
-    if ((await this.#within(ended, syncWaitMs, signal)) === true) return;
+    const waitMs = Math.min(syncWaitMs, this.#silentMounts.has(mountId) ? silentWaitMs : Infinity);
+    if ((await this.#within(ended, waitMs, signal)) === true) return;
+    // A sync that has received pages is slow because its directory is large.
+    if (this.#flights.get(directory)?.upTo === undefined) this.#silentMounts.add(mountId);
     this.#overdue.add(directory);
     void ended.then(() => this.#overdue.delete(directory));
   }

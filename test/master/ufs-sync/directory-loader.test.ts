@@ -336,6 +336,34 @@ describe("DirectoryLoader", () => {
     answer?.();
   });
 
+  it("waits for a hung UFS once, and not for every directory", async () => {
+    const { machine, clock } = fixture;
+    const held: (() => void)[] = [];
+    let isHung = false;
+    fixture.worker("lister", async ({ taskId, ...task }) => {
+      if (isHung) await new Promise<void>((resolve) => held.push(resolve));
+      const isRoot = task.kind === "listDirectory" && task.path === "";
+      const entries = isRoot ? [entryOf("d", { kind: "directory" })] : [];
+      return { kind: "listed", taskId, entries, last: true };
+    });
+    await loader.load(rootInodeId, never);
+    await loader.load(machine.at("/d").id, never);
+    clock.advance(10);
+    isHung = true;
+    for (const [i, [path, waitMs]] of (
+      [
+        ["/", 1000],
+        ["/d", 100],
+      ] as const
+    ).entries()) {
+      const look = loader.freshen(machine.at(path).id, { maxAgeMs: 0 }, never);
+      await eventually("the store to be asked", () => held.length > i);
+      clock.advance(waitMs);
+      await look;
+    }
+    for (const release of held) release();
+  });
+
   it("removes nothing if the UFS root is missing", async () => {
     let isAway = false;
     lister(({ taskId, path }) => {

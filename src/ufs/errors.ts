@@ -3,7 +3,7 @@
  * resulting errors contain no credentials.
  */
 import { type ErrorCode, toWeirError, WeirError, hasCode } from "../lib/errors.ts";
-import { failureClassOf } from "./failure-class.ts";
+import { failureClassOf } from "../lib/ufs-failures.ts";
 import type { OperationControl } from "./types.ts";
 
 const codeOfS3Name: Readonly<Record<string, ErrorCode>> = {

@@ -39,7 +39,7 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
-import { failureClassOf } from "../../ufs/failure-class.ts";
+import { failureClassOf } from "../../lib/ufs-failures.ts";
 
 /** Maximum write-back results per log entry. Kept small, because applying blocks the event loop. */
 const resultsPerEntry = 64;

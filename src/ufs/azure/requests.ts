@@ -3,7 +3,7 @@ import type { BlockBlobClient, ContainerClient } from "@azure/storage-blob";
 import { sleep } from "../../lib/clock.ts";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
 import { codeOfStatus, connectionError, refuseIfAborted } from "../errors.ts";
-import { isRetryableStatus } from "../failure-class.ts";
+import { isRetryableStatus } from "../../lib/ufs-failures.ts";
 import { Retries } from "../resilience/retries.ts";
 
 /** Limits the wait for a response. The SDK has no timeout of its own. */

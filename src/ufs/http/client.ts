@@ -10,7 +10,7 @@ import { setTimeout as pause } from "node:timers/promises";
 import type { Dispatcher } from "undici";
 import { WeirError } from "../../lib/errors.ts";
 import { connectionError } from "../errors.ts";
-import { isRetryableStatus } from "../failure-class.ts";
+import { isRetryableStatus } from "../../lib/ufs-failures.ts";
 import { Retries } from "../resilience/retries.ts";
 
 export interface HttpRequest {

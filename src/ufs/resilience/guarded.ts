@@ -13,7 +13,7 @@
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { cancellation, refuseIfAborted } from "../errors.ts";
-import { failureClassOf } from "../failure-class.ts";
+import { failureClassOf } from "../../lib/ufs-failures.ts";
 import { cannot, cannotRename } from "../paths.ts";
 import { CircuitBreaker } from "./circuit-breaker.ts";
 import type {

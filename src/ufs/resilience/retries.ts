@@ -7,7 +7,7 @@
 
 import { backoffMs } from "../../lib/backoff.ts";
 import { httpStatusOf } from "../errors.ts";
-import { isRetryableStatus } from "../failure-class.ts";
+import { isRetryableStatus } from "../../lib/ufs-failures.ts";
 
 /** p-map options that limit the concurrent UFS requests of one listing, rename or batch. */
 export const requestConcurrency = { concurrency: 16 } as const;

@@ -8,7 +8,7 @@
 import type { IncomingMessage } from "node:http";
 import type { S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../../lib/clock.ts";
-import { isRetryableStatus } from "../failure-class.ts";
+import { isRetryableStatus } from "../../lib/ufs-failures.ts";
 import { throttledPauseMs } from "../resilience/retries.ts";
 import { requestPayerHeader } from "./middleware.ts";
 

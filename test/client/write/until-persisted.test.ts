@@ -69,6 +69,11 @@ describe("waiting for persistence", () => {
     await assert.rejects(refused, { code: "Unavailable", message: /UFS rejected it.*read-only/ });
   });
 
+  it("fails with the UFS's code after the first refusal", async () => {
+    const refused = wait(() => ({ error: "it is denied", refusal: "PermissionDenied" }));
+    await assert.rejects(refused, { code: "PermissionDenied", message: /it is denied/ });
+  });
+
   it("succeeds if a later version is persisted or the file is deleted", async () => {
     // The current writer triggers write-back when it finishes.
     const took = await wait((seconds) => ({

@@ -1,9 +1,9 @@
 /**
  * Classifies UFS failures for every backend and operation. Backends convert their errors to codes
- * (errors.ts). Retries, the circuit breaker and write-back then act on the class alone. The code is
- * the only input, because nothing else survives the way from a worker to the leader.
+ * (ufs/errors.ts). Retries, the circuit breaker and write-back then act on the class alone. The code
+ * is the only input, because nothing else survives the way from a worker to the leader.
  */
-import { type ErrorCode, WeirError } from "../lib/errors.ts";
+import { type ErrorCode, WeirError } from "./errors.ts";
 
 /**
  * - `throttled`: the UFS responds, but wants fewer requests. Retry with less concurrency.

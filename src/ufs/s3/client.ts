@@ -5,6 +5,7 @@ import { bulkAgent, secureBulkAgent } from "../http/bulk-agents.ts";
 import { Retries } from "../resilience/retries.ts";
 import {
   encryptObjects,
+  encryptPartsOnDemand,
   payForRequests,
   recognizeMissingKeys,
   reloadRejectedCredentials,
@@ -88,7 +89,10 @@ export async function clientOf(
   learnRegion(client);
   sendMetadataAsUtf8(client);
   sendExpiresAsText(client);
-  if (bucketOptions.sse !== undefined) encryptObjects(client, bucketOptions);
+  if (bucketOptions.sse !== undefined) {
+    encryptObjects(client, bucketOptions);
+    encryptPartsOnDemand(client, bucketOptions);
+  }
   if (bucketOptions.requesterPays) payForRequests(client);
   return client;
 }

@@ -106,6 +106,39 @@ export function encryptObjects(client: S3Client, { sse, sseKmsKeyId }: BucketOpt
   );
 }
 
+const partCommands = /^(UploadPart|UploadPartCopy|CompleteMultipartUpload)Command$/;
+
+/**
+ * Repeats a denied step of a multipart upload with the encryption headers. MinIO applies a policy
+ * that demands them to every step, whereas AWS accepts them only in the first.
+ */
+export function encryptPartsOnDemand(client: S3Client, { sse, sseKmsKeyId }: BucketOptions): void {
+  let isDemanded = false;
+  client.middlewareStack.add(
+    (next, context) => async (args) => {
+      if (!partCommands.test(context.commandName ?? "")) return next(args);
+      const sendWithHeaders = async () => {
+        const { headers } = args.request as HttpRequest;
+        headers["x-amz-server-side-encryption"] = sse!;
+        if (sseKmsKeyId) headers["x-amz-server-side-encryption-aws-kms-key-id"] = sseKmsKeyId;
+        const response = await next(args);
+        isDemanded = true;
+        return response;
+      };
+      if (isDemanded) return sendWithHeaders();
+      try {
+        return await next(args);
+      } catch (denial) {
+        if (httpStatusOf(denial) !== 403) throw denial;
+        return sendWithHeaders().catch(() => {
+          throw denial;
+        });
+      }
+    },
+    { step: "build", name: "encryptPartsOnDemand" },
+  );
+}
+
 export function payForRequests(client: S3Client): void {
   client.middlewareStack.add(
     (next) => (args) => {

@@ -32,6 +32,8 @@ export interface TappedAnswer {
   /** The S3 error code. Further XML elements may accompany it. */
   readonly code: string;
   readonly more?: string;
+  /** The XML root element. Default: `Error`. */
+  readonly root?: string;
 }
 
 /** S3's throttling response. */
@@ -82,13 +84,13 @@ export class S3Tap {
           return;
         }
         if (passes !== true) {
-          const { status, code, more = "" } = passes;
+          const { status, code, more = "", root = "Error" } = passes;
           // Drain the request, or a client that is still sending would see only a closed
           // connection.
           from.resume();
           if (!from.complete) await once(from, "end");
           to.writeHead(status, { "content-type": "application/xml", ...passes.headers });
-          to.end(method === "HEAD" ? "" : `<Error><Code>${code}</Code>${more}</Error>`);
+          to.end(method === "HEAD" ? "" : `<${root}><Code>${code}</Code>${more}</${root}>`);
           return;
         }
         const { hostname, port } = new URL(target);

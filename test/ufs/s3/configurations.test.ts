@@ -290,6 +290,21 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
       }
     });
 
+    it("passes the mount-time probe if a policy demands encryption of every part", async () => {
+      const header = "x-amz-server-side-encryption";
+      // The test server cannot encrypt, so the proxy plays the whole upload.
+      answer(({ method, headers }) =>
+        method === "DELETE" || header in headers
+          ? { status: 200, code: "", more: "<UploadId>1</UploadId>", root: "Result" }
+          : { status: 403, code: "AccessDenied" },
+      );
+      const ufs = await open({ ...owner, sse: "AES256" });
+      for (let i = 0; i < 2; i++) await ufs.checkWritable!();
+      const parts = tap.requests.filter(({ query }) => query.includes("partNumber"));
+      const sent = parts.map(({ headers }) => headers[header]);
+      assert.deepEqual(sent, [undefined, "AES256", "AES256"]);
+    });
+
     it("finds at mount time that the server lacks the storage class or the key", async () => {
       for (const options of [{ storageClass: "COLD" }, { sseKmsKeyId: "k" }]) {
         await assert.rejects((await open({ ...owner, ...options })).checkWritable!(), {

@@ -3,7 +3,7 @@
  * replica, then remote replicas, then the UFS, resuming at the byte where the last attempt failed.
  * The layout types are redeclared here to avoid importing the RPC layer.
  */
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { type ErrorCode, hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { type Replicas, type ReadSource, hedgedRead } from "./hedged-read.ts";
 import type { BlockClient, BlockFileId, UfsSource } from "../types.ts";
@@ -62,7 +62,8 @@ const zeros = new Uint8Array(256 * 1024);
 /**
  * Yields bytes [offset, offset + length), clamped to the file size, in chunks of any size.
  * @throws WeirError `Unavailable` if no source can serve a range; `Corrupt` if all replicas are
- *   corrupt; `Stale` if the UFS object has changed and a new layout is needed
+ *   corrupt; `Stale` if the UFS object has changed and a new layout is needed; `PermissionDenied`
+ *   if the UFS denies every worker, as it does for an archived object
  */
 export async function* readLayout(
   layout: Layout,
@@ -188,9 +189,11 @@ async function* readSegment(
   }
   if (at >= range.to) return;
   const [first] = failures;
-  const corrupt = failures.length > 0 && failures.every((error) => hasCode(error, "Corrupt"));
+  const areAll = (...codes: ErrorCode[]) =>
+    first !== undefined && failures.every((error) => hasCode(error, ...codes));
+  const isDenied = source !== undefined && areAll("PermissionDenied", "NotPermitted");
   throw new WeirError(
-    corrupt ? "Corrupt" : "Unavailable",
+    isDenied ? "PermissionDenied" : areAll("Corrupt") ? "Corrupt" : "Unavailable",
     `Cannot read bytes ${at} to ${range.to} of inode ${inode}: ${
       first === undefined
         ? "no worker has them"

@@ -246,7 +246,9 @@ export class FileReader {
         this.#countRead(length);
         return length;
       } catch (error) {
-        if (!isRetryable(error) || this.#closed) throw error;
+        // A denial is final only with a fresh layout, which may have another path or token.
+        const mayPass = isRetryable(error) || (attempt === 0 && hasCode(error, "PermissionDenied"));
+        if (!mayPass || this.#closed) throw error;
         if (isSilence(error) || isSilence((error as Error).cause)) wait.extend();
         else await wait.extendIfSilent(this.#dirtyHolders(offset, offset + length));
         if (clock.monotonicMs() >= endMs && wait.leftMs === 0) throw error;

@@ -17,7 +17,7 @@ const content = Buffer.from(Array.from({ length: 1000 }, (_, i) => (i * 7) % 251
 /** Fakes workers that hold every block. Those in `broken` fail after the given byte count. */
 function fakeClient(
   broken: Record<number, number>,
-  code: "Unavailable" | "Corrupt" = "Unavailable",
+  code: "Unavailable" | "Corrupt" | "PermissionDenied" = "Unavailable",
 ) {
   const asked: { worker: WorkerId; offset: number; ufs: boolean }[] = [];
   const client: BlockClient = {
@@ -136,6 +136,14 @@ describe("the layout reader", () => {
       ),
     );
     assert.ok(asked.some(({ worker, ufs }) => worker === w(7) && ufs));
+  });
+
+  it("passes on a denial by the UFS after it has tried every worker", async () => {
+    const { client, asked } = fakeClient({ 1: 0, 2: 0 }, "PermissionDenied");
+    const range = { offset: 0, length: 100 };
+    const reading = read(layoutOf(100, [], [], true), range, client, [w(1), w(2)]);
+    await assert.rejects(reading, { code: "PermissionDenied" });
+    assert.equal(asked.length, 2);
   });
 
   it("fails with Unavailable if no worker can serve, and Corrupt if all replicas are corrupt", async () => {

@@ -211,11 +211,6 @@ export interface Move {
   readonly replacedProperties?: PortableProperties | undefined;
   /** Where to retain the file that the rename replaces. */
   readonly aside?: RetainOptions | undefined;
-  /**
-   * Lets a directory rename in an object store leave archived and unreadable objects at the source,
-   * with the markers above them. Called for each such object. Without it, the rename fails.
-   */
-  readonly onLeftBehind?: (() => void) | undefined;
 }
 
 export interface ReadOptions {

@@ -21,7 +21,6 @@ const outcomes: Record<Conflict["kind"], string> = {
   notRenamed: "Not renamed",
   notLinked: "Not linked",
   refused: "Name refused",
-  leftBehind: "Left behind",
 };
 
 const columns: Column<Conflict>[] = [

@@ -210,7 +210,7 @@ export class WritebackAttempts {
       this.#forgetInterruption(op);
       await this.#propose([pending], [done(op, { ...result, ...laterVersion(op, work) })]);
       this.#forgetReplaced(op, mount, work);
-      if (result.skipped === true || result.leftBehind === true) this.#resync(op);
+      if (result.skipped === true) this.#resync(op);
     } catch (thrown) {
       const error = toWeirError(thrown, "Cannot write back to the UFS");
       if (error.code === "Lost" && (await this.#completeIfUploaded(pending, cancel.signal))) return;

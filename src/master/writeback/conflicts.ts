@@ -66,7 +66,6 @@ const details: Readonly<Record<ConflictKind, (name: string) => string>> = {
   refused: (name) => `renamed by Weir, because the UFS does not accept the name "${name}"`,
   notDeleted: () => "not deleted, because it was changed in the UFS",
   notRenamed: () => "not renamed, because it was changed or deleted in the UFS",
-  leftBehind: () => "archived or unreadable objects could not be renamed, and remain at this path",
   notLinked: () => "not linked, because the file was changed or deleted in the UFS",
 };
 

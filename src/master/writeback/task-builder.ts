@@ -306,7 +306,6 @@ export function done(
     skipped,
     rights,
     lacksTags,
-    leftBehind: result.leftBehind,
   };
 }
 

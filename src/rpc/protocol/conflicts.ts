@@ -112,7 +112,6 @@ export const conflictKind = word(
   "notRenamed",
   "notLinked",
   "refused",
-  "leftBehind",
 );
 export type ConflictKind = Infer<typeof conflictKind>;
 

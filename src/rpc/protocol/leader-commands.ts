@@ -243,8 +243,6 @@ export const leaderCommands = {
     rights: appended(rights),
     /** The uploaded object was not seen to have the client's tags. */
     lacksTags: appended(boolean),
-    /** A rename left archived or unreadable objects at its source. */
-    leftBehind: appended(boolean),
   },
   /** Adds local disks to those on which a mount must stay. */
   recordDisks: { mount: mountId, disks: localDisks },

@@ -398,8 +398,6 @@ export const taskResult = union({
     lacksTags: appended(boolean),
     /** For a task with `others`: the result of each operation, in order. */
     batch: appended(list(batchOutcome)),
-    /** A rename left archived or unreadable objects at its source. */
-    leftBehind: appended(boolean),
   },
   jobDone: {
     taskId: unsigned(),

@@ -4,17 +4,13 @@
  *
  * Readers use the source directory until its rename completes, so nothing is deleted before
  * everything is copied. Objects that are added to the source meanwhile are moved too.
- * An object that cannot be read cannot be copied. It stays at the source, and so do the markers of
- * its directories, whose rights protect it.
  */
-import { Readable } from "node:stream";
-import { buffer } from "node:stream/consumers";
 import { isDeepStrictEqual } from "node:util";
 import pMap from "p-map";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { areSameBytes, conflictError, requireExpected } from "../conditions.ts";
-import { httpStatusOf, requirePermit } from "../errors.ts";
+import { requirePermit } from "../errors.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import type { Conditional, Move, OperationControl } from "../types.ts";
 import { below, compareKeys, noteKey, replacedKey } from "./keys.ts";
@@ -101,13 +97,11 @@ export async function renameObject(
   return { aside: await isRetained(), wasThere: head !== undefined };
 }
 
-type RenameControl = Conditional & Pick<Move, "onLeftBehind">;
-
 /** Moves all objects under a directory key. Returns false if there are none. */
 export async function renameBelow(
   store: ObjectStore,
   renameKeys: RenameKeys,
-  control: RenameControl,
+  control: Conditional,
   operation: string,
 ): Promise<boolean> {
   const checkpoint = new RenameCheckpoint(store, renameKeys, operation);
@@ -125,10 +119,8 @@ export async function renameBelow(
     operation,
   );
   await move.pass({ deletes: false, checkpoint });
-  for (let hasMore = true; hasMore; ) {
-    const hasFound = await move.pass({ deletes: true });
-    hasMore = move.leavesObjects ? hasFound : await store.hasBelow(renameKeys.source, operation);
-  }
+  do await move.pass({ deletes: true });
+  while (await store.hasBelow(renameKeys.source, operation));
   if (hasNotes) await store.deleteBelow(notes, control, operation);
   await checkpoint.remove();
   return true;
@@ -147,7 +139,7 @@ interface DirectoryRenameKeys extends RenameKeys {
 class DirectoryRename {
   readonly #store: ObjectStore;
   readonly #renameKeys: DirectoryRenameKeys;
-  readonly #control: RenameControl;
+  readonly #control: Conditional;
   readonly #operation: string;
   /**
    * Objects that were already copied but cannot be matched to their copy by ETag. Maps the source
@@ -159,13 +151,11 @@ class DirectoryRename {
    * be copied again, this shows that the existing target is ours and safe to overwrite.
    */
   readonly #copies = new Map<string, string | undefined>();
-  /** Source keys that must not be deleted: unreadable objects, and the markers above them. */
-  readonly #kept = new Set<string>();
 
   constructor(
     store: ObjectStore,
     renameKeys: DirectoryRenameKeys,
-    control: RenameControl,
+    control: Conditional,
     operation: string,
   ) {
     this.#store = store;
@@ -174,14 +164,9 @@ class DirectoryRename {
     this.#operation = operation;
   }
 
-  get leavesObjects(): boolean {
-    return this.#kept.size > 0;
-  }
-
   /**
    * Makes one pass over the source directory, copying the objects that the target lacks. With
-   * `deletes`, also deletes the source objects that an earlier pass copied. Returns whether it found
-   * any object to move.
+   * `deletes`, also deletes the source objects that an earlier pass copied.
    */
   async pass({
     deletes,
@@ -189,16 +174,13 @@ class DirectoryRename {
   }: {
     readonly deletes: boolean;
     readonly checkpoint?: RenameCheckpoint;
-  }): Promise<boolean> {
+  }): Promise<void> {
     const [store, control, operation] = [this.#store, this.#control, this.#operation];
     const { source, target, copiedThrough } = this.#renameKeys;
     let startAfter: string | undefined;
     let movedCount = 0;
-    let hasFound = false;
-    for await (const listed of store.pagesBelow(source, operation)) {
+    for await (const page of store.pagesBelow(source, operation)) {
       requirePermit(control, operation);
-      const page = deletes ? listed.filter(({ key }) => !this.#kept.has(key)) : listed;
-      hasFound ||= page.length > 0;
       const range = { prefix: below(target), startAfter, limit: pageLimit };
       const { keys, token } = await store.list(range, operation);
       const present = new Map(keys.map((each) => [each.key, each]));
@@ -219,9 +201,7 @@ class DirectoryRename {
       const others = page.filter((each) => !isCopied(each));
       const move = ({ key }: ListedObject) => {
         const mayBeThere = token !== undefined || present.has(this.#targetOf(key));
-        return this.#move(key, { mayBeThere, deletes }).catch((thrown: unknown) =>
-          this.#leaveBehind(key, thrown),
-        );
+        return this.#move(key, { mayBeThere, deletes });
       };
       for (const batch of batchesOf(others, objectsPerCheckpoint)) {
         await pMap(batch, move, requestConcurrency);
@@ -233,41 +213,7 @@ class DirectoryRename {
             : compareKeys(last, copiedThrough) > 0;
         if (isProgress) await checkpoint?.write(last, control);
       }
-      startAfter = this.#targetOf(listed.at(-1)!.key);
-    }
-    return hasFound;
-  }
-
-  /** Keeps an object at the source if it failed to move because it is unreadable, or rethrows. */
-  async #leaveBehind(key: string, failure: unknown): Promise<void> {
-    const [store, control, operation] = [this.#store, this.#control, this.#operation];
-    // A copy is also denied if the target is not writable, so test the source by itself.
-    if (!control.onLeftBehind || !isDenial(failure) || !(await this.#isUnreadable(key)))
-      throw failure;
-    if (key.endsWith("/")) {
-      // The directory needs its rights at the target. If they cannot be read, the rename fails.
-      const head = await store.head(key, operation);
-      const target = this.#targetOf(key);
-      if (head !== undefined && (await store.head(target, operation)) === undefined) {
-        requirePermit(control, operation);
-        await store.putEmpty(target, withMtime(head), operation);
-      }
-    }
-    this.#kept.add(key);
-    for (let end = this.#renameKeys.source.length; end < key.length; end++) {
-      if (key[end] === "/") this.#kept.add(key.slice(0, end + 1));
-    }
-    control.onLeftBehind();
-  }
-
-  async #isUnreadable(key: string): Promise<boolean> {
-    const [store, operation] = [this.#store, this.#operation];
-    try {
-      await buffer((await store.get(key, { offset: 0, length: 1 }))?.chunks ?? Readable.from([]));
-      return false;
-    } catch (thrown) {
-      // The listing throws if the credentials have expired, which is not the object's fault.
-      return isDenial(store.toError(thrown, operation)) && store.hasPrefix(key, operation);
+      startAfter = this.#targetOf(page.at(-1)!.key);
     }
   }
 
@@ -348,11 +294,6 @@ class DirectoryRename {
   #targetOf(key: string): string {
     return this.#renameKeys.target + key.slice(this.#renameKeys.source.length);
   }
-}
-
-/** S3 answers 400 for an object that is encrypted with a customer's key. */
-function isDenial(thrown: unknown): boolean {
-  return hasCode(thrown, "PermissionDenied") || httpStatusOf((thrown as Error).cause) === 400;
 }
 
 /** Returns whether two objects have the same content and metadata, so that no copy is needed. */

@@ -285,17 +285,6 @@ export class BaseChecks {
     }
   }
 
-  /** Returns whether the UFS denies reading this object, as it does if the object is archived. */
-  async isUnreadable({ path, fingerprint }: Seen): Promise<boolean> {
-    try {
-      await buffer(this.#read({ path, fingerprint, size: 1 }));
-      return false;
-    } catch (thrown) {
-      // The lookup throws if the credentials have expired, which is not the object's fault.
-      return hasCode(thrown, "PermissionDenied") && (await this.look(path)) !== undefined;
-    }
-  }
-
   /** Returns whether `path` is a directory of an object store that has a marker. */
   async hasMarker(path: string): Promise<boolean> {
     const page = this.#ufs.list(path, { limit: 1, signal: this.#attempt.signal });

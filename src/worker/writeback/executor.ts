@@ -33,7 +33,6 @@ import { portableOf } from "../../ufs/object-store/client-properties.ts";
 import { afterChange, hasWorkersOwner, outsideRights } from "./rights-checks.ts";
 import { pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
-import { isExchangePath } from "../../lib/reserved-names.ts";
 import { conflictError } from "../../ufs/conditions.ts";
 import { restoreParents } from "./parents.ts";
 import { isReplaced } from "./replaced-directories.ts";
@@ -419,13 +418,7 @@ export class WritebackExecutor {
         (seen) => !isLater(seen) && checks.isCopy(seen, source),
       );
       if (expected === false) return occupied(to);
-      const done = await ufs
-        .rename(from, to, { ...options, expected, source: source.fingerprint })
-        .catch(async (thrown: unknown) => {
-          const mayStay = hasCode(thrown, "PermissionDenied") && this.#mayLeaveAt(from);
-          if (!mayStay || !(await checks.isUnreadable(source))) throw thrown;
-        });
-      if (done === undefined) return { ...skipped, leftBehind: true };
+      const done = await ufs.rename(from, to, { ...options, expected, source: source.fingerprint });
       return { ...done, ...(await this.#afterRename(action, source)) };
     }
     const target = await checks.look(to);
@@ -469,22 +462,8 @@ export class WritebackExecutor {
     if (isReplaced(directory, source))
       return target?.directoryId === directory?.base.directoryId ? {} : skipped;
     if (source && target && (await checks.wouldOverwrite(source, target))) return occupied(to);
-    const outcome: { leftBehind?: true } = {};
-    const onLeftBehind = this.#mayLeaveAt(from)
-      ? () => void (outcome.leftBehind = true)
-      : undefined;
-    const options = { of: "directory", expected: null, onLeftBehind, ...this.#attempt } as const;
-    await this.#ufs.rename(from, to, options);
-    return outcome;
-  }
-
-  /**
-   * Returns whether an unreadable object may stay at the source of a rename. It must remain visible,
-   * which a union's whiteout or the hidden name of an exchange would prevent.
-   */
-  #mayLeaveAt(from: string): boolean {
-    const ufs = this.#ufs;
-    return !(ufs instanceof UnionFileSystem) && isObjectStoreUri(ufs.uri) && !isExchangePath(from);
+    await this.#ufs.rename(from, to, { of: "directory", expected: null, ...this.#attempt });
+    return {};
   }
 
   /** Changes the properties of an object or marker, unless another program has replaced it. */

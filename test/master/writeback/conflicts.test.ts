@@ -27,7 +27,6 @@ import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { UnionFileSystem } from "../../../src/ufs/union/union.ts";
 import { s3Server } from "../../support/servers/s3-server.ts";
-import { S3Tap } from "../../support/servers/s3-tap.ts";
 import { checkInvariants } from "../state/invariants.ts";
 import { commitCommand, createCommand, pageOf } from "../state/machine-fixture.ts";
 import { layerNames, World } from "../support/writeback-world.ts";
@@ -46,17 +45,13 @@ async function local(): Promise<UnderFileSystem> {
   });
 }
 
-/** The proxy in front of the most recently opened bucket. */
-let tap: S3Tap | undefined;
-
 async function bucket(): Promise<UnderFileSystem> {
   const { endpoint, accessKey, secretKey } = await s3Server();
   const credentials = { accessKeyId: accessKey, secretAccessKey: secretKey };
   const client = new S3Client({ endpoint, region: "us-east-1", forcePathStyle: true, credentials });
   await client.send(new CreateBucketCommand({ Bucket: "weir-conflicts" }));
   client.destroy();
-  tap = await S3Tap.start(endpoint);
-  const options = { endpoint: tap.endpoint, accessKey, secretKey };
+  const options = { endpoint, accessKey, secretKey };
   return openUfs({ uri: `s3://weir-conflicts/${randomUUID()}`, readOnly: false, options });
 }
 
@@ -92,8 +87,6 @@ for (const [title, open] of Object.entries(stores)) {
       world.end();
       await world.realWork;
       await ufs.close();
-      await tap?.close();
-      tap = undefined;
       await rm(directory, { recursive: true, force: true });
     });
 
@@ -381,64 +374,6 @@ for (const [title, open] of Object.entries(stores)) {
       await expect({ a: "theirs", b: kept }, ["notRenamed"]);
       assert.equal((await ufs.stat("a"))?.mode, 0o644);
     });
-
-    if (open === bucket) {
-      /** Makes the objects that match act as archived until the queue is empty. */
-      const settleWithArchived = async (pattern: RegExp) => {
-        tap!.beforeCall = async ({ method, path, query, copiedFrom }) => {
-          const read = method === "GET" && !/acl|tagging/.test(query) ? path : copiedFrom;
-          return !pattern.test(read ?? "") || { status: 403, code: "InvalidObjectState" };
-        };
-        await world.settle();
-        tap!.beforeCall = async () => true;
-      };
-
-      it("leaves an archived object and its markers behind, and moves the rest", async () => {
-        for (const path of ["d", "d/private", "d/other"])
-          make(path, { fileKind: "directory", mode: 0o700 });
-        const [moved, frozen] = [write("d/other/f"), await stored("d/private/frozen")];
-        rename("d", "e");
-        const later = write("e/later");
-        await settleWithArchived(/frozen$|other\/$/);
-        const files = { "d/private/frozen": frozen, "e/other/f": moved, "e/later": later };
-        await expect(files, ["leftBehind"]);
-        for (const path of ["d", "d/private", "e", "e/private", "e/other"]) {
-          assert.equal((await ufs.stat(path))?.mode, 0o700, path);
-        }
-      });
-
-      it("leaves a renamed file at its old name if it is archived", async () => {
-        mkdir("d");
-        const frozen = await stored("d/frozen");
-        rename("d/frozen", "d/g");
-        await settleWithArchived(/frozen$/);
-        assert.equal(await text(ufs.read("d/frozen", { offset: 0, length: 99 })), frozen);
-        assert.deepEqual(world.machine.pending(), []);
-        const rows = world.machine.state.entries("conflict/");
-        assert(rows.some(([key, value]) => decode(conflict, value, key).kind === "leftBehind"));
-      });
-
-      for (const [what, denies, isGivenUp] of [
-        ["gives up a rename whose target is not writable", /^PUT /, true],
-        ["keeps retrying while the credentials are rejected", /./, false],
-      ] as const) {
-        it(what, async () => {
-          mkdir("d");
-          const content = await stored("d/f");
-          rename("d", "e");
-          tap!.beforeCall = async ({ method, path }) =>
-            !denies.test(`${method} ${path}`) || { status: 403, code: "AccessDenied" };
-          let attempts = 0;
-          isLost = () => ++attempts < 0;
-          const failed = () => world.machine.pending().find((op) => op.failed !== undefined);
-          await world.runUntil(() => attempts > 6 || failed() !== undefined);
-          assert.equal(failed() !== undefined, isGivenUp);
-          tap!.beforeCall = async () => true;
-          if (isGivenUp) world.machine.done({ kind: "retryWriteback", op: failed()!.id });
-          await expect({ "e/f": content }, []);
-        });
-      }
-    }
 
     it("keeps both directories when a rename would overwrite a file in its target", async () => {
       mkdir("d");

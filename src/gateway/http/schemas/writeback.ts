@@ -49,7 +49,6 @@ const conflict = z.object({
     "notRenamed",
     "notLinked",
     "refused",
-    "leftBehind",
   ]),
   path: shownPath,
   detail: z.string(),

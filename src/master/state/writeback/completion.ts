@@ -14,7 +14,7 @@ import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { refusedNameCodes } from "../../../rpc/protocol/conflicts.ts";
 import { advanceBase, baseOf, releaseName, sourceNameOf, targetNameOf } from "./base-versions.ts";
-import { afterSkipped, putOp, recordSkipped } from "./conflicts.ts";
+import { afterSkipped, putOp } from "./conflicts.ts";
 import { markPersisted, moveSource } from "../content/content.ts";
 import { type Context, patchInode, patchInternal, refuse } from "../core/context.ts";
 import { isLocalFingerprint, mayBeSameObject } from "../mounts/fingerprints.ts";
@@ -78,7 +78,6 @@ function finish(
   // Record a conflict for a rename or delete that the worker skipped, but only if Weir expected an
   // object at the source or target path.
   if (done.skipped === true && (object ?? target) !== undefined) afterSkipped(context, op);
-  if (done.leftBehind === true) recordSkipped(context, op, "leftBehind");
 }
 
 export function filesRemoved(

@@ -304,7 +304,7 @@ export function afterSkipped(context: Context, op: WritebackOp): void {
   }
 }
 
-export function recordSkipped(context: Context, op: WritebackOp, kind: ConflictKind): void {
+function recordSkipped(context: Context, op: WritebackOp, kind: ConflictKind): void {
   const { action, mountId } = op;
   const path = action.kind === "rename" ? action.from : action.path;
   recordConflict(context, sourceNameOf(op), { kind, mountId, path });

@@ -17,7 +17,13 @@ import {
   writebackOp,
 } from "../state/core/model.ts";
 import { isSuperseded, takesLaterVersion } from "../state/writeback/superseded.ts";
-import { inodeOf, mountOf, mountTargetOf, workersOf } from "../state/core/queries.ts";
+import {
+  inodeOf,
+  mountOf,
+  mountTargetOf,
+  workersOf,
+  writebackOpOf,
+} from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { conflictCommand } from "./conflicts.ts";
 import {
@@ -345,7 +351,13 @@ export class WritebackAttempts {
     }
     // Retrying refused tags would delay the uploads that are queued behind them.
     const isTagging = op.action.kind === "setAttributes" && op.action.properties !== undefined;
-    const isPermanent = failure === "refused" && (isTagging || attempts >= permanentErrorAttempts);
+    // A denial often ends without Weir's operator, when a policy or a key is repaired. And the
+    // rename that follows a failed upload would replace its target with outdated content.
+    const mustGoOn =
+      error.code === "PermissionDenied" ||
+      writebackOpOf(reader, op.id)?.precedesReplacement === true;
+    const isPermanent =
+      failure === "refused" && (isTagging || (attempts >= permanentErrorAttempts && !mustGoOn));
     if (isPermanent) {
       logger.error({ op: op.id, error: error.message }, "write-back operation failed permanently");
       const { message, code } = error;

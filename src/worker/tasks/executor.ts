@@ -191,7 +191,7 @@ export class TaskExecutor {
 
 /**
  * Turns a denial into an outage if the mount cannot be listed either, as with expired credentials.
- * Otherwise the leader would give up every queued operation, and none would resume after renewal.
+ * Waiting writers then outlast the renewal, and write-back sends fewer requests meanwhile.
  */
 async function requireMountAccess(
   ufs: UnderFileSystem,

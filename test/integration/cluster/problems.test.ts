@@ -205,7 +205,6 @@ function describeBucket(): void {
   });
 
   it("reports a write that keeps failing, and persists the files beside it", async () => {
-    // A full bucket. Write-back would give up after a denial.
     denyWrites(/denied/, "QuotaExceeded");
     await client.mkdir("/s3/work");
     await client.writeFile("/s3/work/denied", data);

@@ -49,7 +49,6 @@ function useBucket(media: readonly string[]) {
   return Object.assign(own, {
     parts,
     refuse(matches: (request: TappedRequest) => boolean) {
-      // Not a denial, after which write-back would give up.
       own.tap.beforeCall = async (each) => !matches(each) || { status: 400, code: "QuotaExceeded" };
     },
     async cutPower() {

@@ -13,7 +13,7 @@ import { WritebackQueue } from "../../../src/master/writeback/queue.ts";
 import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { eventually } from "../../support/eventually.ts";
-import { extentsOver, pageOf } from "../state/machine-fixture.ts";
+import { commitCommand, extentsOver, pageOf } from "../state/machine-fixture.ts";
 import { migrationOf, union } from "../state/union-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
@@ -475,7 +475,7 @@ describe("WritebackQueue", () => {
     assert.equal(seen.filter((each) => each === "persist f").length, 5);
   });
 
-  it("stops retrying an upload to which access is denied", async () => {
+  it("reports a denial at once, and keeps trying slowly", async () => {
     const { machine, clock } = fixture;
     const { worker } = recorder(({ taskId }) => {
       return { kind: "failed", taskId, code: "PermissionDenied", message: "no" };
@@ -485,10 +485,42 @@ describe("WritebackQueue", () => {
     const { id, mountId } = machine.pending()[0]!;
     await eventually("the refusal", () => queue.progressOf(mountId, id)?.attempts === 1);
     assert.equal(queue.progressOf(mountId, id)?.refusal, "PermissionDenied");
-    await eventually("it to be given up", () => {
+    await eventually("further attempts", () => {
       clock.advance(60_000);
-      return machine.pending()[0]?.failed?.code === "PermissionDenied";
+      return queue.progressOf(mountId, id)!.attempts > 6;
     });
+    assert.equal(machine.pending()[0]!.failed, undefined);
+  });
+
+  it("renames no outdated object over a file while its upload is refused", async () => {
+    const { machine, clock } = fixture;
+    let refuses = false;
+    const { seen, worker } = recorder((task) =>
+      refuses && task.action.kind === "persist"
+        ? { kind: "failed", taskId: task.taskId, code: "TooLarge", message: "no" }
+        : obey(task),
+    );
+    startQueue();
+    const options = { holders: [worker], session: machine.openSession() };
+    for (const path of ["/final", "/tmp"]) machine.write(path, 10, options);
+    await drained();
+    refuses = true;
+    const { id: inode, version: baseVersion } = machine.at("/tmp");
+    const writeId = machine.done({ kind: "lease", inode }, options.session).writeId!;
+    const content = { size: 20, extents: extentsOver(writeId, 0, 20), holders: [worker] };
+    const commit = commitCommand({ inode, writeId, baseVersion, ...content, release: true });
+    machine.done(commit, options.session);
+    const source = { sourceParent: machine.at("/").id, sourceName: "tmp" };
+    const target = { targetParent: machine.at("/").id, targetName: "final" };
+    machine.done({ kind: "rename", ...source, ...target, noReplace: false });
+    await eventually("many attempts", () => {
+      clock.advance(60_000);
+      return seen.filter((each) => each === "persist tmp").length > 8;
+    });
+    assert.deepEqual(
+      seen.filter((each) => each.startsWith("rename")),
+      [],
+    );
   });
 
   it("reports a permanent failure and retries it on request", async () => {

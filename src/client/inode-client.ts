@@ -381,6 +381,11 @@ export class InodeClient implements FileSystem {
     await Promise.all(flushes);
   }
 
+  /** Commits the pending writes of all open files. Failures are reported through their handles. */
+  flushWriters(): Promise<void> {
+    return this.#files.flushWriters();
+  }
+
   /**
    * Commits pending writes and releases the client's resources. A failed write is reported through
    * the file's handles, not thrown here.

@@ -54,6 +54,8 @@ interface OpenHandles {
   readonly handles: Map<number, FileHandle>;
   /** Handles whose file could not be reopened after the mount's process restarted. */
   readonly lost: Set<number>;
+  /** Releases that are still committing. A killed process does not wait for its own. */
+  readonly closing: Set<Promise<void>>;
   next: number;
 }
 
@@ -69,7 +71,7 @@ export class PosixOperations {
   constructor(
     fileSystem: FileSystem,
     options: { readOnly: boolean; owner: { uid: number; gid: number }; caller?: Caller },
-    open: OpenHandles = { handles: new Map(), lost: new Set(), next: 1 },
+    open: OpenHandles = { handles: new Map(), lost: new Set(), closing: new Set(), next: 1 },
   ) {
     this.#fileSystem = fileSystem;
     this.#readOnly = options.readOnly;
@@ -302,7 +304,9 @@ export class PosixOperations {
     if (this.#open.lost.delete(handle)) return;
     const open = this.#handle(handle);
     this.#open.handles.delete(handle);
-    await open.close();
+    const closed = open.close();
+    this.#open.closing.add(closed);
+    await closed.finally(() => this.#open.closing.delete(closed));
   }
 
   async truncate(inode: InodeId, size: number): Promise<FileStatus> {
@@ -511,7 +515,10 @@ export class PosixOperations {
   async releaseAll(): Promise<unknown[]> {
     const handles = [...this.#open.handles.values()];
     this.#open.handles.clear();
-    const settled = await Promise.allSettled(handles.map((handle) => handle.abandon()));
+    const settled = await Promise.allSettled([
+      ...this.#open.closing,
+      ...handles.map((handle) => handle.abandon()),
+    ]);
     return settled.flatMap((each) => (each.status === "rejected" ? [each.reason as unknown] : []));
   }
 

@@ -150,7 +150,8 @@ async function main(): Promise<void> {
     });
   });
   const stop = async () => {
-    client.waitOutOutages(0);
+    // Waiting commits get one more ordinary timeout, in case the outage is about to end.
+    setTimeout(() => client.waitOutOutages(0), config.client.operationTimeoutMs).unref();
     await notifySupervisor({ kind: "stopping" });
     await ending;
     ending = mounted.stop().finally(() => files.close());
@@ -198,11 +199,15 @@ async function handOver(
 ): Promise<void> {
   let requests: string[];
   try {
-    requests = await connection!.drain(() => files.commitAll());
+    requests = await connection!.drain(async () => {
+      await files.commitAll();
+      await client.inodes.flushWriters();
+    });
   } catch (error) {
     await notifySupervisor({ kind: "failed", message: toWeirError(error, operation).message });
     return;
   }
+  client.waitOutOutages(0);
   await client.inodes.close();
   connection!.save();
   await notifySupervisor({ kind: "handedOver", requests });

@@ -182,7 +182,13 @@ export class OpenFiles {
     }
   }
 
-  /** Commits pending writes. */
+  /** Commits pending writes. A failure is reported through the file's handles. */
+  async flushWriters(): Promise<void> {
+    const writers = [...this.#files.values()].flatMap((file) => file.writer ?? []);
+    await Promise.allSettled(writers.map((each) => each.flush({ release: true, sync: false })));
+  }
+
+  /** Commits pending writes, and accepts no more. */
   async close(): Promise<void> {
     this.#held.close();
     const writers = [...this.#files.values()].flatMap((file) => file.writer ?? []);

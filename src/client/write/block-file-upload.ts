@@ -473,7 +473,8 @@ export class BlockFileUpload {
     if (!isRetryable(failure)) throw failure;
     // Any silent worker could take the data once it responds again.
     if (isSilence(failure)) wait.extend();
-    else await wait.extendIfSilent("any");
+    else if (!hasCode(failure, "Corrupt", "Internal", "ProtocolError"))
+      await wait.extendIfSilent("any");
     if (clock.monotonicMs() >= endMs && wait.leftMs === 0) throw failure;
     const old = this.#blockFile;
     this.#blockFile = undefined;

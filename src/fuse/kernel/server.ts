@@ -4,7 +4,7 @@
  * Invariant: every request that expects a reply gets exactly one, whatever its outcome.
  */
 import type { Loan } from "../../client/file-system.ts";
-import { type Clock, sleep } from "../../lib/clock.ts";
+import { type Clock, sleep, waitAtMost } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Activity, AccessDetails } from "../activity.ts";
@@ -149,7 +149,13 @@ export class KernelServer implements DeviceListener {
       await finish(({ kind }) => kind === "setlk");
       device.pause();
       await finish(({ copy }) => copy === undefined);
-      await whenIdle?.();
+      // The mount is frozen now, so it must not wait out an outage. The commits go on.
+      const idle = Promise.resolve(whenIdle?.()).then(() => true);
+      if ((await waitAtMost(drainTimeoutMs, idle)) === undefined) {
+        const text =
+          "Cannot hand over the mount to a new process: writes are not committed yet; try again later";
+        throw new WeirError("Busy", text);
+      }
     } catch (error) {
       this.#parked = undefined;
       this.replay(parked);

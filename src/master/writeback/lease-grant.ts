@@ -8,6 +8,9 @@
 import type { Clock } from "../../lib/clock.ts";
 import type { Leadership } from "../runtime/leadership.ts";
 
+/** Shorter than the deadline of a heartbeat. */
+const maxWaitMs = 4000;
+
 export interface LeaseGrantOptions {
   readonly clock: Clock;
   readonly leadership: Pick<Leadership, "leaderTerm">;
@@ -24,7 +27,7 @@ export function prepareLeaseGrant(
 ): () => Promise<number> {
   const { leadership } = options;
   // Give up early, or the worker would seem silent while its response is held back.
-  const confirm = () => confirmedTerm(options, leaseMs / 2);
+  const confirm = () => confirmedTerm(options, Math.min(leaseMs / 2, maxWaitMs));
   const termAtArrival = leadership.leaderTerm?.term;
   const early = confirm();
   return async () => {

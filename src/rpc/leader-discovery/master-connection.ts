@@ -252,7 +252,9 @@ export class MasterConnection {
     const { code } = failure;
     const isUnanswered =
       code === "Unavailable" || (code === "DeadlineExceeded" && this.#known[tried]!.isSilent);
-    if (code === "NotLeader" || (isUnanswered && !isRemote(failure))) {
+    // A follower redirects calls all the time. If the leader is silent, the next attempt shows it.
+    const isLeaderless = code === "NotLeader" && leaderAddressOf(failure) === undefined;
+    if (isLeaderless || (isUnanswered && !isRemote(failure))) {
       this.outages!.leaderlessAtMs = this.#clock.monotonicMs();
       return true;
     }

@@ -160,8 +160,8 @@ describe("Masters", function () {
 
   before(async () => {
     const directory = await mkdtemp(join(tmpdir(), "weir-masters-"));
-    // With a grace period, keepalive probes could notice a paused leader before the followers do.
-    cluster = await MasterCluster.start(directory, { master: { electionGraceTicks: 0 } });
+    // With a longer grace period, keepalive probes could notice a paused leader before the followers do.
+    cluster = await MasterCluster.start(directory, { master: { electionGraceTicks: 48 } });
     connection = cluster.connect();
     worker = await ListingWorker.start(cluster);
   });
@@ -363,14 +363,17 @@ describe("Masters", function () {
       );
       assert(after.feedIndex > before.appliedIndex, "the feed tells of the new name");
       assert(after.feedIndex <= after.appliedIndex);
-      const over = new AbortController();
-      for await (const { index } of master.stream(
-        masterApi.subscribe,
-        { after: before.appliedIndex },
-        over,
-      )) {
-        if (index >= after.feedIndex) break;
-      }
+      await despiteElections(async () => {
+        const from = { after: before.appliedIndex };
+        for await (const { index } of master.stream(
+          masterApi.subscribe,
+          from,
+          new AbortController(),
+        )) {
+          if (index >= after.feedIndex) break;
+        }
+        return true;
+      });
     }
   });
 

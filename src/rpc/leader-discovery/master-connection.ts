@@ -5,6 +5,7 @@
  * A frozen or unreachable master does not close its connections. After about 300 ms of silence the
  * other masters are probed. Pending calls fail over only if one of them reports a new leader.
  */
+import { masterApi } from "../protocol/master-api.ts";
 import { backoffMs } from "../../lib/backoff.ts";
 import { sleep, type Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
@@ -78,6 +79,8 @@ export class MasterConnection {
      * learned from a redirect.
      */
     reader: number;
+    /** When a master last fell silent during a call. */
+    silentAtMs: number;
   };
   /** Unresponsive masters for which a leader probe is running. */
   readonly #suspects: Set<RpcClient>;
@@ -97,7 +100,7 @@ export class MasterConnection {
       this.#known = [...this.each];
       this.#suspects = new Set();
       const reader = (options.reader ?? process.pid) % this.each.length;
-      this.#targets = { current: 0, reader };
+      this.#targets = { current: 0, reader, silentAtMs: Number.NEGATIVE_INFINITY };
     } else {
       this.each = params.shared.each;
       this.#known = params.shared.#known;
@@ -162,6 +165,7 @@ export class MasterConnection {
     let hintsFollowed = 0;
     let tried = firstTried;
     let thrown = firstThrown;
+    let triedAtMs = startMs;
     /** The error that caused the latest retry. */
     let lastFailure: WeirError | undefined;
     /**
@@ -179,7 +183,12 @@ export class MasterConnection {
       );
     for (;;) {
       let failure = toWeirError(thrown, `Cannot call "${method.name}"`);
-      const isOutage = wait.isExtensible && (await this.#isOutage(failure, tried, wait));
+      // A follower redirects calls all the time. If the leader is silent, the next attempt shows it.
+      const isRedirect = lastFailure === undefined && leaderAddressOf(failure) !== undefined;
+      const isOutage =
+        wait.isExtensible &&
+        !isRedirect &&
+        (await this.#isOutage(failure, { tried, triedAtMs }, wait));
       if (isOutage && failure.code === "DeadlineExceeded") {
         // The attempt has timed out, but the call has not. Treat that like a lost connection.
         const { message, outcome } = failure;
@@ -238,6 +247,7 @@ export class MasterConnection {
       }
 
       tried = this.#targets.current;
+      triedAtMs = this.#clock.monotonicMs();
       try {
         const watched = { deadlineMs: leftMs(), signal, watched: true };
         return await this.#known[tried]!.call(method, request, watched);
@@ -248,20 +258,40 @@ export class MasterConnection {
   }
 
   /** Returns whether an outage explains the failure of a call, and if so extends `wait`. */
-  async #isOutage(failure: WeirError, tried: number, wait: OutageWait): Promise<boolean> {
+  async #isOutage(
+    failure: WeirError,
+    { tried, triedAtMs }: { readonly tried: number; readonly triedAtMs: number },
+    wait: OutageWait,
+  ): Promise<boolean> {
     const { code } = failure;
     const isUnanswered =
       code === "Unavailable" || (code === "DeadlineExceeded" && this.#known[tried]!.isSilent);
-    // A follower redirects calls all the time. If the leader is silent, the next attempt shows it.
-    const isLeaderless = code === "NotLeader" && leaderAddressOf(failure) === undefined;
-    if (isLeaderless || (isUnanswered && !isRemote(failure))) {
+    const isLeaderless =
+      code === "NotLeader" ||
+      (isUnanswered && !isRemote(failure)) ||
+      (code === "DeadlineExceeded" && !(await this.#knowsLeader(tried)));
+    if (isLeaderless) {
       this.outages!.leaderlessAtMs = this.#clock.monotonicMs();
+      return true;
+    }
+    // Part of the attempt's time may have gone to an outage that has just ended.
+    const seenAtMs = Math.max(this.outages!.leaderlessAtMs, this.#targets.silentAtMs);
+    if (code === "DeadlineExceeded" && seenAtMs >= triedAtMs) {
+      wait.extend();
       return true;
     }
     // The leader reads the UFS through a worker. It may still be waiting for a silent one, but it
     // gives up only if no other responds; any other `Unavailable` comes from the UFS itself.
     if (code === "DeadlineExceeded") return wait.extendIfSilent("any");
     return code === "Unavailable" && wait.extendIfSilent("all");
+  }
+
+  /** A master that has lost its quorum still answers pings, and holds the calls that it has logged. */
+  #knowsLeader(master: number): Promise<boolean> {
+    return this.#known[master]!.call(masterApi.status, { exact: false }, { deadlineMs: 1000 }).then(
+      ({ role, leaderAddress }) => role === "leader" || leaderAddress !== undefined,
+      () => false,
+    );
   }
 
   /** Returns the connection to any master by `host:port`; undefined if that is invalid. */
@@ -302,6 +332,7 @@ export class MasterConnection {
 
   /** Fails over from an unresponsive master if the others report a different leader. */
   async #probe(suspect: RpcClient): Promise<void> {
+    this.#targets.silentAtMs = this.#clock.monotonicMs();
     if (this.#suspects.has(suspect)) return;
     this.#suspects.add(suspect);
     const others = this.#known.filter((each) => each !== suspect);

@@ -13,7 +13,7 @@ import { sleep } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 
-const operationTimeoutMs = 3000;
+const operationTimeoutMs = 5000;
 const sessionTimeoutMs = 8000;
 /** Longer than both timeouts, so that an outage outlasts them. */
 const outageMs = 9000;

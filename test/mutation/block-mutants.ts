@@ -67,15 +67,15 @@ export const blockMutants: readonly Mutant[] = [
   {
     name: "releases a replica that no other holder is known to have",
     file: "src/master/handlers/workers.ts",
-    find: "return usage.references === 0 || others.some((other) => usage.holders.includes(other));",
-    replace: "return true;",
+    find: "others.some((each) => usage.holders.includes(each) && responds(each))",
+    replace: "true",
     suites: ["test/master/handlers/workers.test.ts"],
   },
   {
     name: "releases a draining holder before its replacements report their replicas",
     file: "src/master/replication/replicator.ts",
-    find: "if (holders.filter((each) => whole.includes(each)).length < min) continue;",
-    replace: "if (holders.length < min) continue;",
+    find: "whole.includes(each) && responding.has(each)",
+    replace: "responding.has(each)",
     suites: ["test/master/replication/replicator.test.ts"],
   },
   {

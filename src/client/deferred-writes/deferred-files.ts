@@ -172,7 +172,10 @@ export class DeferredFiles extends OverlaidFiles {
     const isPrepared = (await planner?.prepareName(target)) === true;
     guard();
     if (isPrepared && this.#enqueue(planner?.rename(source, target, options))) return;
-    const moved = await this.lookup(source.parent, source.name).catch(undefinedOn("NotFound"));
+    // The masters decide which of several errors a rename reports.
+    const moved = await this.lookup(source.parent, source.name).catch(
+      undefinedOn("NotFound", "NameTooLong"),
+    );
     const movesTree = moved?.kind === "directory" || options.exchange === true;
     await this.#direct(movesTree ? "all" : [source.parent, target.parent], async () => {
       guard();

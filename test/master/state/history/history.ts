@@ -180,7 +180,10 @@ function withoutRefusals(request: Request, results: readonly CommandResult[]): R
   const isUndone = request.atomic && refusedAt >= 0;
   const commands = request.commands.map((command, i): Command => {
     const result = results[i]!;
-    if (result.ok || leavesTrace(command, result.code)) return command;
+    if (result.ok) return command;
+    // A command may have been locked out by an earlier one of its request, which is left out here.
+    const isLockedOut = isUndone && result.code === "Locked" && command.kind !== "lock";
+    if (leavesTrace(command, result.code) && !isLockedOut) return command;
     if (isUndone && i !== refusedAt) return nothing;
     return { kind: "refuseCommand", code: result.code, detail: result.detail };
   });

@@ -156,6 +156,8 @@ export interface RetainOptions {
   readonly must: boolean;
 }
 
+export type TimeTest = (time: UfsTimestamp) => boolean;
+
 /**
  * What to delete: a single entry that is not a directory, or a directory provided that it is empty.
  */
@@ -168,10 +170,10 @@ export type Removal =
        */
       readonly fingerprint?: string | undefined;
       /**
-       * In an object store or a union, also require one of these mtimes or times of writing, because writing
-       * the same bytes again can give the same fingerprint.
+       * In an object store or a union, also require an mtime or a time of writing that passes this
+       * test, because writing the same bytes again can give the same fingerprint.
        */
-      readonly expectedTimes?: readonly UfsTimestamp[] | undefined;
+      readonly isExpectedTime?: TimeTest | undefined;
       readonly aside?: RetainOptions | undefined;
     }
   | { readonly of: "emptyDirectory" };
@@ -204,6 +206,8 @@ export interface Move {
    * the call only finishes an interrupted earlier attempt.
    */
   readonly source?: Expected;
+  /** In an object store or a union, only copy the file: another program has written it again. */
+  readonly keepsSource?: boolean | undefined;
   /**
    * Properties of the file that the rename replaces. A union mount passes them when that file is in
    * a different layer, where this UFS cannot read them.
@@ -317,6 +321,8 @@ export interface UnderFileSystem {
    * showed. An object store looks for that kind first, to save requests.
    */
   stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined>;
+  /** Counts the uploads and copies so far in which a bucket did not let Weir record the mtime. */
+  retimedCount?(): Promise<number>;
   /** Returns the properties of a file, for a `write` to another UFS; undefined if it is missing. */
   propertiesOf?(path: string): Promise<PortableProperties | undefined>;
   /**

@@ -111,7 +111,9 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
     const outcome = isReady
       ? proposer.enqueue(request, call)
       : mutateWhenReady(parts, request, call);
-    return outcome.then(({ position, results }) => {
+    return outcome.then(async ({ position, results }) => {
+      const waitMs = parts.leading()?.recentObjects.waitMs(position, results.length) ?? 0;
+      if (waitMs > 0) await sleepOn(parts.clock, waitMs, call.signal);
       const postOpAttributes = postOpAttributesOf(metastore, request.commands, results);
       // Return the updated attributes only if none of the inodes is due for a UFS sync. Otherwise
       // the client would cache them and skip the lookup that triggers the sync.

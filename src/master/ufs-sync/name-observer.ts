@@ -30,6 +30,7 @@ import { hasPendingWriteback } from "../state/writeback/conditional-writes.ts";
 import { mayReplaceUnloaded } from "../state/writeback/observed-objects.ts";
 import { isReserved } from "../state/writeback/reserved-entries.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import { ambiguityMs } from "../writeback/object-times.ts";
 import type { DirectoryLoader } from "./directory-loader.ts";
 import type { Revalidation } from "./revalidation.ts";
 import { failureOf, isMissing, pageLength } from "./ufs-lister.ts";
@@ -152,10 +153,9 @@ export class NameObserver {
    */
   async #pastTimeOf(entry: UfsEntry, signal: AbortSignal): Promise<Timestamp> {
     const { clock } = this.#options;
-    const time = timeOf(entry);
-    // A fraction of a second comes from Weir's metadata, which another program's object lacks.
-    const leftMs = time.nsec === 0 ? (time.sec + 1) * 1000 - clock.wallMs() : 0;
-    if (leftMs > 0 && leftMs <= 1000) await sleepOn(clock, leftMs, signal);
+    const time = entry.mtime;
+    const leftMs = ambiguityMs(time, clock.wallMs());
+    if (leftMs > 0) await sleepOn(clock, leftMs, signal);
     return time;
   }
 
@@ -356,15 +356,10 @@ export class NameObserver {
   }
 }
 
-/** A listing has fractions of a second that a HEAD request does not show. */
-function timeOf({ mtime, attributesPending }: UfsEntry): Timestamp {
-  return attributesPending === true ? { sec: mtime.sec, nsec: 0 } : mtime;
-}
-
 /** A name that `isRemoved` has no file whose removal could add the entry's time to `base`. */
 function isBase(entry: UfsEntry, base: BaseVersion | undefined, isRemoved: boolean): boolean {
   if (base === undefined || entry.kind !== "file") return false;
-  if (isRemoved && isRewritten(base, timeOf(entry))) return false;
+  if (isRemoved && isRewritten(base, entry.mtime)) return false;
   const { object, uploads, observed = [] } = base;
   return (
     (object !== undefined &&

@@ -1,4 +1,5 @@
 /** Executes many queued file deletions of one mount as a single worker task. */
+import type { Clock } from "../../lib/clock.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WritebackOpId } from "../../lib/ids.ts";
 import type { Mount, WritebackOp } from "../state/core/model.ts";
@@ -24,6 +25,7 @@ export async function deleteFileBatch(
   mount: Mount,
   options: {
     readonly reader: StateReader;
+    readonly clock: Clock;
     readonly isNeeded: (inode: InodeId) => boolean;
     readonly dispatcher: TaskDispatcher;
     readonly leaderTerm: LeaderTerm;

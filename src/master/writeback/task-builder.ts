@@ -1,5 +1,7 @@
 /** Builds the worker task for a write-back operation from the current state. */
 import { isDeepStrictEqual } from "node:util";
+import type { Clock } from "../../lib/clock.ts";
+import { expectedBase } from "./object-times.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { KnownDirectory } from "../../rpc/protocol/conflicts.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
@@ -39,6 +41,7 @@ export interface WritebackWork {
 /** The state needed to build a task. */
 interface TaskContext {
   readonly reader: StateReader;
+  readonly clock: Clock;
   /** Whether recorded jobs need the content of a deleted file. */
   readonly isNeeded: (inode: InodeId) => boolean;
 }
@@ -54,7 +57,7 @@ export async function workOf(
 ): Promise<WritebackWork | undefined> {
   const { action } = op;
   const { reader } = context;
-  const base = baseOf(reader, sourceNameOf(op));
+  const base = expectedBase(context, op, sourceNameOf(op));
   switch (action.kind) {
     case "persist": {
       const layout = await layoutOf();
@@ -116,7 +119,7 @@ export async function workOf(
         ...knownDirectoryOf(reader, inodeOf(reader, inode), from),
         maySubstitute: action.maySubstitute,
         replacedProperties: action.replacedProperties,
-        targetBase: isExchangePath(to) ? undefined : baseOf(reader, targetNameOf(op)),
+        targetBase: isExchangePath(to) ? undefined : expectedBase(context, op, targetNameOf(op)),
       });
     }
     case "mkdir": {
@@ -257,7 +260,7 @@ export function objectOf(context: TaskContext, op: WritebackOp): Omit<DeleteFile
   const { inode } = op.action;
   const path = targetPathOf(op);
   const file = inode === undefined ? undefined : inodeOf(context.reader, inode);
-  const base = isUnlinkedPath(path) ? undefined : baseOf(context.reader, sourceNameOf(op));
+  const base = isUnlinkedPath(path) ? undefined : expectedBase(context, op, sourceNameOf(op));
   return { path, base, aside: asideOf(context, file) };
 }
 
@@ -306,6 +309,7 @@ export function done(
     skipped,
     rights,
     lacksTags,
+    hasNewTimes: result.hasNewTimes,
   };
 }
 

@@ -73,6 +73,12 @@ export const baseVersion = struct({
    * times, or that of `object` or an upload.
    */
   foundTimes: appended(list(timestamp)),
+  /**
+   * Set only in tasks for a bucket. An object with a time in this period, and none that Weir knows,
+   * was written after the change that is being written back. Earlier times prove nothing, because a
+   * sync ignores the time of an object with the same ETag. Later ones were set by `utimes`.
+   */
+  laterTimes: appended(struct({ from: timestamp, toSec: unsigned() })),
 });
 export type BaseVersion = Infer<typeof baseVersion>;
 
@@ -131,17 +137,17 @@ export function isStoredAs(given: Timestamp, stored: Timestamp): boolean {
   return Math.abs(lostNs) <= 2000 || lostNs === given.nsec % 1e6;
 }
 
-/** Returns the times that the base version's object can have, or undefined for any time. */
-export function expectedTimesOf({ foundTimes, object, uploads }: BaseVersion) {
-  return foundTimes?.concat(
-    object?.mtime ?? [],
-    uploads.map(({ mtime }) => mtime),
-  );
-}
-
-/** Returns whether an object with this `mtime` was written after the lookups of its name. */
+/** Returns whether an object with this `mtime` was written after the change of its name. */
 export function isRewritten(base: BaseVersion, mtime: Timestamp): boolean {
-  return expectedTimesOf(base)?.every((each) => !isStoredAs(each, mtime)) === true;
+  const { foundTimes, laterTimes, object, uploads } = base;
+  const known = [foundTimes, object?.mtime, uploads.map((each) => each.mtime)].flat();
+  if (known.some((each) => each !== undefined && isStoredAs(each, mtime))) return false;
+  if (foundTimes !== undefined) return true;
+  if (laterTimes === undefined || base.target !== undefined) return false;
+  const { from, toSec } = laterTimes;
+  // A bucket's own times are whole seconds.
+  if (mtime.sec === from.sec) return mtime.nsec === 0 || mtime.nsec > from.nsec;
+  return mtime.sec > from.sec && mtime.sec <= toSec;
 }
 
 /**

@@ -194,7 +194,7 @@ export class Container extends ObjectStore {
     control: Conditional = {},
   ): Promise<string | undefined> {
     const own = given ?? (await this.properties.of({ key: source, head }, operation));
-    const Metadata = this.options.attributes ? withMtime(head, own.Metadata) : own.Metadata;
+    const Metadata = withMtime(head, own.Metadata);
     const settings = creationOptions({ ...own, Metadata });
     const blob = blobAt(this.#client, target, operation);
     if (source === target) {

@@ -5,7 +5,7 @@
 import pMap from "p-map";
 import { deleteResultOf, requireNoBatchError } from "../batch-delete.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
-import type { FileDeleteResult, OperationControl, UfsTimestamp } from "../types.ts";
+import type { FileDeleteResult, OperationControl, TimeTest } from "../types.ts";
 import { compareKeys, noteKey, replacedKey } from "./keys.ts";
 import { removeObject } from "./removal.ts";
 import { hasTime, listedFingerprint, objectMatchesFingerprint } from "./responses.ts";
@@ -15,7 +15,7 @@ export interface ObjectToRemove {
   readonly key: string;
   readonly fingerprint: string | undefined;
   /** See `Removal`. */
-  readonly expectedTimes?: readonly UfsTimestamp[] | undefined;
+  readonly isExpectedTime?: TimeTest | undefined;
   readonly aside: { readonly key: string; readonly must: boolean } | undefined;
   /** Prefix of error messages about this object. */
   readonly operation: string;
@@ -103,12 +103,12 @@ async function removeKnown(
     // Always advance by at least one object, even if unrelated keys fill the page.
     const from = next++;
     while (next < known.length && compareKeys(known[next]!.key, page.lastKey) <= 0) next++;
-    const expected = known.slice(from, next).filter(({ key, fingerprint, expectedTimes }) => {
+    const expected = known.slice(from, next).filter(({ key, fingerprint, isExpectedTime }) => {
       const object = listed.get(key);
       return (
         object !== undefined &&
         objectMatchesFingerprint(listedFingerprint(object), fingerprint!) &&
-        hasTime({ LastModified: object.modified }, expectedTimes)
+        hasTime({ LastModified: object.modified }, isExpectedTime)
       );
     });
     for (const each of await removeExpected(store, expected, control, operation)) removed.add(each);

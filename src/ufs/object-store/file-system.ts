@@ -86,6 +86,10 @@ export class ObjectFileSystem implements UnderFileSystem {
     this.#maxHoleBytes = holeLimit;
   }
 
+  retimedCount(): Promise<number> {
+    return Promise.resolve(this.#store.retimedCount);
+  }
+
   async list(path: string, options: ListOptions): Promise<UfsPage> {
     const operation = cannot(this, "list", path);
     const { key } = await this.#locate(path, operation);
@@ -358,7 +362,7 @@ export class ObjectFileSystem implements UnderFileSystem {
   async #objectOf({
     path,
     fingerprint,
-    expectedTimes,
+    isExpectedTime,
     aside,
   }: FileToRemove): Promise<ObjectToRemove> {
     const operation = cannot(this, "delete", path);
@@ -366,7 +370,7 @@ export class ObjectFileSystem implements UnderFileSystem {
     return {
       key,
       fingerprint,
-      expectedTimes,
+      isExpectedTime,
       aside: await this.#asideOf(aside, operation),
       operation,
     };

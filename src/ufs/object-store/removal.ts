@@ -1,7 +1,7 @@
 /** Deletes objects, optionally retaining a hidden copy for clients that have the file open. */
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { requirePermit } from "../errors.ts";
-import type { FileDeleteResult, OperationControl, UfsTimestamp } from "../types.ts";
+import type { FileDeleteResult, OperationControl, TimeTest } from "../types.ts";
 import { below, noteKey, replacedKey } from "./keys.ts";
 import { isKnownAs, retainHiddenCopy } from "./previous-fingerprints.ts";
 import { hasTime, type ListedObject, objectFingerprint } from "./responses.ts";
@@ -19,7 +19,7 @@ interface FileRemoval extends OperationControl {
    */
   readonly fingerprint?: string | undefined;
   /** See `Removal`. */
-  readonly expectedTimes?: readonly UfsTimestamp[] | undefined;
+  readonly isExpectedTime?: TimeTest | undefined;
   readonly aside?: { readonly key: string; readonly must: boolean } | undefined;
 }
 
@@ -44,7 +44,7 @@ export async function removeObject(
       head !== undefined &&
       fingerprint !== undefined &&
       !(
-        hasTime(head, what.expectedTimes) &&
+        hasTime(head, what.isExpectedTime) &&
         (await isKnownAs(store, { key, head }, fingerprint, operation))
       );
     if (head === undefined || isOther) {

@@ -1,6 +1,6 @@
 /** Converts the responses of an object store to UFS types and fingerprints. */
 import type { HeadObjectCommandOutput } from "@aws-sdk/client-s3";
-import type { UfsListEntry, UfsStat, UfsTimestamp } from "../types.ts";
+import type { TimeTest, UfsListEntry, UfsStat } from "../types.ts";
 import { defaultFileMode, fromMetadata, targetOf, timestampOf, toMetadata } from "./keys.ts";
 
 /** The description of an object. Other stores translate theirs to S3's field names. */
@@ -101,16 +101,14 @@ export function objectMatchesFingerprint(print: string, fingerprint: string): bo
   );
 }
 
-/** Returns whether `wanted`, if given, has an object's stored mtime or its time in whole seconds. */
+/** Returns whether `isExpected`, if given, accepts an object's stored mtime or its time in whole seconds. */
 export function hasTime(
   { LastModified, Metadata = {} }: Pick<Head, "LastModified" | "Metadata">,
-  wanted: readonly UfsTimestamp[] | undefined,
+  isExpected: TimeTest | undefined,
 ): boolean {
-  if (wanted === undefined) return true;
-  const times = [fromMetadata(Metadata).mtime, { sec: timestampOf(LastModified).sec, nsec: 0 }];
-  return wanted.some(({ sec, nsec }) =>
-    times.some((each) => each?.sec === sec && each.nsec === nsec),
-  );
+  const written = { sec: timestampOf(LastModified).sec, nsec: 0 };
+  const { mtime = written } = fromMetadata(Metadata);
+  return isExpected === undefined || isExpected(mtime) || isExpected(written);
 }
 
 /** Returns the If-Match value for a fingerprint, or undefined if it is based on a dummy ETag. */
@@ -162,6 +160,8 @@ export function fileEntry(
   object: ListedObject,
   options: AttributeOptions,
 ): UfsListEntry {
-  const { etag: ETag, size: ContentLength, modified: LastModified } = object;
+  const { etag: ETag, size: ContentLength, modified } = object;
+  // A listing can have fractions of a second that a HEAD request does not show.
+  const LastModified = modified && new Date(1000 * timestampOf(modified).sec);
   return { name, ...statOf({ ETag, ContentLength, LastModified }, options) };
 }

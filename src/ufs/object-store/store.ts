@@ -48,6 +48,8 @@ export abstract class ObjectStore {
    * UTF-8. Names are tested as latin1 strings, one character per byte.
    */
   readonly unsafeNames: RegExp | undefined;
+  /** See `UnderFileSystem.retimedCount`. */
+  retimedCount = 0;
   protected readonly memory = uploadMemory.ofBucket();
 
   /** Returns undefined if the object does not exist. */

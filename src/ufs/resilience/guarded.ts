@@ -77,6 +77,8 @@ export class GuardedUfs implements UnderFileSystem {
   readonly #limits: GuardLimits;
   readonly #onWritten: ((bytes: number) => void) | undefined;
   #ufs: Promise<UnderFileSystem> | undefined;
+  /** The result of `#ufs`, for calls that must not wait until it is open. */
+  #ready: UnderFileSystem | undefined;
   #inFlight = 0;
   /** The current concurrency limit, at most `limits.inFlight`. */
   #maxInFlight: number;
@@ -108,6 +110,10 @@ export class GuardedUfs implements UnderFileSystem {
     return this.#lookup(cannot(this, "list", path), options.signal, (ufs, signal, onProgress) =>
       ufs.list(path, { ...options, signal, onProgress }),
     );
+  }
+
+  async retimedCount(): Promise<number> {
+    return (await this.#ready?.retimedCount?.()) ?? 0;
   }
 
   stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined> {
@@ -366,9 +372,12 @@ export class GuardedUfs implements UnderFileSystem {
     if (this.#ufs === undefined) {
       const opening = this.#open();
       this.#ufs = opening;
-      opening.catch(() => {
-        if (this.#ufs === opening) this.#ufs = undefined;
-      });
+      opening.then(
+        (ufs) => (this.#ready = ufs),
+        () => {
+          if (this.#ufs === opening) this.#ufs = undefined;
+        },
+      );
     }
     return this.#ufs;
   }

@@ -10,6 +10,7 @@ import { requireExpected } from "../conditions.ts";
 import { httpStatusOf, ignoreCodes, isNoSuchObject, requirePermit, s3Error } from "../errors.ts";
 import { toMetadata } from "../object-store/keys.ts";
 import { partBytesOf, smallestPartBytes } from "../object-store/parts.ts";
+import { fromMetadata } from "../object-store/keys.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import {
   conditionOf,
@@ -68,7 +69,7 @@ export class Bucket extends ObjectStore {
   constructor(options: MultipartUploadsOptions & PropertiesOptions, bucketOptions: BucketOptions) {
     super();
     this.options = bucketOptions;
-    this.properties = new BucketProperties(options);
+    this.properties = new BucketProperties(options, () => this.retimedCount++);
     this.root = options.root;
     this.#sdk = options.sdk;
     this.#client = options.client;
@@ -245,9 +246,7 @@ export class Bucket extends ObjectStore {
     options: Conditional = {},
   ): Promise<string | undefined> {
     const own = given ?? (await this.properties.of({ key: source, head }, operation));
-    const properties = this.options.attributes
-      ? { ...own, Metadata: withMtime(head, own.Metadata) }
-      : own;
+    const properties = { ...own, Metadata: withMtime(head, own.Metadata) };
     const size = head.ContentLength ?? 0;
     const etag = fingerprintOf(head.ETag ?? "");
     const partBytes = partBytesOf(size);
@@ -266,6 +265,8 @@ export class Bucket extends ObjectStore {
         return this.#uploads.copy(to, from, { size, partBytes, properties, guard });
       }
       const copy = { ...properties, ...to, ...from, ...copyDirectives(head, own) };
+      const keepsMtime = fromMetadata(head.Metadata ?? {}).mtime !== undefined;
+      if (copy.MetadataDirective === "COPY" && !keepsMtime) this.retimedCount++;
       const response = await guard((condition) =>
         this.#client.send(new this.#sdk.CopyObjectCommand({ ...copy, ...condition })),
       );

@@ -85,6 +85,12 @@ export class UnionFileSystem implements UnderFileSystem {
     this.readOnly = this.#layers.write.ufs.readOnly;
   }
 
+  async retimedCount(): Promise<number> {
+    let count = 0;
+    for (const { ufs } of this.#layers.all) count += (await ufs.retimedCount?.()) ?? 0;
+    return count;
+  }
+
   async list(path: string, options: ListOptions): Promise<UfsPage> {
     const operation = cannot(this, "list", path);
     const found = await this.#layers.find(path, operation);
@@ -438,11 +444,10 @@ export class UnionFileSystem implements UnderFileSystem {
       await layers.repairProvenance(path, found.layer, found.stat, control);
       const isKnown = await layers.isKnownAs(path, fingerprint, found.layer, found.stat);
       // Only in an object store can another version have the same fingerprint.
-      const { mtime } = found.stat;
       const isRewritten =
         isObjectStoreUri(found.layer.ufs.uri) &&
-        options.expectedTimes?.every(({ sec, nsec }) => sec !== mtime.sec || nsec !== mtime.nsec);
-      if (!isKnown || isRewritten === true) return { aside: false, isChanged: true };
+        options.isExpectedTime?.(found.stat.mtime) === false;
+      if (!isKnown || isRewritten) return { aside: false, isChanged: true };
     }
     if (aside?.must === true && found.layer.ufs.readOnly && found.stat.kind === "file") {
       // Clients that have the file open need a hidden copy of it, which a read-only layer cannot
@@ -542,7 +547,7 @@ export class UnionFileSystem implements UnderFileSystem {
       own = (await write.ufs.stat(from))?.fingerprint ?? own;
     }
     // Create the whiteout first, or the rename would expose other layers' entries.
-    await layers.hideOthers(from, control);
+    if (options.keepsSource !== true) await layers.hideOthers(from, control);
     if (isWriteLayers) await layers.repairProvenance(from, write, found.stat, control);
     const former = await previousFingerprints(write.ufs, from, own);
     if (former.length > 0) await putProvenance(write.ufs, to, { former, now: own }, control);
@@ -558,6 +563,7 @@ export class UnionFileSystem implements UnderFileSystem {
       ...options,
       expected,
       source: options.source && own,
+      keepsSource: isWriteLayers && options.keepsSource,
       replacedProperties:
         options.replacedProperties ?? (await layers.inheritedProperties(to, target)),
     });
@@ -570,7 +576,7 @@ export class UnionFileSystem implements UnderFileSystem {
     const layers = this.#layers;
     const control = controlOf(options);
     await layers.show(to, control);
-    if (options.of === "directory") return;
+    if (options.of === "directory" || options.keepsSource === true) return;
     await dropProvenance(layers.write.ufs, from, control);
     await layers.dropHidden(from, "file", control, await layers.statIn(layers.write, to));
   }

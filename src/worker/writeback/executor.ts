@@ -13,7 +13,6 @@ import {
   refusedNameCodes,
   isStoredAs,
   isRewritten,
-  expectedTimesOf,
 } from "../../rpc/protocol/conflicts.ts";
 import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult, UfsAction } from "../../rpc/protocol/tasks.ts";
@@ -24,6 +23,7 @@ import {
   type FileDeleteResult,
   type FileToRemove,
   type OperationControl,
+  type TimeTest,
   type UfsAttributes,
   type UnderFileSystem,
 } from "../../ufs/types.ts";
@@ -80,12 +80,15 @@ export class WritebackExecutor {
    * @throws WeirError from the UFS or from reading the file
    */
   async perform(action: UfsAction, parents: readonly Rights[] = []): Promise<Outcome> {
+    const retimedBefore = await this.#ufs.retimedCount?.();
     for (let round = 1; ; round++) {
       this.#attempt.signal.throwIfAborted();
       this.#attempt.permit?.();
       try {
         await restoreParents(this.#ufs, action, parents, this.#attempt);
-        return await this.#perform(withExplicitAcls(action));
+        const outcome = await this.#perform(withExplicitAcls(action));
+        const hasNewTimes = (await this.#ufs.retimedCount?.()) !== retimedBefore;
+        return hasNewTimes ? { ...outcome, hasNewTimes } : outcome;
       } catch (thrown) {
         if (hasCode(thrown, "Conflict") && round < maxRounds) continue;
         if (
@@ -373,7 +376,7 @@ export class WritebackExecutor {
             of,
             fingerprint,
             aside,
-            expectedTimes: base && expectedTimesOf(base),
+            isExpectedTime: timeTestOf(base),
             ...this.#attempt,
           });
     return { aside: end.aside, ...(end.isChanged && skipped) };
@@ -385,8 +388,7 @@ export class WritebackExecutor {
     for (const { op, path, base, aside } of files) {
       const fingerprint = await this.#deletable(path, base);
       if (typeof fingerprint === "object") ends.set(op, fingerprint);
-      else
-        batch.push({ op, path, fingerprint, aside, expectedTimes: base && expectedTimesOf(base) });
+      else batch.push({ op, path, fingerprint, aside, isExpectedTime: timeTestOf(base) });
     }
     const done = await this.#ufs.deleteFiles(batch, this.#attempt);
     for (const [i, { op }] of batch.entries()) ends.set(op, done[i]!);
@@ -418,7 +420,10 @@ export class WritebackExecutor {
         (seen) => !isLater(seen) && checks.isCopy(seen, source),
       );
       if (expected === false) return occupied(to);
-      const done = await ufs.rename(from, to, { ...options, expected, source: source.fingerprint });
+      // The times that a request found belong to the change that follows this one.
+      const keepsSource = base && isRewritten({ ...base, foundTimes: undefined }, source.mtime);
+      const conditions = { expected, source: source.fingerprint, keepsSource };
+      const done = await ufs.rename(from, to, { ...options, ...conditions });
       return { ...done, ...(await this.#afterRename(action, source)) };
     }
     const target = await checks.look(to);
@@ -520,7 +525,12 @@ export class WritebackExecutor {
       seen.hasHardLinks && mtime !== undefined
         ? await this.#separate(seen, { mode, uid, gid, mtime, acls })
         : await this.#ufs.setAttributes(path, { mode, uid, gid, mtime, acls }, options);
-    const now = { fingerprint: fingerprint ?? seen.fingerprint, mtime: mtime ?? seen.mtime };
+    // A mount without attributes changes nothing, and returns no fingerprint.
+    const isIgnored = fingerprint === undefined && isObjectStoreUri(this.#ufs.uri);
+    const now = {
+      fingerprint: fingerprint ?? seen.fingerprint,
+      mtime: isIgnored ? seen.mtime : (mtime ?? seen.mtime),
+    };
     const stored = versionOf({ ...seen, ...now });
     const isCopied = seen.hasHardLinks === true && mtime !== undefined;
     if ((mode ?? uid ?? gid) === undefined && !isCopied) return { fingerprint, stored };
@@ -554,6 +564,10 @@ export class WritebackExecutor {
       ...this.#attempt,
     });
   }
+}
+
+function timeTestOf(base: BaseVersion | undefined): TimeTest | undefined {
+  return base && ((time) => !isRewritten(base, time));
 }
 
 /** In a task, a mode without ACLs means that there are none. A UFS would keep those it has. */

@@ -50,7 +50,12 @@ export interface TransactionalState extends StateWriter {
 export type StateEvent =
   /** A file must revert to its content in the UFS, but first has to wait for upload `op` to end. */
   | { readonly kind: "restoreWaits"; readonly mount: MountId; readonly op: WritebackOpId }
-  | { readonly kind: "writebackOpQueued"; readonly mount: MountId; readonly op: WritebackOpId }
+  | {
+      readonly kind: "writebackOpQueued";
+      readonly mount: MountId;
+      readonly op: WritebackOpId;
+      readonly position: Position;
+    }
   /** The operation was marked as failed, or is to be retried. */
   | { readonly kind: "writebackOpChanged"; readonly mount: MountId; readonly op: WritebackOpId }
   | { readonly kind: "writebackOpDone"; readonly mount: MountId; readonly op: WritebackOpId }

@@ -635,6 +635,8 @@ export const mount = struct({
   expiredAtMs: appended(unsigned()),
   /** The user for whom the mount was created as a private one. */
   owner: appended(struct({ uid: unsigned(), gid: unsigned() })),
+  /** Wall-clock second of the last write-back that gave objects times that Weir does not know. */
+  retimedAtSec: appended(unsigned()),
 });
 export type Mount = Infer<typeof mount>;
 
@@ -803,6 +805,8 @@ export const writebackOp = struct({
    * written after the request, which is no conflict.
    */
   isObserved: appended(boolean),
+  /** Wall-clock time at which the operation was queued. */
+  queuedAt: appended(timestamp),
 });
 export type WritebackOp = Infer<typeof writebackOp>;
 

@@ -92,6 +92,7 @@ export function queue(context: Context, request: Queued): WritebackOpId {
     tombstone,
     moves,
     queuedMs,
+    queuedAt: context.wallTime,
     arrival,
     isConditional,
   };
@@ -103,7 +104,8 @@ export function queue(context: Context, request: Queued): WritebackOpId {
   // object, and a concurrent metadata sync must not mistake that for a deletion outside Weir.
   const left = directoryLosingEntry(op);
   if (left !== undefined) patchInternal(context, left, { hasLostNames: true });
-  context.notes.events.push({ kind: "writebackOpQueued", mount: mountId, op: id });
+  const { position } = context;
+  context.notes.events.push({ kind: "writebackOpQueued", mount: mountId, op: id, position });
   return id;
 }
 

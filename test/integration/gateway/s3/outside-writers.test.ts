@@ -475,6 +475,104 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
     await parts.admin.writeFile(pathOf(versions[1]!), [Buffer.from("merged")]);
   });
 
+  describe("changes that do not look the key up", () => {
+    const show = (key: string) =>
+      eventually("Weir to show the object", async () => (await get(weir, key)) === "same");
+    const refuseChanges = () => (refused = /^(PUT|DELETE|POST) /);
+    afterEach(() => (refused = undefined));
+
+    for (const writer of ["direct", "weir"] as const) {
+      it(`spares the same bytes after the removal of the ${writer} client's objects`, async () => {
+        const names = ["a", "b", "c"].map((name) => `unlinked-${writer}/${name}`);
+        for (const key of names) await put({ direct, weir }[writer], key, "same");
+        await drained();
+        for (const key of names) await assertS3Error(put(weir, key, "", exclusive), 412);
+        refuseChanges();
+        for (const key of names) await parts.admin.remove(pathOf(key));
+        await put(direct, names[2]!, "same");
+        refused = undefined;
+        await drained();
+        assert.deepEqual(await keys(direct, `unlinked-${writer}/`), [names[2]]);
+        await show(names[2]!);
+      });
+    }
+
+    it("keeps both versions if the old bytes follow an overwrite", async () => {
+      await put(direct, "overwritten", "same");
+      await assertS3Error(put(weir, "overwritten", "", exclusive), 412);
+      refuseChanges();
+      const file = await parts.admin.open(pathOf("overwritten"), "r+");
+      await file.write(0, Buffer.from("news"));
+      await file.close();
+      await failedAttempt();
+      await put(direct, "overwritten", "same");
+      refused = undefined;
+      await drained();
+      const versions = await keys(direct, "overwritten");
+      assert.deepEqual(await Promise.all(versions.map((key) => get(direct, key))), [
+        "same",
+        "news",
+      ]);
+      await parts.admin.remove(pathOf(versions[1]!));
+    });
+
+    it("spares the same bytes at the source of a rename", async () => {
+      await put(direct, "source", "same");
+      await assertS3Error(put(weir, "source", "", exclusive), 412);
+      refuseChanges();
+      await parts.admin.rename(pathOf("source"), pathOf("source-moved"));
+      await failedAttempt();
+      await put(direct, "source", "same");
+      refused = undefined;
+      await drained();
+      assert.equal(await get(direct, "source"), "same");
+      assert.equal(await get(direct, "source-moved"), "same");
+    });
+
+    it("removes an object that was written again before the removal", async () => {
+      await put(direct, "earlier", "same");
+      await assertS3Error(put(weir, "earlier", "", exclusive), 412);
+      const timeOf = async (Key: string) =>
+        (await direct.headObject({ Bucket, Key })).LastModified!;
+      const passSecondOf = async (key: string, written: string) => {
+        const before = await timeOf(key);
+        await eventually("a later time", async () => {
+          await put(direct, written, "same");
+          return (await timeOf(written)) > before;
+        });
+      };
+      await passSecondOf("earlier", "earlier");
+      await passSecondOf("earlier", "clock");
+      await parts.admin.remove(pathOf("earlier"));
+      await assertHolds("earlier");
+    });
+
+    for (const kind of ["default", "attributes=false", "unreadable tags"]) {
+      it(`removes the copies that a directory rename made (${kind})`, async () => {
+        const prefix = `copies-${kind.slice(0, 3)}`;
+        const { accessKey, secretKey } = await s3Server();
+        const attributes = String(kind !== "attributes=false");
+        const options = { endpoint: tap.endpoint, accessKey, secretKey, attributes };
+        const bucket = `${prefix}-${randomUUID()}`;
+        await direct.createBucket({ Bucket: bucket });
+        for (const name of ["a", "b", "c"])
+          await direct.putObject({ Bucket: bucket, Key: `from/${name}`, Body: "same" });
+        await parts.admin.mounts.add(`/${prefix}`, `s3://${bucket}`, {
+          options: { ...options, pathStyle: "true" },
+        });
+        await parts.admin.stat(`/${prefix}/from/a`);
+        refuseChanges();
+        await parts.admin.rename(`/${prefix}/from`, `/${prefix}/to`);
+        await parts.admin.remove(`/${prefix}/to/a`);
+        refused = kind === "unreadable tags" ? /^GET .*tagging/ : undefined;
+        await drained();
+        const { Contents = [] } = await direct.listObjectsV2({ Bucket: bucket });
+        const left = Contents.map(({ Key }) => Key!).filter((key) => !key.endsWith("/"));
+        assert.deepEqual(left, ["to/b", "to/c"]);
+      });
+    }
+  });
+
   it("deletes a batch of unknown keys without a lookup for each", async () => {
     const Objects = Array.from({ length: 40 }, (_, n) => ({ Key: `batch/key-${n}` }));
     await put(weir, "batch/stays", "");

@@ -1,5 +1,6 @@
 /** Tests the routes by which an inode comes to expose an existing UFS entry. */
 import assert from "node:assert/strict";
+import { systemClock } from "../../../../src/lib/clock.ts";
 import { rootInodeId, type SessionId } from "../../../../src/lib/ids.ts";
 import { beforeOverwrite } from "../../../../src/master/state/content/previous-content.ts";
 import { workOf } from "../../../../src/master/writeback/task-builder.ts";
@@ -28,7 +29,7 @@ describe("the rights of a UFS entry", () => {
     });
   /** Returns the modes that the queued attribute changes would set in the UFS. */
   const sentModes = async () => {
-    const context = { reader: machine.state, isNeeded: () => false };
+    const context = { reader: machine.state, clock: systemClock, isNeeded: () => false };
     const all = await Promise.all(
       machine.pending().map((op) => workOf(context, op, () => Promise.resolve(undefined))),
     );

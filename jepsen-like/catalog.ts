@@ -3,6 +3,7 @@ import { bytes } from "./bytes/run.ts";
 import { leases } from "./leases/run.ts";
 import { mastersWorkloads } from "./masters-workloads.ts";
 import { outside } from "./outside/run.ts";
+import { progress } from "./progress/run.ts";
 import { onMasters } from "./run.ts";
 import { s3 } from "./s3/run.ts";
 import type { Workload } from "./workload.ts";
@@ -24,4 +25,5 @@ export const workloads: Readonly<Record<string, Workload>> = {
   outside,
   leases,
   s3,
+  progress,
 };

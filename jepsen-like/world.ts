@@ -21,6 +21,7 @@ import { type ClientMount, holderStrikes, mountStrikes } from "./faults/mounts.t
 import { cutStrikes, packetStrikes } from "./faults/network.ts";
 import { longestStartMs, processStrikes, startAgain } from "./faults/processes.ts";
 import { rebootStrikes } from "./faults/reboots.ts";
+import { starvationStrikes } from "./faults/starvation.ts";
 import { storeStrikes } from "./faults/store.ts";
 import type { Victims } from "./faults/victims.ts";
 import { type Timed, writeLines } from "./history.ts";
@@ -144,6 +145,7 @@ async function inflictAll(world: World): Promise<InflictedFault[]> {
     ...machineStrikes(world),
     ...memberStrikes(world),
     ...storeStrikes(world),
+    ...starvationStrikes(world, world.clientMounts),
   };
   const durationMs = seconds * 1000 - calmEndMs;
   const lanes = inLanes(faults).map((kinds, i) => {
@@ -179,7 +181,11 @@ async function makeWorld(
     workers: names.workers.length,
     quotaBytes: setup.quotaBytes,
     ports: links instanceof Proxies ? links.ports : undefined,
-    hostOf: (name) => hostIn(surroundings, name),
+    hostOf: (name) => {
+      const { address, command } = hostIn(surroundings, name);
+      // As under `weir start`, each process competes for the processors with a session of its own.
+      return { address, command: faults.includes("busy-cpus") ? ["setsid", ...command] : command };
+    },
     environmentOf: (name, config) => environmentIn(surroundings, name, config),
     overrides: settingsOf(options, setup, surroundings),
     startTimeoutMs: longestStartMs,

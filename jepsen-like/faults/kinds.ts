@@ -12,6 +12,7 @@ export type Means =
   | "workers' disks"
   | "all disks"
   | "machines"
+  | "cgroups"
   | "bucket";
 
 /** Faults in one lane run sequentially. Different lanes run concurrently. */
@@ -49,6 +50,9 @@ const table = {
   "pause-some": ["pause", "masters"],
   "pause-worker": ["pause", "workers"],
   "pause-mount": ["pause", "mounts"],
+
+  "busy-cpus": ["starve", "around"],
+  "limit-cpu": ["starve", "around", "cgroups"],
 
   "skip-clock": ["clock", "around", "machines"],
   "drift-clock": ["clock", "around", "machines"],
@@ -102,6 +106,9 @@ export const holderFaults: readonly FaultKind[] = ["pause-mount", "isolate-mount
 /** These need a workload that writes only through gateways, which make every write durable. */
 export const gatewayFaults: readonly FaultKind[] = ["kill-gateway", "blackout"];
 
+export const starvationFaults = ["busy-cpus", "limit-cpu"] as const;
+export type StarvationFault = (typeof starvationFaults)[number];
+
 /** The other clients' mounts are only restarted, so any failed call there is a violation. */
 export function mayBeKilled(client: number): boolean {
   return client % 2 === 0;
@@ -152,6 +159,8 @@ export function longestMs(durationMs: number): Partial<Record<FaultKind, number>
     "cut-worker": away,
     "isolate-worker": away,
     "cut-store": away,
+    "busy-cpus": stopped,
+    "limit-cpu": stopped,
   };
 }
 

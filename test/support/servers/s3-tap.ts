@@ -13,7 +13,7 @@ import {
   type ServerResponse,
 } from "node:http";
 import { createServer as createSecureServer, type ServerOptions } from "node:https";
-import type { AddressInfo } from "node:net";
+import type { AddressInfo, Socket } from "node:net";
 
 export interface TappedRequest {
   readonly method: string;
@@ -42,6 +42,7 @@ export const slowDown: TappedAnswer = { status: 503, code: "SlowDown" };
 export class S3Tap {
   readonly #server: Server;
   readonly #scheme: "http" | "https";
+  readonly #sockets: Socket[] = [];
   readonly requests: TappedRequest[] = [];
   /** Runs before forwarding. Return false to drop the connection, or a response to inject. */
   beforeCall: (request: TappedRequest) => Promise<boolean | TappedAnswer> = () =>
@@ -64,6 +65,7 @@ export class S3Tap {
   static async start(target: string, tls?: ServerOptions, address = "127.0.0.1"): Promise<S3Tap> {
     const server = tls === undefined ? createServer() : createSecureServer(tls);
     const tap = new S3Tap(server, tls === undefined ? "http" : "https");
+    server.on("connection", (socket: Socket) => tap.#sockets.push(socket));
     server.on("request", (from: IncomingMessage, to) => {
       const { method = "GET", url = "/", headers } = from;
       const parsed = new URL(url, target);
@@ -125,6 +127,11 @@ export class S3Tap {
   get endpoint(): string {
     const { address, port } = this.#server.address() as AddressInfo;
     return `${this.#scheme}://${address}:${port}`;
+  }
+
+  /** Bytes received from and sent to clients so far, including headers. */
+  get transferredBytes(): number {
+    return this.#sockets.reduce((sum, each) => sum + each.bytesRead + each.bytesWritten, 0);
   }
 
   /** Returns and clears the mutating requests, as `METHOD path` or `COPY path`. */

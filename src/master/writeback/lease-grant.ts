@@ -9,7 +9,7 @@ import type { Clock } from "../../lib/clock.ts";
 import type { Leadership } from "../runtime/leadership.ts";
 
 /** Shorter than the deadline of a heartbeat. */
-const maxWaitMs = 4000;
+const maxWaitMs = 10_000;
 
 export interface LeaseGrantOptions {
   readonly clock: Clock;
@@ -27,7 +27,7 @@ export function prepareLeaseGrant(
 ): () => Promise<number> {
   const { leadership } = options;
   // Give up early, or the worker would seem silent while its response is held back.
-  const confirm = () => confirmedTerm(options, Math.min(leaseMs / 2, maxWaitMs));
+  const confirm = () => confirmedTerm(options, Math.min(leaseMs / 3, maxWaitMs));
   const termAtArrival = leadership.leaderTerm?.term;
   const early = confirm();
   return async () => {

@@ -74,7 +74,7 @@ const aside = struct({
  * reassigned. The lease starts when the worker sends a heartbeat that the leader acknowledges with
  * the confirmation of a quorum. The rest of the timeout covers clock drift.
  */
-export const writebackLeasePart = 0.5;
+export const writebackLeasePart = 0.8;
 
 /**
  * A change that write-back applies to the UFS. Paths are relative to the mount's root. `base` is

@@ -11,7 +11,7 @@ import { below } from "./keys.ts";
 import type { ObjectStore } from "./store.ts";
 
 /** Objects that are copied between two checkpoints. A smaller directory gets none. */
-export const objectsPerCheckpoint = 128;
+export const objectsPerCheckpoint = 48;
 const metadataName = "weir-copied-through";
 
 export class RenameCheckpoint {

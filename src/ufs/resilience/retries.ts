@@ -56,14 +56,18 @@ export class Retries {
     error: {
       readonly errorType: string;
       readonly retryAfterHint?: Date;
-      readonly error?: { readonly name?: string };
+      readonly error?: { readonly name?: string; readonly code?: string };
     },
   ): Promise<Token> {
     // The SDK recognizes throttling by the error code, which a response to HEAD lacks.
     const kind = isRetryableStatus(httpStatusOf(error.error)) ? throttling : kinds[error.errorType];
     const count = token.getRetryCount() + 1;
     const spentMs = (token as Token).spentMs;
-    const attempts = error.error?.name === "TimeoutError" ? maxTimeoutAttempts : maxAttempts;
+    // The SDK also calls a dropped connection a timeout. A busy process finds many of those in its
+    // pool, because it is late to see that the server has closed them.
+    const { name, code } = error.error ?? {};
+    const isTimeout = name === "TimeoutError" && code !== "ECONNRESET" && code !== "EPIPE";
+    const attempts = isTimeout ? maxTimeoutAttempts : maxAttempts;
     if (kind === undefined || count >= attempts)
       return Promise.reject(new Error("No retries left"));
     const longest = backoffMs(count - 1, kind.firstPauseMs, kind.longestPauseMs);

@@ -58,6 +58,8 @@ export interface Registration {
 }
 
 const retryMs = 200;
+/** A late response still renews the write-back lease. Pings detect a master that is gone. */
+const responseTimeoutMs = 15_000;
 const resultsPerCall = 64;
 
 interface Reporting {
@@ -264,7 +266,7 @@ export class WorkerHeartbeat {
             ending: this.#tasks.ending,
             taskIds: this.#tasks.ids,
           },
-          { deadlineMs: waitMs + 5000, signal },
+          { deadlineMs: waitMs + responseTimeoutMs, signal },
         );
         silent = false;
         hadTasks = reply.tasks.length > 0;

@@ -50,6 +50,14 @@ describe("retry delays", () => {
     await assert.rejects(retries.refreshRetryTokenForRetry(second, silent));
   });
 
+  it("keep retrying after dropped connections, which the SDK also calls timeouts", async () => {
+    const retries = new Retries(() => 0);
+    const reset = { errorType: "TRANSIENT", error: { name: "TimeoutError", code: "ECONNRESET" } };
+    let token = await retries.acquireInitialRetryToken();
+    for (let i = 0; i < 5; i++) token = await retries.refreshRetryTokenForRetry(token, reset);
+    assert.equal(token.getRetryCount(), 5);
+  });
+
   it("allow no retry after a permanent error", async () => {
     assert.deepEqual(await pauses("CLIENT_ERROR", () => 0), []);
   });

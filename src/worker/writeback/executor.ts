@@ -443,9 +443,10 @@ export class WritebackExecutor {
   ): Promise<Outcome> {
     const ufs = this.#ufs;
     // A copy in a bucket gets a new time unless the old one was saved in its metadata.
-    const mayBeCopy = isObjectStoreUri(ufs.uri) || ufs instanceof UnionFileSystem;
     const mtime =
-      mayBeCopy && moved.mtime.nsec === 0 ? (await ufs.stat(to, "file"))?.mtime : undefined;
+      mayHaveBucket(ufs) && moved.mtime.nsec === 0
+        ? (await ufs.stat(to, "file"))?.mtime
+        : undefined;
     const stored = versionOf({ ...moved, mtime: mtime ?? moved.mtime });
     if (ufs instanceof UnionFileSystem) {
       return {
@@ -505,9 +506,14 @@ export class WritebackExecutor {
    * changed its rights.
    */
   async #setAttributes(action: ActionOf<"setAttributes">): Promise<Outcome> {
-    const { path, base, mode, uid, gid, mtime, acls } = action;
+    const { path, base, mode, uid, gid, acls } = action;
     const seen = await this.#checks.look(path);
     if (seen === undefined) return skipped;
+    // A later object keeps its time, and Weir must not learn it: a change that follows spares it.
+    const isRetried = action.mtime !== undefined && isStoredAs(action.mtime, seen.mtime);
+    const isLater = base !== undefined && !isRetried && isRewritten(base, seen.mtime);
+    const mtime = isLater ? undefined : action.mtime;
+    const known = (isLater ? base.object : seen)?.mtime ?? { sec: 0, nsec: 0 };
     const isOurs =
       base === undefined
         ? seen.kind === "directory"
@@ -526,10 +532,10 @@ export class WritebackExecutor {
         ? await this.#separate(seen, { mode, uid, gid, mtime, acls })
         : await this.#ufs.setAttributes(path, { mode, uid, gid, mtime, acls }, options);
     // A mount without attributes changes nothing, and returns no fingerprint.
-    const isIgnored = fingerprint === undefined && isObjectStoreUri(this.#ufs.uri);
+    const isIgnored = fingerprint === undefined && mayHaveBucket(this.#ufs);
     const now = {
       fingerprint: fingerprint ?? seen.fingerprint,
-      mtime: isIgnored ? seen.mtime : (mtime ?? seen.mtime),
+      mtime: isIgnored ? known : (mtime ?? known),
     };
     const stored = versionOf({ ...seen, ...now });
     const isCopied = seen.hasHardLinks === true && mtime !== undefined;
@@ -564,6 +570,10 @@ export class WritebackExecutor {
       ...this.#attempt,
     });
   }
+}
+
+function mayHaveBucket(ufs: UnderFileSystem): boolean {
+  return isObjectStoreUri(ufs.uri) || ufs instanceof UnionFileSystem;
 }
 
 function timeTestOf(base: BaseVersion | undefined): TimeTest | undefined {

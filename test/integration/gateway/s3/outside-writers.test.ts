@@ -529,6 +529,26 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       assert.equal(await get(direct, "source-moved"), "same");
     });
 
+    for (const [name, change] of Object.entries({
+      chmod: { mode: 0o600 },
+      touch: { mtime: { sec: 5, nsec: 5 } },
+    })) {
+      it(`spares the same bytes after a ${name} and a rename`, async () => {
+        await put(direct, name, "same");
+        await assertS3Error(put(weir, name, "", exclusive), 412);
+        const { inode } = await parts.admin.stat(pathOf(name));
+        refuseChanges();
+        await parts.admin.inodes.setAttributes(inode, change);
+        await parts.admin.rename(pathOf(name), pathOf(`${name}-moved`));
+        await failedAttempt();
+        await put(direct, name, "same");
+        refused = undefined;
+        await drained();
+        assert.equal(await get(direct, name), "same");
+        assert.equal(await get(direct, `${name}-moved`), "same");
+      });
+    }
+
     it("removes an object that was written again before the removal", async () => {
       await put(direct, "earlier", "same");
       await assertS3Error(put(weir, "earlier", "", exclusive), 412);

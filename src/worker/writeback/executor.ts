@@ -294,8 +294,22 @@ export class WritebackExecutor {
         const keepsProperties = async () =>
           properties?.headers === undefined ||
           (await this.#ufs.clientPropertiesOf?.(path, "file")) === undefined;
-        const losesNothing = async (seen: Seen) => (await keepsProperties()) && isIdentical(seen);
+        let later: Seen | undefined;
+        const losesNothing = async (seen: Seen) => {
+          if (base?.foundTimes === undefined && isRewritten(base!, seen.mtime)) later = seen;
+          return (await keepsProperties()) && isIdentical(seen);
+        };
         expected = await this.#replaceable(path, base, losesNothing);
+        // Leave another program's equal bytes their time, so that a change that follows spares them.
+        if (
+          expected !== false &&
+          later?.hasDefaultRights === true &&
+          later.mtime.nsec === 0 &&
+          properties === undefined
+        ) {
+          const { fingerprint } = later;
+          return { fingerprint, stored: { fingerprint, size, mtime }, rights: pickRights(later) };
+        }
       }
       if (expected === false) return occupied(path);
       const changedRights = () => this.#changedRights(action, expected);

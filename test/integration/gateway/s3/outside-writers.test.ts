@@ -549,6 +549,17 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       });
     }
 
+    it("spares the bytes of a new file that are written to its name after its rename", async () => {
+      refuseChanges();
+      await parts.admin.writeFile(pathOf("fresh"), [Buffer.from("same")]);
+      await parts.admin.rename(pathOf("fresh"), pathOf("fresh-moved"));
+      await failedAttempt();
+      await put(direct, "fresh", "same");
+      refused = undefined;
+      await drained();
+      assert.deepEqual(await keys(direct, "fresh"), ["fresh", "fresh-moved"]);
+    });
+
     it("removes an object that was written again before the removal", async () => {
       await put(direct, "earlier", "same");
       await assertS3Error(put(weir, "earlier", "", exclusive), 412);

@@ -50,6 +50,8 @@ export interface UfsStat {
   readonly hasDefaultRights?: boolean | undefined;
   /** Tells a directory from an earlier one at its path. Absent if the UFS cannot. */
   readonly directoryId?: string | undefined;
+  /** The object's stored mtime is later than its time of writing, so `utimes` has set it. */
+  readonly isPostdated?: true;
 }
 
 /** The status of a directory for which the UFS stores no attributes. */
@@ -156,7 +158,7 @@ export interface RetainOptions {
   readonly must: boolean;
 }
 
-export type TimeTest = (time: UfsTimestamp) => boolean;
+export type TimeTest = (object: Pick<UfsStat, "mtime" | "isPostdated">) => boolean;
 
 /**
  * What to delete: a single entry that is not a directory, or a directory provided that it is empty.

@@ -359,7 +359,7 @@ export class NameObserver {
 /** A name that `isRemoved` has no file whose removal could add the entry's time to `base`. */
 function isBase(entry: UfsEntry, base: BaseVersion | undefined, isRemoved: boolean): boolean {
   if (base === undefined || entry.kind !== "file") return false;
-  if (isRemoved && isRewritten(base, entry.mtime)) return false;
+  if (isRemoved && isRewritten(base, entry)) return false;
   const { object, uploads, observed = [] } = base;
   return (
     (object !== undefined &&

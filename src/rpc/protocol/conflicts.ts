@@ -138,12 +138,15 @@ export function isStoredAs(given: Timestamp, stored: Timestamp): boolean {
 }
 
 /** Returns whether an object with this `mtime` was written after the change of its name. */
-export function isRewritten(base: BaseVersion, mtime: Timestamp): boolean {
+export function isRewritten(
+  base: BaseVersion,
+  { mtime, isPostdated }: { readonly mtime: Timestamp; readonly isPostdated?: true },
+): boolean {
   const { foundTimes, laterTimes, object, uploads } = base;
   const known = [foundTimes, object?.mtime, uploads.map((each) => each.mtime)].flat();
   if (known.some((each) => each !== undefined && isStoredAs(each, mtime))) return false;
   if (foundTimes !== undefined) return true;
-  if (laterTimes === undefined || base.target !== undefined) return false;
+  if (laterTimes === undefined || base.target !== undefined || isPostdated) return false;
   const { from, toSec } = laterTimes;
   // A bucket's own times are whole seconds.
   if (mtime.sec === from.sec) return mtime.nsec === 0 || mtime.nsec > from.nsec;

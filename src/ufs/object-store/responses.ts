@@ -1,6 +1,6 @@
 /** Converts the responses of an object store to UFS types and fingerprints. */
 import type { HeadObjectCommandOutput } from "@aws-sdk/client-s3";
-import type { TimeTest, UfsListEntry, UfsStat } from "../types.ts";
+import type { TimeTest, UfsListEntry, UfsStat, UfsTimestamp } from "../types.ts";
 import { defaultFileMode, fromMetadata, targetOf, timestampOf, toMetadata } from "./keys.ts";
 
 /** The description of an object. Other stores translate theirs to S3's field names. */
@@ -108,7 +108,17 @@ export function hasTime(
 ): boolean {
   const written = { sec: timestampOf(LastModified).sec, nsec: 0 };
   const { mtime = written } = fromMetadata(Metadata);
-  return isExpected === undefined || isExpected(mtime) || isExpected(written);
+  return (
+    isExpected === undefined ||
+    isExpected({ mtime, ...postdating(mtime, LastModified) }) ||
+    isExpected({ mtime: written })
+  );
+}
+
+function postdating(mtime: UfsTimestamp | undefined, written: Date | undefined) {
+  const isPostdated =
+    mtime !== undefined && written !== undefined && mtime.sec > timestampOf(written).sec;
+  return isPostdated ? { isPostdated } : {};
 }
 
 /** Returns the If-Match value for a fingerprint, or undefined if it is based on a dummy ETag. */
@@ -152,6 +162,7 @@ export function statOf(head: Head, { attributes, owner }: AttributeOptions): Ufs
     fingerprint: objectFingerprint(head),
     target,
     hasDefaultRights: (mode ?? uid ?? gid) === undefined,
+    ...postdating(mtime, head.LastModified),
   };
 }
 

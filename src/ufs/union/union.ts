@@ -445,8 +445,7 @@ export class UnionFileSystem implements UnderFileSystem {
       const isKnown = await layers.isKnownAs(path, fingerprint, found.layer, found.stat);
       // Only in an object store can another version have the same fingerprint.
       const isRewritten =
-        isObjectStoreUri(found.layer.ufs.uri) &&
-        options.isExpectedTime?.(found.stat.mtime) === false;
+        isObjectStoreUri(found.layer.ufs.uri) && options.isExpectedTime?.(found.stat) === false;
       if (!isKnown || isRewritten) return { aside: false, isChanged: true };
     }
     if (aside?.must === true && found.layer.ufs.readOnly && found.stat.kind === "file") {

@@ -196,7 +196,7 @@ export class WritebackExecutor {
     if (base === undefined) return undefined;
     const seen = await this.#checks.lookAtTarget(path);
     if (seen === undefined) return null;
-    const isOurs = !isRewritten(base, seen.mtime) && (await this.#checks.isOurs(seen, base));
+    const isOurs = !isRewritten(base, seen) && (await this.#checks.isOurs(seen, base));
     return (isOurs || (await isIdentical(seen))) && seen.fingerprint;
   }
 
@@ -296,7 +296,7 @@ export class WritebackExecutor {
           (await this.#ufs.clientPropertiesOf?.(path, "file")) === undefined;
         let later: Seen | undefined;
         const losesNothing = async (seen: Seen) => {
-          if (base?.foundTimes === undefined && isRewritten(base!, seen.mtime)) later = seen;
+          if (base?.foundTimes === undefined && isRewritten(base!, seen)) later = seen;
           return (await keepsProperties()) && isIdentical(seen);
         };
         expected = await this.#replaceable(path, base, losesNothing);
@@ -424,10 +424,10 @@ export class WritebackExecutor {
     const source = await checks.look(from);
     if (source !== undefined && (await isOurs(source))) {
       // A delete or upload that follows would take another program's equal bytes for the copy.
-      const isLater = ({ mtime }: Seen) =>
+      const isLater = (seen: Seen) =>
         targetBase !== undefined &&
-        isRewritten(targetBase, mtime) &&
-        !isStoredAs(source.mtime, mtime);
+        isRewritten(targetBase, seen) &&
+        !isStoredAs(source.mtime, seen.mtime);
       const expected = await this.#replaceable(
         to,
         targetBase,
@@ -435,7 +435,7 @@ export class WritebackExecutor {
       );
       if (expected === false) return occupied(to);
       // The times that a request found belong to the change that follows this one.
-      const keepsSource = base && isRewritten({ ...base, foundTimes: undefined }, source.mtime);
+      const keepsSource = base && isRewritten({ ...base, foundTimes: undefined }, source);
       const conditions = { expected, source: source.fingerprint, keepsSource };
       const done = await ufs.rename(from, to, { ...options, ...conditions });
       return { ...done, ...(await this.#afterRename(action, source)) };
@@ -492,7 +492,7 @@ export class WritebackExecutor {
     const of = base === undefined ? "directory" : "file";
     if (seen?.kind !== of || (base && !(await this.#checks.isOurs(seen, base)))) return skipped;
     await this.#ufs.setClientProperties?.(path, properties, { of, ...this.#attempt });
-    if (base === undefined || isRewritten(base, seen.mtime)) return {};
+    if (base === undefined || isRewritten(base, seen)) return {};
     // The change can give the object a new time, which a delete or upload that follows must know.
     const now = await this.#ufs.stat(path, "file");
     const hasNewTime = now?.fingerprint === seen.fingerprint && !isStoredAs(seen.mtime, now.mtime);
@@ -525,7 +525,7 @@ export class WritebackExecutor {
     if (seen === undefined) return skipped;
     // A later object keeps its time, and Weir must not learn it: a change that follows spares it.
     const isRetried = action.mtime !== undefined && isStoredAs(action.mtime, seen.mtime);
-    const isLater = base !== undefined && !isRetried && isRewritten(base, seen.mtime);
+    const isLater = base !== undefined && !isRetried && isRewritten(base, seen);
     const mtime = isLater ? undefined : action.mtime;
     const known = (isLater ? base.object : seen)?.mtime ?? { sec: 0, nsec: 0 };
     const isOurs =
@@ -591,7 +591,7 @@ function mayHaveBucket(ufs: UnderFileSystem): boolean {
 }
 
 function timeTestOf(base: BaseVersion | undefined): TimeTest | undefined {
-  return base && ((time) => !isRewritten(base, time));
+  return base && ((object) => !isRewritten(base, object));
 }
 
 /** In a task, a mode without ACLs means that there are none. A UFS would keep those it has. */

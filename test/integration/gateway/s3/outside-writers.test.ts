@@ -560,6 +560,33 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       assert.deepEqual(await keys(direct, "fresh"), ["fresh", "fresh-moved"]);
     });
 
+    /** Mounts a new bucket with these objects at `/${name}`. */
+    async function mountNew(name: string, objects: string[], Metadata = {}) {
+      const { accessKey, secretKey } = await s3Server();
+      const bucket = `${name}-${randomUUID()}`;
+      await direct.createBucket({ Bucket: bucket });
+      for (const Key of objects)
+        await direct.putObject({ Bucket: bucket, Key, Body: "same", Metadata });
+      const options = { endpoint: tap.endpoint, accessKey, secretKey, pathStyle: "true" };
+      await parts.admin.mounts.add(`/${name}`, `s3://${bucket}`, { options });
+      await parts.admin.stat(`/${name}/${objects[0]}`);
+      return async () => {
+        await drained();
+        const { Contents = [] } = await direct.listObjectsV2({ Bucket: bucket });
+        return Contents.map(({ Key }) => Key!).filter((key) => !key.endsWith("/"));
+      };
+    }
+
+    it("replaces and moves listed objects whose stored mtime is in the near future", async () => {
+      const Metadata = { "weir-mtime": `${Math.floor(Date.now() / 1000) + 600}.000000000` };
+      const finalKeys = await mountNew("future", ["a", "b"], Metadata);
+      await parts.admin.rename("/future/b", "/future/c");
+      const file = await parts.admin.open("/future/a", "r+");
+      await file.write(0, Buffer.from("news"));
+      await file.close();
+      assert.deepEqual(await finalKeys(), ["a", "c"]);
+    });
+
     it("removes an object that was written again before the removal", async () => {
       await put(direct, "earlier", "same");
       await assertS3Error(put(weir, "earlier", "", exclusive), 412);

@@ -325,6 +325,8 @@ export interface UnderFileSystem {
   stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined>;
   /** Counts the uploads and copies so far in which a bucket did not let Weir record the mtime. */
   retimedCount?(): Promise<number>;
+  /** Returns whether Weir's copies at or below `path` may lack the mtime of their source. */
+  mayRetimeCopies?(path: string): Promise<boolean>;
   /** Returns the properties of a file, for a `write` to another UFS; undefined if it is missing. */
   propertiesOf?(path: string): Promise<PortableProperties | undefined>;
   /**

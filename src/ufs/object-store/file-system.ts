@@ -90,6 +90,17 @@ export class ObjectFileSystem implements UnderFileSystem {
     return Promise.resolve(this.#store.retimedCount);
   }
 
+  async mayRetimeCopies(path: string): Promise<boolean> {
+    const operation = cannot(this, "stat", path);
+    const { key } = await this.#locate(path, operation);
+    const [first] = (await this.#store.list({ prefix: key, limit: 1 }, operation)).keys;
+    // A copy can keep tags that are unreadable only by keeping all metadata as it is.
+    return (
+      first !== undefined &&
+      (await this.#store.properties.tagsOf(first.key, operation)) === undefined
+    );
+  }
+
   async list(path: string, options: ListOptions): Promise<UfsPage> {
     const operation = cannot(this, "list", path);
     const { key } = await this.#locate(path, operation);

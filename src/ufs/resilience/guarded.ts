@@ -116,6 +116,14 @@ export class GuardedUfs implements UnderFileSystem {
     return (await this.#ready?.retimedCount?.()) ?? 0;
   }
 
+  mayRetimeCopies(path: string): Promise<boolean> {
+    return this.#lookup(
+      cannot(this, "stat", path),
+      undefined,
+      async (ufs) => (await ufs.mayRetimeCopies?.(path)) === true,
+    );
+  }
+
   stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined> {
     return this.#lookup(cannot(this, "stat", path), undefined, (ufs) => ufs.stat(path, listedAs));
   }

@@ -91,6 +91,10 @@ export class UnionFileSystem implements UnderFileSystem {
     return count;
   }
 
+  async mayRetimeCopies(path: string): Promise<boolean> {
+    return (await this.#layers.write.ufs.mayRetimeCopies?.(path)) === true;
+  }
+
   async list(path: string, options: ListOptions): Promise<UfsPage> {
     const operation = cannot(this, "list", path);
     const found = await this.#layers.find(path, operation);

@@ -424,14 +424,16 @@ export class WritebackExecutor {
     const source = await checks.look(from);
     if (source !== undefined && (await isOurs(source))) {
       // A delete or upload that follows would take another program's equal bytes for the copy.
-      const isLater = (seen: Seen) =>
+      const isLater = async (seen: Seen) =>
         targetBase !== undefined &&
         isRewritten(targetBase, seen) &&
-        !isStoredAs(source.mtime, seen.mtime);
+        !isStoredAs(source.mtime, seen.mtime) &&
+        // The copy that an earlier attempt made can have a time of its own.
+        (targetBase.foundTimes !== undefined || (await ufs.mayRetimeCopies?.(to)) !== true);
       const expected = await this.#replaceable(
         to,
         targetBase,
-        (seen) => !isLater(seen) && checks.isCopy(seen, source),
+        async (seen) => (await checks.isCopy(seen, source)) && !(await isLater(seen)),
       );
       if (expected === false) return occupied(to);
       // The times that a request found belong to the change that follows this one.
@@ -483,7 +485,9 @@ export class WritebackExecutor {
       return target?.directoryId === directory?.base.directoryId ? {} : skipped;
     if (source && target && (await checks.wouldOverwrite(source, target))) return occupied(to);
     await this.#ufs.rename(from, to, { of: "directory", expected: null, ...this.#attempt });
-    return {};
+    // An earlier attempt may have made copies, and could not report their times.
+    const hasNewTimes = target !== undefined && (await this.#ufs.mayRetimeCopies?.(to)) === true;
+    return hasNewTimes ? { hasNewTimes } : {};
   }
 
   /** Changes the properties of an object or marker, unless another program has replaced it. */

@@ -587,6 +587,40 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       assert.deepEqual(await finalKeys(), ["a", "c"]);
     });
 
+    for (const [from, to, left] of [
+      ["d/a", "d/c", ["d/b"]],
+      ["d", "e", ["e/b"]],
+    ] as const) {
+      it(`recognizes its copies when the rename of ${from} is retried with unreadable tags`, async () => {
+        const name = `retried-${to.at(-1)}`;
+        const finalKeys = await mountNew(name, ["d/a", "d/b"]);
+        // Changing an object waits until its second has passed, so the copies get another time.
+        await parts.admin.rename(`/${name}/d/b`, `/${name}/d/x`);
+        await parts.admin.rename(`/${name}/d/x`, `/${name}/d/b`);
+        await drained();
+        refused = /^GET .*tagging|^PUT /;
+        await parts.admin.rename(`/${name}/${from}`, `/${name}/${to}`);
+        await parts.admin.remove(`/${name}/${from === "d" ? "e/a" : to}`);
+        let [hasDeleted, hasFailed] = [false, false];
+        const { beforeCall } = tap;
+        refused = /^GET .*tagging/;
+        tap.beforeCall = async (request) => {
+          const isDelete = /^(DELETE|POST)$/.test(request.method);
+          // Fail once: before a file's source is deleted, or after those of a directory are.
+          const isDue = from === "d" ? hasDeleted && !isDelete : isDelete;
+          hasDeleted ||= isDelete;
+          if (!isDue || hasFailed) return beforeCall(request);
+          hasFailed = true;
+          return { status: 403, code: "AccessDenied" };
+        };
+        try {
+          assert.deepEqual(await finalKeys(), left);
+        } finally {
+          tap.beforeCall = beforeCall;
+        }
+      });
+    }
+
     it("removes an object that was written again before the removal", async () => {
       await put(direct, "earlier", "same");
       await assertS3Error(put(weir, "earlier", "", exclusive), 412);

@@ -805,7 +805,7 @@ export const writebackOp = struct({
    * written after the request, which is no conflict.
    */
   isObserved: appended(boolean),
-  /** Wall-clock time at which the operation was queued. */
+  /** Wall-clock time of the change that the operation writes back. */
   queuedAt: appended(timestamp),
 });
 export type WritebackOp = Infer<typeof writebackOp>;

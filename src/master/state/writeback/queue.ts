@@ -50,6 +50,8 @@ import { ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import type { ClientProperties } from "../../../lib/object-properties.ts";
 import { isObjectStore, storesRightsInMarkers, wouldTakePrefix } from "../mounts/object-stores.ts";
 import type { KnownDirectory } from "../../../rpc/protocol/conflicts.ts";
+import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
+import { isLater } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
 
 /** Returns whether the UFS has, had or is queued to get an object under the inode's name. */
@@ -92,7 +94,7 @@ export function queue(context: Context, request: Queued): WritebackOpId {
     tombstone,
     moves,
     queuedMs,
-    queuedAt: context.wallTime,
+    queuedAt: changedAt(context, action),
     arrival,
     isConditional,
   };
@@ -107,6 +109,15 @@ export function queue(context: Context, request: Queued): WritebackOpId {
   const { position } = context;
   context.notes.events.push({ kind: "writebackOpQueued", mount: mountId, op: id, position });
   return id;
+}
+
+/**
+ * Returns when the change behind an operation was made. That is earlier than now if a mount has
+ * deferred it, or if an upload is queued again or on request.
+ */
+function changedAt({ state, seenAt, wallTime }: Context, action: WritebackOpAction): Timestamp {
+  const time = action.kind === "persist" ? inodeOf(state, action.inode)?.ctime : seenAt;
+  return time !== undefined && isLater(wallTime, time) ? time : wallTime;
 }
 
 /** Returns the directory that loses a UFS entry through this delete or rename, if any. */

@@ -97,13 +97,16 @@ export abstract class ObjectStore {
   /** Like `delete`, but checks the fingerprint first in case the server ignores conditions. */
   async deleteUnchanged(
     key: string,
-    fingerprint: string,
+    seen: Head,
     control: OperationControl,
     operation: string,
   ): Promise<void> {
     const head = await this.head(key, operation);
     requirePermit(control, operation);
-    if (head !== undefined && objectFingerprint(head) === fingerprint)
+    const fingerprint = objectFingerprint(seen);
+    if (head === undefined || objectFingerprint(head) !== fingerprint) return;
+    // The same bytes have the same ETag.
+    if (Number(head.LastModified ?? 0) === Number(seen.LastModified ?? 0))
       await this.delete(key, operation, fingerprint);
   }
 

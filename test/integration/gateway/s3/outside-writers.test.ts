@@ -481,6 +481,21 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
     const refuseChanges = () => (refused = /^(PUT|DELETE|POST) /);
     afterEach(() => (refused = undefined));
 
+    /** Writes a key again, and accepts changes once no attempt that began before can be running. */
+    async function rewrite(key: string) {
+      await put(direct, key, "same");
+      const attempts = async () => {
+        const queued = await parts.admin.writeback.list({ onlyFailed: false });
+        return queued.map(({ op, attempts }) => `${op}:${attempts}`).join();
+      };
+      const before = await attempts();
+      await eventually(
+        "an attempt to end",
+        async () => before === "" || before !== (await attempts()),
+      );
+      refused = undefined;
+    }
+
     for (const writer of ["direct", "weir"] as const) {
       it(`spares the same bytes after the removal of the ${writer} client's objects`, async () => {
         const names = ["a", "b", "c"].map((name) => `unlinked-${writer}/${name}`);
@@ -489,8 +504,7 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
         for (const key of names) await assertS3Error(put(weir, key, "", exclusive), 412);
         refuseChanges();
         for (const key of names) await parts.admin.remove(pathOf(key));
-        await put(direct, names[2]!, "same");
-        refused = undefined;
+        await rewrite(names[2]!);
         await drained();
         assert.deepEqual(await keys(direct, `unlinked-${writer}/`), [names[2]]);
         await show(names[2]!);
@@ -505,8 +519,7 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       await file.write(0, Buffer.from("news"));
       await file.close();
       await failedAttempt();
-      await put(direct, "overwritten", "same");
-      refused = undefined;
+      await rewrite("overwritten");
       await drained();
       const versions = await keys(direct, "overwritten");
       assert.deepEqual(await Promise.all(versions.map((key) => get(direct, key))), [
@@ -522,11 +535,21 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       refuseChanges();
       await parts.admin.rename(pathOf("source"), pathOf("source-moved"));
       await failedAttempt();
-      await put(direct, "source", "same");
-      refused = undefined;
+      await rewrite("source");
       await drained();
       assert.equal(await get(direct, "source"), "same");
       assert.equal(await get(direct, "source-moved"), "same");
+    });
+
+    it("spares the same bytes that are written during the copy of a rename", async () => {
+      await put(direct, "copied", "same");
+      await assertS3Error(put(weir, "copied", "", exclusive), 412);
+      const copied = hold("copied-moved", true);
+      await Promise.all([copied, parts.admin.rename(pathOf("copied"), pathOf("copied-moved"))]);
+      await put(direct, "copied", "same");
+      gate.open();
+      await drained();
+      assert.deepEqual(await keys(direct, "copied"), ["copied", "copied-moved"]);
     });
 
     for (const [name, change] of Object.entries({
@@ -541,8 +564,7 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
         await parts.admin.inodes.setAttributes(inode, change);
         await parts.admin.rename(pathOf(name), pathOf(`${name}-moved`));
         await failedAttempt();
-        await put(direct, name, "same");
-        refused = undefined;
+        await rewrite(name);
         await drained();
         assert.equal(await get(direct, name), "same");
         assert.equal(await get(direct, `${name}-moved`), "same");
@@ -554,8 +576,7 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       await parts.admin.writeFile(pathOf("fresh"), [Buffer.from("same")]);
       await parts.admin.rename(pathOf("fresh"), pathOf("fresh-moved"));
       await failedAttempt();
-      await put(direct, "fresh", "same");
-      refused = undefined;
+      await rewrite("fresh");
       await drained();
       assert.deepEqual(await keys(direct, "fresh"), ["fresh", "fresh-moved"]);
     });

@@ -145,6 +145,8 @@ export type Expected = string | null | undefined;
  */
 export interface Conditional extends OperationControl {
   readonly expected?: Expected;
+  /** In S3, where equal bytes have the same fingerprint, the object must also pass this test. */
+  readonly isExpectedTime?: TimeTest | undefined;
 }
 
 /** Requests that a deleted or replaced file be retained for clients that have it open. */
@@ -208,8 +210,10 @@ export interface Move {
    * the call only finishes an interrupted earlier attempt.
    */
   readonly source?: Expected;
-  /** In an object store or a union, only copy the file: another program has written it again. */
-  readonly keepsSource?: boolean | undefined;
+  /** As in `Conditional`, for the target. */
+  readonly isExpectedTime?: TimeTest | undefined;
+  /** In an object store, a source that fails this test was written again, and is only copied. */
+  readonly isSourceTime?: TimeTest | undefined;
   /**
    * Properties of the file that the rename replaces. A union mount passes them when that file is in
    * a different layer, where this UFS cannot read them.

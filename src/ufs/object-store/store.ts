@@ -10,7 +10,13 @@ import type { Conditional, OperationControl, ReadOptions, WriteOptions } from ".
 import { below } from "./keys.ts";
 import type { StoreOptions } from "./options.ts";
 import type { ObjectProperties, PropertyRequests } from "./properties.ts";
-import { type Head, type ListedObject, type ListedPage, objectFingerprint } from "./responses.ts";
+import {
+  hasTime,
+  type Head,
+  type ListedObject,
+  type ListedPage,
+  objectFingerprint,
+} from "./responses.ts";
 import { UploadMemory } from "./upload-memory.ts";
 
 /** Maximum number of keys per list or delete request. */
@@ -97,17 +103,14 @@ export abstract class ObjectStore {
   /** Like `delete`, but checks the fingerprint first in case the server ignores conditions. */
   async deleteUnchanged(
     key: string,
-    seen: Head,
-    control: OperationControl,
+    fingerprint: string,
+    control: Conditional,
     operation: string,
   ): Promise<void> {
     const head = await this.head(key, operation);
     requirePermit(control, operation);
-    const fingerprint = objectFingerprint(seen);
-    if (head === undefined || objectFingerprint(head) !== fingerprint) return;
-    // The same bytes have the same ETag.
-    if (Number(head.LastModified ?? 0) === Number(seen.LastModified ?? 0))
-      await this.delete(key, operation, fingerprint);
+    if (head === undefined || !hasTime(head, control.isExpectedTime)) return;
+    if (objectFingerprint(head) === fingerprint) await this.delete(key, operation, fingerprint);
   }
 
   /** Deletes all objects under a directory key, page by page. */

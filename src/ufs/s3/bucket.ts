@@ -6,7 +6,7 @@ import type { Readable } from "node:stream";
 import type { S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
-import { requireExpected } from "../conditions.ts";
+import { conflictError, requireExpected } from "../conditions.ts";
 import { httpStatusOf, ignoreCodes, isNoSuchObject, requirePermit, s3Error } from "../errors.ts";
 import { toMetadata } from "../object-store/keys.ts";
 import { partBytesOf, smallestPartBytes } from "../object-store/parts.ts";
@@ -15,6 +15,7 @@ import type { ObjectProperties } from "../object-store/properties.ts";
 import {
   conditionOf,
   fingerprintOf,
+  hasTime,
   type Head,
   isUsableEtag,
   type ListedPage,
@@ -199,12 +200,13 @@ export class Bucket extends ObjectStore {
    */
   async #checkedEtag(
     key: string,
-    { expected, signal }: Conditional,
+    { expected, isExpectedTime, signal }: Conditional,
     operation: string,
   ): Promise<string | undefined> {
     const head = await this.head(key, operation, signal);
     requireExpected(expected, head && objectFingerprint(head), operation);
     if (head === undefined) return undefined;
+    if (!hasTime(head, isExpectedTime)) throw conflictError(operation);
     const waitMs = overwriteDelayMs(head, this.#nowMs());
     if (waitMs > 0) await sleep(waitMs, signal);
     return fingerprintOf(head.ETag ?? "");

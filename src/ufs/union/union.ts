@@ -223,6 +223,7 @@ export class UnionFileSystem implements UnderFileSystem {
       return this.write(path, source, {
         ...options,
         expected: unionFingerprint(write, copy.stat.fingerprint),
+        isExpectedTime: undefined,
       });
     }
     const incoming = { size: options.size, mtime: options.attributes?.mtime };
@@ -246,7 +247,14 @@ export class UnionFileSystem implements UnderFileSystem {
     const checked =
       target.isComplete && expected !== undefined ? followedBy(source, check) : source;
     const properties = await this.#layers.inheritedProperties(path, target);
-    const own = await write.ufs.write(path, checked, { ...options, properties, keeps, expected });
+    const isExpectedTime = old?.layer === write ? options.isExpectedTime : undefined;
+    const conditions = { expected, isExpectedTime };
+    const own = await write.ufs.write(path, checked, {
+      ...options,
+      ...conditions,
+      properties,
+      keeps,
+    });
     await this.#layers.show(path, controlOf(options));
     return unionFingerprint(write, own);
   }
@@ -544,13 +552,15 @@ export class UnionFileSystem implements UnderFileSystem {
     const { write } = layers;
     const control = controlOf(options);
     const isWriteLayers = found.layer === write;
+    const keepsSource =
+      isObjectStoreUri(found.layer.ufs.uri) && options.isSourceTime?.(found.stat) === false;
     let own = found.stat.fingerprint;
     if (!isWriteLayers) {
       await layers.copyUp(from, found, control);
       own = (await write.ufs.stat(from))?.fingerprint ?? own;
     }
     // Create the whiteout first, or the rename would expose other layers' entries.
-    if (options.keepsSource !== true) await layers.hideOthers(from, control);
+    if (!keepsSource) await layers.hideOthers(from, control);
     if (isWriteLayers) await layers.repairProvenance(from, write, found.stat, control);
     const former = await previousFingerprints(write.ufs, from, own);
     if (former.length > 0) await putProvenance(write.ufs, to, { former, now: own }, control);
@@ -566,11 +576,12 @@ export class UnionFileSystem implements UnderFileSystem {
       ...options,
       expected,
       source: options.source && own,
-      keepsSource: isWriteLayers && options.keepsSource,
+      isSourceTime: isWriteLayers ? options.isSourceTime : undefined,
+      isExpectedTime: target.found?.layer === write ? options.isExpectedTime : undefined,
       replacedProperties:
         options.replacedProperties ?? (await layers.inheritedProperties(to, target)),
     });
-    await this.#endMove(from, to, options);
+    await (keepsSource ? layers.show(to, control) : this.#endMove(from, to, options));
     return moved;
   }
 
@@ -579,7 +590,7 @@ export class UnionFileSystem implements UnderFileSystem {
     const layers = this.#layers;
     const control = controlOf(options);
     await layers.show(to, control);
-    if (options.of === "directory" || options.keepsSource === true) return;
+    if (options.of === "directory") return;
     await dropProvenance(layers.write.ufs, from, control);
     await layers.dropHidden(from, "file", control, await layers.statIn(layers.write, to));
   }

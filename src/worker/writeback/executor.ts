@@ -19,6 +19,7 @@ import type { TaskResult, UfsAction } from "../../rpc/protocol/tasks.ts";
 import { contentPart } from "../../ufs/local/stat.ts";
 import {
   defaultDirectory,
+  type Conditional,
   type Expected,
   type FileDeleteResult,
   type FileToRemove,
@@ -59,6 +60,8 @@ export interface FileSources {
  * change: a resent request can conflict with its own first attempt.
  */
 const maxRounds = 3;
+type Precondition = Pick<Conditional, "expected" | "isExpectedTime">;
+
 const skipped: Outcome = { skipped: true };
 
 export class WritebackExecutor {
@@ -146,13 +149,13 @@ export class WritebackExecutor {
       }
       case "symlink": {
         const { path, target, base, attributes } = action;
-        const expected = await this.#replaceable(
+        const condition = await this.#replaceable(
           path,
           base,
           (seen) => seen.target === target && this.#checks.mayBelongTo(seen, attributes?.uid),
         );
-        if (expected === false) return occupied(path);
-        await ufs.symlink(path, target, { ...attempt, expected, attributes });
+        if (condition === false) return occupied(path);
+        await ufs.symlink(path, target, { ...attempt, ...condition, attributes });
         return {
           rights:
             attributes && (await this.#checks.storedRights(path, { ...attributes, mode: 0o777 })),
@@ -192,12 +195,13 @@ export class WritebackExecutor {
     path: string,
     base: BaseVersion | undefined,
     isIdentical: (seen: Seen) => boolean | Promise<boolean>,
-  ): Promise<Expected | false> {
-    if (base === undefined) return undefined;
+  ): Promise<Precondition | false> {
+    if (base === undefined) return { expected: undefined };
     const seen = await this.#checks.lookAtTarget(path);
-    if (seen === undefined) return null;
+    if (seen === undefined) return { expected: null };
     const isOurs = !isRewritten(base, seen) && (await this.#checks.isOurs(seen, base));
-    return (isOurs || (await isIdentical(seen))) && seen.fingerprint;
+    const isExpectedTime: TimeTest = ({ mtime }) => isStoredAs(seen.mtime, mtime);
+    return (isOurs || (await isIdentical(seen))) && { expected: seen.fingerprint, isExpectedTime };
   }
 
   async #findUpload({ path, uid, wanted, others }: ActionOf<"findUpload">): Promise<Outcome> {
@@ -276,6 +280,7 @@ export class WritebackExecutor {
       const isIdentical = async (seen: Seen) =>
         (await this.#checks.hasRights(seen, action)) && this.#checks.hasBytes(seen, size, bytes);
       let expected: Expected | false;
+      let isExpectedTime: TimeTest | undefined;
       if (isConditional === true) {
         const seen = await this.#checks.lookAtTarget(path);
         expected = await this.#checks.exactly(seen, base?.object);
@@ -299,10 +304,11 @@ export class WritebackExecutor {
           if (base?.foundTimes === undefined && isRewritten(base!, seen)) later = seen;
           return (await keepsProperties()) && isIdentical(seen);
         };
-        expected = await this.#replaceable(path, base, losesNothing);
+        const condition = await this.#replaceable(path, base, losesNothing);
+        if (condition === false) return occupied(path);
+        ({ expected, isExpectedTime } = condition);
         // Leave another program's equal bytes their time, so that a change that follows spares them.
         if (
-          expected !== false &&
           later?.hasDefaultRights === true &&
           later.mtime.nsec === 0 &&
           properties === undefined
@@ -323,6 +329,7 @@ export class WritebackExecutor {
       const fingerprint = await this.#ufs.write(path, checkedBytes(), {
         size,
         expected,
+        isExpectedTime,
         clientProperties: properties,
         attributes: { mode, uid, gid, mtime, acls },
         retainAt: action.retainAt,
@@ -430,15 +437,15 @@ export class WritebackExecutor {
         !isStoredAs(source.mtime, seen.mtime) &&
         // The copy that an earlier attempt made can have a time of its own.
         (targetBase.foundTimes !== undefined || (await ufs.mayRetimeCopies?.(to)) !== true);
-      const expected = await this.#replaceable(
+      const condition = await this.#replaceable(
         to,
         targetBase,
         async (seen) => (await checks.isCopy(seen, source)) && !(await isLater(seen)),
       );
-      if (expected === false) return occupied(to);
+      if (condition === false) return occupied(to);
       // The times that a request found belong to the change that follows this one.
-      const keepsSource = base && isRewritten({ ...base, foundTimes: undefined }, source);
-      const conditions = { expected, source: source.fingerprint, keepsSource };
+      const isSourceTime = timeTestOf(base && { ...base, foundTimes: undefined });
+      const conditions = { ...condition, source: source.fingerprint, isSourceTime };
       const done = await ufs.rename(from, to, { ...options, ...conditions });
       return { ...done, ...(await this.#afterRename(action, source)) };
     }

@@ -7,7 +7,7 @@ import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import type { WorkerInfo } from "../rpc/protocol/namespace.ts";
 import { workerApi } from "../rpc/protocol/worker-api.ts";
-import { isSilent } from "../rpc/leader-discovery/outages.ts";
+import { isSilent } from "../rpc/protocol/worker-silence.ts";
 
 /**
  * A cached worker list older than `freshMs` is still used, but refreshed in the background. If it

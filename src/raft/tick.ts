@@ -9,7 +9,7 @@ import type { State } from "./state.ts";
 
 /** Advances one tick. `hold` prevents campaigning while the local disk is stalled. */
 export function tick(state: State, hold: boolean): void {
-  // The grace period only protects a known leader. It delays neither an election that is under way
+  // The grace period only protects a known leader. It delays neither a running election
   // nor the one that follows the exit of the leader's process.
   if (state.leader !== undefined && state.grace.coversSilence) state.electionElapsed = 0;
   else state.electionElapsed++;

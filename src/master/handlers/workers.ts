@@ -24,6 +24,7 @@ import { prepareLeaseGrant } from "../writeback/lease-grant.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 import { hasRole } from "../../security/principal.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
+import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 
 /** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a dead one. */
 const maxWaitMs = 5000;
@@ -222,7 +223,7 @@ function isReleased(
   // Allow eviction only if a worker responsible for retaining this block file has reported a
   // complete replica. The metadata alone is not enough: that worker may have lost the data.
   const others = wholeReplicas(metastore, locations, { ...blockFile, size: usage.size });
-  const responds = (other: WorkerId) => parts.registry.silentMs(other) < 3000;
+  const responds = (other: WorkerId) => parts.registry.silentMs(other) <= silentAfterMs;
   return (
     usage.references === 0 || others.some((each) => usage.holders.includes(each) && responds(each))
   );

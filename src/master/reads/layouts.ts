@@ -31,6 +31,7 @@ import type { StateReader } from "../metastore/types.ts";
 import { extentsOf } from "./listings.ts";
 import type { Locations } from "../workers/locations.ts";
 import { beforeOverwrite, previousOf } from "../state/content/previous-content.ts";
+import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 
 /** Minimum extents per page when a read is retried because the file changed meanwhile. */
 const minPageExtents = 500;
@@ -345,7 +346,7 @@ export class Layouts {
     const live = [...new Set([...holders, ...cached])].filter(
       (worker) => workerOf(this.#reader, worker)?.state === "live",
     );
-    const isSilent = (worker: WorkerId) => this.#silentMs(worker) > 3000;
+    const isSilent = (worker: WorkerId) => this.#silentMs(worker) > silentAfterMs;
     return [...live.filter((worker) => !isSilent(worker)), ...live.filter(isSilent)];
   }
 }

@@ -35,6 +35,7 @@ import { TimeSlice } from "../runtime/time-slice.ts";
 import type { Heartbeat, ReportProgress, WorkerRegistry } from "../workers/registry.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
+import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 
 /** Each `step` scans up to `pagesPerStep` pages of `pageSize` block files for every worker. */
 const pageSize = 1000;
@@ -46,11 +47,6 @@ const pagesPerStep = 5;
 const decidingMs = 5;
 /** A worker's scan pauses while this many of its replicas are suspected to be lost. */
 const maxSuspects = 10_000;
-/**
- * A worker without a heartbeat for this long may be down, so its replicas are not relied on when
- * deciding whether a damaged replica can be discarded.
- */
-const silentMs = 3000;
 /** Delay between scans of a worker's block files. */
 const walkEveryMs = 60_000;
 
@@ -165,7 +161,7 @@ export class HolderCheck {
     // Rely on another worker's replica only if that worker has sent a heartbeat recently. A silent
     // worker's replica may have been damaged too without the leader knowing.
     const isWholeAt = (holder: WorkerId) =>
-      registry.silentMs(holder) <= silentMs &&
+      registry.silentMs(holder) <= silentAfterMs &&
       locations.holds(holder, { inode, writeId }, usage.size, blockSizeBytes);
     if (liveHoldersOf(reader, usage).some((holder) => holder !== worker && isWholeAt(holder))) {
       return false;

@@ -54,6 +54,7 @@ import { NameObserver } from "../ufs-sync/name-observer.ts";
 import { RecentObjects } from "../writeback/object-times.ts";
 import { isAbsent } from "../workers/process-probe.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
+import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 
 /** Polling interval while waiting for a suspect worker to return or be lost. */
 const suspectPollMs = 1000;
@@ -283,7 +284,9 @@ export class LeaderServices {
     const load = (directory: InodeId, signal: AbortSignal) => this.loader.load(directory, signal);
     void scheduleDataPolicies(shared);
     const reachable = () =>
-      workersOf(reader).filter(({ id, state }) => state === "live" && registry.silentMs(id) < 3000);
+      workersOf(reader).filter(
+        ({ id, state }) => state === "live" && registry.silentMs(id) < silentAfterMs,
+      );
     const staying = () => reachable().filter(({ draining }) => draining !== true);
     // Do not wait for the block report of a worker with a hung disk, because that report may never
     // complete.
@@ -417,7 +420,7 @@ function quotaOf(tiers: Worker["tiers"]): number {
 /** Returns the workers that can run jobs: live, not draining, and with a recent heartbeat. */
 export function jobHosts(reader: StateReader, registry: WorkerRegistry): JobHost[] {
   return workersOf(reader)
-    .filter(({ id }) => acceptsNewReplicas(reader, id) && registry.silentMs(id) < 3000)
+    .filter(({ id }) => acceptsNewReplicas(reader, id) && registry.silentMs(id) < silentAfterMs)
     .map(({ id }) => ({
       ...{ id, slots: registry.jobSlots(id), ...registry.jobAbilities(id) },
       mountPoint: registry.jobMountPoint(id),

@@ -11,13 +11,7 @@ import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { WorkerInfo } from "../protocol/namespace.ts";
-
-/** A worker counts as silent if its latest heartbeat is older than this. */
-const maxHeartbeatAgeMs = 3000;
-
-export function isSilent({ state, silentMs }: WorkerInfo): boolean {
-  return state === "live" && silentMs > maxHeartbeatAgeMs;
-}
+import { isSilent } from "../protocol/worker-silence.ts";
 
 /** Returns whether a request was sent but got no response. */
 export function isSilence(error: unknown): boolean {

@@ -60,7 +60,7 @@ import {
   noInode,
   existingInode,
 } from "./context.ts";
-import { dropReplicas } from "../replication/cached-replicas.ts";
+import { dropReplicas, dropUnlessSilent } from "../replication/cached-replicas.ts";
 import {
   nameOf,
   requireOpenable,
@@ -599,8 +599,11 @@ async function dropCached(
     );
   }
   const leader = await parts.leader(signal);
-  const replicas = surplusReplicas(metastore, locations, file);
-  return await dropReplicas(leader.dispatcher, locations, replicas, signal);
+  return await dropUnlessSilent(
+    (replicas) => dropReplicas(leader.dispatcher, locations, replicas, signal),
+    parts.registry,
+    surplusReplicas(metastore, locations, file),
+  );
 }
 
 /** Throws `NameTooLong` if the path or one of its components is too long. */

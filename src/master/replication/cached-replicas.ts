@@ -6,6 +6,11 @@ import type { PointReader } from "../metastore/types.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
+import { waitAtMost } from "../../lib/clock.ts";
+import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
+import type { WorkerRegistry } from "../workers/registry.ts";
+
+const silenceCheckMs = 200;
 
 /** A clean, evictable replica of a block file on one worker. */
 export interface CachedReplica extends BlockFileName {
@@ -53,4 +58,26 @@ export async function dropReplicas(
     }),
   );
   return dropped.reduce((sum, count) => sum + count, 0);
+}
+
+/**
+ * Like `dropReplicas`, for a caller who is waiting. A silent worker keeps its replicas, which it
+ * can evict at any time.
+ */
+export async function dropUnlessSilent(
+  drop: (replicas: readonly CachedReplica[]) => Promise<number>,
+  registry: Pick<WorkerRegistry, "silentMs">,
+  replicas: readonly CachedReplica[],
+): Promise<number> {
+  const dropAt = async (worker: WorkerId) => {
+    let dropping: Promise<number> | undefined;
+    while (registry.silentMs(worker) <= silentAfterMs) {
+      dropping ??= drop(replicas.filter((each) => each.worker === worker));
+      const count = await waitAtMost(silenceCheckMs, dropping);
+      if (count !== undefined) return count;
+    }
+    return 0;
+  };
+  const counts = await Promise.all([...new Set(replicas.map(({ worker }) => worker))].map(dropAt));
+  return counts.reduce((sum, count) => sum + count, 0);
 }

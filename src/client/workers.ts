@@ -1,11 +1,11 @@
 /** Caches the masters' list of workers, with a control connection to each. */
-import type { Clock } from "../lib/clock.ts";
+import { type Clock, waitAtMost } from "../lib/clock.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import { RpcClient } from "../rpc/tcp/client.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
-import type { WorkerInfo } from "../rpc/protocol/namespace.ts";
+import { neverHeardMs, type WorkerInfo } from "../rpc/protocol/namespace.ts";
 import { workerApi } from "../rpc/protocol/worker-api.ts";
 import { isSilent } from "../rpc/protocol/worker-silence.ts";
 
@@ -18,6 +18,8 @@ const staleMs = 10_000;
 /** After a worker fails, other workers are preferred for this long. */
 const distrustMs = 10_000;
 const probeTimeoutMs = 1000;
+/** How long a write waits for a fresh list before it uses the cached one. */
+const freshWaitMs = 200;
 
 export class Workers {
   readonly #masters: MasterConnection;
@@ -48,6 +50,24 @@ export class Workers {
     if (ageMs > staleMs || this.#known.size === 0) await this.refresh();
     else if (ageMs > freshMs) this.refresh().catch(() => undefined);
     return this.liveNow();
+  }
+
+  /** Like `live`, but waits briefly for a running refresh, which may reveal a silent worker. */
+  async liveForWrite(): Promise<WorkerInfo[]> {
+    // Avoiding a worker can cost a replica, so check that it has not returned since.
+    const mayBeBack = (worker: WorkerInfo) => isSilent(worker) && worker.isSuspect !== true;
+    if ((await this.live()).some(mayBeBack)) this.refresh().catch(() => undefined);
+    if (this.#fetching !== undefined) {
+      await waitAtMost(freshWaitMs, this.#fetching).catch(() => undefined);
+    }
+    return this.liveNow();
+  }
+
+  /** Returns whether new data should go to other workers, if there are any. */
+  isAvoided(worker: WorkerInfo): boolean {
+    // A master that has just started has heard from no worker yet, which says nothing about them.
+    const hasFallenSilent = isSilent(worker) && worker.silentMs !== neverHeardMs;
+    return hasFallenSilent || worker.isSuspect === true || this.distrusts(worker.id);
   }
 
   /** Returns the live workers from the cache, with recently failed ones last. */

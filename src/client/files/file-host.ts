@@ -159,10 +159,10 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
 
 /** Returns the workers that accept new data. */
 export async function candidatesOf({ workers, local }: SharedParts): Promise<Candidate[]> {
-  const live = (await workers.live()).filter(({ draining }) => draining !== true);
+  const live = (await workers.liveForWrite()).filter(({ draining }) => draining !== true);
   return await Promise.all(
     live.map(async (worker) => {
-      const distrusted = workers.distrusts(worker.id) || worker.isSuspect === true;
+      const distrusted = workers.isAvoided(worker);
       return { worker, distrusted, shared: !distrusted && (await local.shares(worker.id)) };
     }),
   );

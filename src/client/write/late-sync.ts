@@ -11,6 +11,7 @@ import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { DirtyBlockFile, Layouts } from "../read/layouts.ts";
 import type { Workers } from "../workers.ts";
 import { type Outages, OutageWait } from "../../rpc/leader-discovery/outages.ts";
+import { isSilent } from "../../rpc/protocol/worker-silence.ts";
 
 /** Block files per RPC. */
 const pageLength = 1000;
@@ -110,17 +111,24 @@ async function syncAll(
   blockFiles: DirtyBlockFiles,
   parts: SyncParts & { readonly toDisk: boolean },
 ): Promise<Round> {
-  const byHolder = new Map<WorkerId, WriteId[]>();
-  for (const [writeId, { holders }] of blockFiles) {
-    for (const holder of holders) {
-      const asked = byHolder.get(holder);
-      if (asked === undefined) byHolder.set(holder, [writeId]);
-      else asked.push(writeId);
-    }
-  }
   // Refresh the worker list if it is stale, since it may lack workers that store this data.
   await parts.workers.live();
   const round: Round = { synced: new Set(), unreachable: new Set() };
+  const responds = (id: WorkerId) => {
+    const info = parts.workers.get(id);
+    return info !== undefined && !isSilent(info);
+  };
+  const byHolder = new Map<WorkerId, WriteId[]>();
+  for (const [writeId, { holders }] of blockFiles) {
+    const hasResponsive = [...holders].some(responds);
+    for (const holder of holders) {
+      const asked = byHolder.get(holder);
+      // One synced replica is enough, so do not wait for a silent holder if there is another.
+      if (hasResponsive && !responds(holder)) round.unreachable.add(holder);
+      else if (asked === undefined) byHolder.set(holder, [writeId]);
+      else asked.push(writeId);
+    }
+  }
   await Promise.all(
     [...byHolder].map(([worker, writeIds]) =>
       syncAt(worker, { inode, writeIds, dirty: blockFiles, ...parts }, round),

@@ -43,3 +43,18 @@ export class RateLimitedCalls {
     this.#callSome();
   }
 }
+
+/** Checksumming and hashing this much takes about 10 ms. */
+const bytesPerIteration = 4 * 1024 * 1024;
+let bytesInIteration = 0;
+
+/**
+ * Counts bytes that the caller is about to process synchronously, and waits for a later event loop
+ * iteration if this one has had its share. A loop whose data is always ready, as in a memory tier,
+ * would otherwise hold back heartbeats until it ends, however often it awaits.
+ */
+export async function shareEventLoop(bytes: number): Promise<void> {
+  if (bytesInIteration >= bytesPerIteration) await ownLoopIteration();
+  if (bytesInIteration === 0 && bytes > 0) setImmediate(() => (bytesInIteration = 0));
+  bytesInIteration += bytes;
+}

@@ -1,4 +1,5 @@
 /** RPC handlers for worker registration, heartbeats and tasks. */
+import { waitAtMost } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { indexOfPosition, type WorkerId } from "../../lib/ids.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
@@ -35,6 +36,11 @@ const maxWaitMs = 5000;
  * heartbeat.
  */
 const releaseWaitMs = 10;
+/**
+ * How long a heartbeat waits for the metastore's disk. A late response would delay the next
+ * heartbeat, which lists the dirty replicas again anyway.
+ */
+const readAheadMs = 1000;
 
 export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   const { metastore, registry, leadership, proposer, raft, config } = parts;
@@ -73,12 +79,12 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     registry.watch(beat.worker, connection);
     const resync = !registry.report(beat);
     const reading = leadership.leaderTerm && metastore.readAhead(dirtyReplicaKeys(beat));
-    if (reading !== undefined) await reading;
+    const isRead = reading === undefined || (await waitAtMost(readAheadMs, reading.then(() => true)));
     // Only the active leader knows for certain which workers are registered.
     const { state, isSuspect = false } = workerOf(metastore, beat.worker) ?? {};
     const register = leadership.leaderTerm !== undefined && (state !== "live" || isSuspect);
     const { leaderTerm } = leadership;
-    const released = leaderTerm === undefined ? [] : releasedOf(parts, beat);
+    const released = leaderTerm === undefined || isRead !== true ? [] : releasedOf(parts, beat);
     const writebackLeaseMs = Math.floor(workerSuspectMs * writebackLeasePart);
     const grantLease = prepareLeaseGrant(parts, writebackLeaseMs);
     // Limit the long poll to a third of the worker's write-back lease. The lease must last for two

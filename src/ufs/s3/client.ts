@@ -9,6 +9,7 @@ import {
   payForRequests,
   recognizeMissingKeys,
   reloadRejectedCredentials,
+  hashBodiesInSteps,
   sendExpiresAsText,
   sendMetadataAsUtf8,
   type Sdk,
@@ -89,6 +90,7 @@ export async function clientOf(
   learnRegion(client);
   sendMetadataAsUtf8(client);
   sendExpiresAsText(client);
+  hashBodiesInSteps(client);
   if (bucketOptions.sse !== undefined) {
     encryptObjects(client, bucketOptions);
     encryptPartsOnDemand(client, bucketOptions);

@@ -2,12 +2,14 @@
  * AWS SDK middleware that applies to every S3 request. The fast read path (quick-get.ts) bypasses
  * the SDK, but retries through it after any error.
  */
+import { createHash } from "node:crypto";
 import { Readable } from "node:stream";
 import type { PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
 import { httpStatusOf } from "../errors.ts";
 import type { BucketOptions } from "./options.ts";
 import { decodeListed } from "./responses.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
+import { shareEventLoop } from "../../lib/event-loop.ts";
 
 export const requestPayerHeader = "x-amz-request-payer";
 /** Minimum interval between credential reloads, which may run a program or call a token service. */
@@ -181,5 +183,29 @@ export function sendMetadataAsUtf8(client: S3Client): void {
       return next(args);
     },
     { step: "deserialize", name: "sendMetadataAsUtf8" },
+  );
+}
+
+const hashStepBytes = 1024 * 1024;
+
+/**
+ * Computes the hash that a request's signature covers in steps. The SDK would hash a whole part at
+ * once, and again for each retry, while the worker's heartbeats wait.
+ */
+export function hashBodiesInSteps(client: S3Client): void {
+  client.middlewareStack.add(
+    (next) => async (args) => {
+      const { body, headers } = args.request as { body: unknown; headers: Record<string, string> };
+      if (body instanceof Uint8Array && body.length > hashStepBytes) {
+        const hash = createHash("sha256");
+        for (let at = 0; at < body.length; at += hashStepBytes) {
+          await shareEventLoop(hashStepBytes);
+          hash.update(body.subarray(at, at + hashStepBytes));
+        }
+        headers["x-amz-content-sha256"] = hash.digest("hex");
+      }
+      return await next(args);
+    },
+    { step: "build", priority: "low" },
   );
 }

@@ -10,6 +10,7 @@ import type { WorkerId, WriteId } from "../../lib/ids.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
 import { type AskForLayout, layoutPages } from "./layout-pages.ts";
+import { shareEventLoop } from "../../lib/event-loop.ts";
 
 export interface LayoutSourceOptions {
   /** Reads through this worker's block service. */
@@ -87,6 +88,8 @@ async function* coalesce(source: AsyncIterable<Uint8Array>): AsyncIterable<Uint8
   let small: Uint8Array[] = [];
   let smallBytes = 0;
   for await (const piece of source) {
+    // The consumer may hash the data, and holes are read without any I/O.
+    await shareEventLoop(piece.length);
     const isSmall = piece.length < unitBytes;
     if (isSmall) {
       small.push(piece);

@@ -7,6 +7,7 @@ import type { BlockInfo } from "../../blocks/block-checksums.ts";
 import { crcUnitBytes, unitIsIntact } from "./block-file.ts";
 import { isDiskError, isHang } from "../integrity/disk-errors.ts";
 import type { ReadableFile } from "../../lib/os/guarded-file.ts";
+import { shareEventLoop } from "../../lib/event-loop.ts";
 
 /** Maximum chunk size. */
 const pieceBytes = 512 * 1024;
@@ -45,6 +46,7 @@ export async function* readBlockFile(
     const max = demand === undefined ? pieceBytes : pieceFor(await demand());
     const unitEnd = Math.ceil(Math.min(end, from + max) / crcUnitBytes) * crcUnitBytes;
     const to = Math.min(unitEnd, block.length);
+    if (inMemory) await shareEventLoop(to - from);
     let pooled = demand === undefined ? undefined : takeSpare(max);
     const piece = pooled?.subarray(0, to - from) ?? Buffer.allocUnsafeSlow(to - from);
     try {
@@ -137,6 +139,7 @@ export async function* checkBlock(
   const buffer = Buffer.allocUnsafeSlow(Math.min(pieceBytes, block.length));
   for (let from = 0; from < block.length; from += pieceBytes) {
     const piece = buffer.subarray(0, Math.min(pieceBytes, block.length - from));
+    await shareEventLoop(piece.length);
     const cause = await fill(file, piece, blockPosition + from);
     yield { length: piece.length, damaged: damagedUnits(block, from, piece), cause };
   }

@@ -134,6 +134,9 @@ worker:
 client:
   # Timeout of one operation, including retries.
   operationTimeoutMs: 30000
+  # How long a call waits while the leader, NATS or a worker that it needs does not respond. If only
+  # `operationTimeoutMs` is set, that value applies here too.
+  outageTimeoutMs: 300000
   # Write type for new files, unless the caller or a path policy sets one. `MUST_CACHE` only caches,
   # `ASYNC_THROUGH` persists in the background, `CACHE_THROUGH` persists before close returns, and
   # `THROUGH` does so without keeping the data cached.
@@ -221,9 +224,6 @@ fuse:
   subdirectory: /
   # Treats root as `security.anonymousUid` on this mount, as in exports(5).
   rootSquash: false
-  # How long a call waits while no leader responds or a worker that it needs is silent. If only
-  # `client.operationTimeoutMs` is set, that value applies here too.
-  outageTimeoutMs: 300000
   # Forbids executing programs from the mount.
   noExec: false
   # Source name shown by df(1) and mount(8).

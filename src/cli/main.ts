@@ -19,6 +19,8 @@ process.stdout.on("error", (error: NodeJS.ErrnoException) => {
 process.stderr.on("error", () => undefined);
 
 let isServer = false;
+const clients: WeirClient[] = [];
+
 const context: CliContext = {
   cwd: process.cwd(),
   environment: process.env,
@@ -32,19 +34,24 @@ const context: CliContext = {
       // without a handler the second one would kill the process.
       process.on(signal, () => {
         interrupted = true;
+        for (const client of clients) client.waitOutOutages(0);
         controller.abort(new WeirError("Cancelled", "Cannot continue: interrupted"));
       });
     }
     return controller.signal;
   },
-  connect: (config) =>
-    WeirClient.connect({
+  connect: async (config) => {
+    const client = await WeirClient.connect({
       config,
       logger: silentLogger,
       name: `weir-cli-${process.pid}`,
       onRecoveryWait: ({ progress }) =>
         printNotice(process.stderr, `Recomputing a lost file: ${progress}`),
-    }),
+    });
+    if (!interrupted) client.waitOutOutages(config.client.outageTimeoutMs);
+    clients.push(client);
+    return client;
+  },
   runPart: async (part, args) => {
     isServer = true;
     process.argv = [process.execPath, programFile(`${part}/main`), ...args];

@@ -140,7 +140,7 @@ export class WeirClient {
   }
 
   /**
-   * Lets calls wait for up to `limitMs` while no leader responds or a worker is silent, instead of
+   * Lets calls wait for up to `limitMs` while the leader, NATS or a worker is silent, instead of
    * failing after `client.operationTimeoutMs`. 0, the default, also ends the running waits.
    */
   waitOutOutages(limitMs: number): void {

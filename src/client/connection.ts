@@ -75,6 +75,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   const { operationTimeoutMs } = config.client;
   const outages: Outages = {
     ...{ clock, operationTimeoutMs, limitMs: 0, leaderlessAtMs: Number.NEGATIVE_INFINITY },
+    isNatsDown: () => blockConnection.isInterrupted,
     workers: () =>
       masters.call(masterApi.workers, { consistency: "stale" }, quickly).then(
         ({ workers }) => workers,

@@ -341,10 +341,11 @@ export class InodeClient implements FileSystem {
 
   /** See `untilTagged`. */
   waitTagged(status: FileStatus): Promise<void> {
-    const { clock, config } = this.#options;
+    const { clock, config, masters } = this.#options;
+    const { outages } = masters;
     const { operationTimeoutMs: timeoutMs, writeType: defaultWriteType } = config.client;
     const progress = (inode: InodeId) => this.#metadata.persistProgress(inode);
-    return untilTagged(status, { clock, defaultWriteType, timeoutMs, progress });
+    return untilTagged(status, { clock, defaultWriteType, timeoutMs, outages, progress });
   }
 
   /** Returns `status` adjusted for this client's uncommitted writes and access times. */

@@ -177,15 +177,15 @@ export async function connect(options: ConnectOptions = {}): Promise<Weir> {
     namesMasters && !(configFile ?? process.env["WEIR_CONFIG"])
       ? loadConfig({ environment: process.env, flags: settings })
       : readConfig(place, findConfig(place, configFile), settings);
-  return new Weir(
-    await WeirClient.connect({
-      config,
-      logger: silentLogger,
-      name: name ?? "sdk",
-      caller: user && callerOf(user),
-      onRecoveryWait: options.onRecoveryWait,
-    }),
-  );
+  const client = await WeirClient.connect({
+    config,
+    logger: silentLogger,
+    name: name ?? "sdk",
+    caller: user && callerOf(user),
+    onRecoveryWait: options.onRecoveryWait,
+  });
+  client.waitOutOutages(config.client.outageTimeoutMs);
+  return new Weir(client);
 }
 
 /** A client of a Weir cluster. Create it with `connect`, and `close` it when done. */

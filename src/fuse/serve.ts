@@ -86,6 +86,9 @@ async function main(): Promise<void> {
   await client.stat("/");
   const limits = { deadlineMs: config.client.operationTimeoutMs, idempotent: true };
   const { clusterId } = await client.masters.call(masterApi.status, { exact: false }, limits);
+  // Not earlier, so that mounting a cluster without a leader fails after the ordinary timeout. Not
+  // later, because calls on the mount fail if a replacement process gives up.
+  client.waitOutOutages(config.client.outageTimeoutMs);
 
   const { hasDevice, entries, backlog } = await awaitTurn();
   // Try to bind the metrics port again. After a restart, the previous process held it until now.
@@ -132,8 +135,6 @@ async function main(): Promise<void> {
     metrics: monitor.metrics,
     descriptor: hasDevice ? inheritedDescriptor.device : undefined,
   });
-  // Only now, so that mounting an unreachable cluster fails after the ordinary timeout.
-  client.waitOutOutages(config.fuse.outageTimeoutMs);
   connection = mounted.connection;
   files.setTop(mounted.rootInode);
   monitor.whyNotReady = () => whyUnusable(client.masters);

@@ -101,5 +101,6 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
 async function connectWith(token: string, options: ClientOptions): Promise<WeirClient> {
   const config = { ...options.config, security: { ...options.config.security, token } };
   const client = await WeirClient.connect({ ...options, config });
+  client.waitOutOutages(config.client.outageTimeoutMs);
   return config.security.insecure ? client.as(undefined) : client;
 }

@@ -76,6 +76,7 @@ export class BlockConnection {
    */
   #login: NatsLogin | undefined;
   #streams = 0;
+  #hasConnected = false;
   /** The connection, once it is ready for use. */
   #nats: NatsConnection | undefined;
   /** The latest connection. It is set before `#nats`, so that subscriptions can attach early. */
@@ -96,6 +97,11 @@ export class BlockConnection {
 
   get connected(): boolean {
     return this.#nats !== undefined;
+  }
+
+  /** Whether NATS has been reachable and is not now. */
+  get isInterrupted(): boolean {
+    return this.#hasConnected && !this.connected;
   }
 
   /** Largest payload of one message, in bytes. */
@@ -288,6 +294,7 @@ export class BlockConnection {
           return;
         }
         this.#nats = nats;
+        this.#hasConnected = true;
         logger.info({ server: nats.getServer() }, "NATS connected");
         this.#wakeReady();
         const reason = await nats.closed();

@@ -7,6 +7,7 @@ import type { Infer } from "../../lib/codec/schema.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
 import { type Outages, OutageWait } from "../../rpc/leader-discovery/outages.ts";
+import type { RetryLimits } from "../retry-while-busy.ts";
 
 const firstPauseMs = 20;
 const longestPauseMs = 250;
@@ -41,7 +42,7 @@ export async function untilPersisted(
   const { clock, attemptTimeoutMs } = options;
   const never = new AbortController().signal;
   const beganMs = clock.monotonicMs();
-  const wait = new OutageWait(options.outages);
+  let wait = new OutageWait(options.outages);
   let target = options.version;
   for (let retries = 0; ; retries++) {
     const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
@@ -83,9 +84,11 @@ export async function untilPersisted(
       error !== undefined ||
       status.persistence === "none" ||
       quietMs > attemptTimeoutMs + status.size / slowestBytesPerMs;
-    const isLate = isStuck && waitedMs + pauseMs >= attemptTimeoutMs && wait.leftMs === 0;
+    // An upload may take longer than the limit of an outage before it meets one.
+    if (!isStuck) wait = new OutageWait(options.outages);
+    const isLate = isStuck && waitedMs + pauseMs >= attemptTimeoutMs;
     // The upload may be assigned to a silent worker, or need the data that it holds.
-    if (isLate && !(await wait.extendIfSilent("any"))) {
+    if (isLate && (await wait.isOver())) {
       const reason = `it is still queued after ${Math.round(waitedMs / 1000)} s${detail}`;
       throw new WeirError("DeadlineExceeded", `${operation}: ${reason}`, { outcome: "unknown" });
     }
@@ -103,6 +106,7 @@ export async function untilTagged(
     readonly clock: Clock;
     readonly defaultWriteType: WriteType;
     readonly timeoutMs: number;
+    readonly outages?: Outages | undefined;
     progress(inode: InodeId): Promise<PersistProgress>;
   },
 ): Promise<void> {
@@ -111,13 +115,14 @@ export async function untilTagged(
   if (writeType !== undefined && !waits(writeType)) return;
   const never = new AbortController().signal;
   const endMs = clock.monotonicMs() + timeoutMs;
+  const wait = new OutageWait(options.outages);
   const unknown = { outcome: "unknown" } as const;
   for (let retries = 0; ; retries++) {
     const tagging = (await options.progress(inode).catch(undefinedOn("NotFound")))?.tagging;
     if (tagging === undefined || !waits(tagging.writeType ?? defaultWriteType)) return;
     if (tagging.failure !== undefined)
       throw new WeirError("NotSupported", tagging.failure, unknown);
-    if (clock.monotonicMs() >= endMs) {
+    if (clock.monotonicMs() >= endMs && (await wait.isOver())) {
       const message = `Cannot persist the tags of inode ${inode}: they are still queued`;
       throw new WeirError("DeadlineExceeded", message, unknown);
     }
@@ -134,10 +139,11 @@ type ConditionalProgress = Infer<typeof masterApi.awaitConditional.response>;
  */
 export async function untilApplied(
   poll: () => Promise<ConditionalProgress>,
-  { clock, operationTimeoutMs }: { readonly clock: Clock; readonly operationTimeoutMs: number },
+  { clock, operationTimeoutMs, outages }: RetryLimits,
   operation: string,
 ): Promise<ConditionalProgress> {
   const beganMs = clock.monotonicMs();
+  const wait = new OutageWait(outages);
   const unknown = { outcome: "unknown" } as const;
   for (;;) {
     const progress = await poll().catch((cause: unknown) => {
@@ -152,7 +158,7 @@ export async function untilApplied(
       throw new WeirError("Conflict", `${operation}: it was changed in the UFS`);
     if (state === "failed") throw new WeirError("Unavailable", `${operation}: ${error}`, unknown);
     const limitMs = operationTimeoutMs + progress.status.size / slowestBytesPerMs;
-    if (clock.monotonicMs() - beganMs >= limitMs) {
+    if (clock.monotonicMs() - beganMs >= limitMs && (await wait.isOver())) {
       throw new WeirError("DeadlineExceeded", `${operation}: the UFS has not responded`, unknown);
     }
   }

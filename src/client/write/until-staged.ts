@@ -33,8 +33,8 @@ export async function untilStaged(
     if (isDone) return;
     const nowMs = clock.monotonicMs();
     if (error === undefined) healthyAtMs = nowMs;
-    const isLate = nowMs >= Math.min(endMs, healthyAtMs + timeoutMs) && wait.leftMs === 0;
-    if (isLate && !(await wait.extendIfSilent("any"))) {
+    const isLate = nowMs >= Math.min(endMs, healthyAtMs + timeoutMs);
+    if (isLate && (await wait.isOver())) {
       const reason = `neither a disk tier nor the UFS accepted the data (${error ?? "timed out"})`;
       throw new WeirError("Unavailable", `Cannot sync inode ${inode}: ${reason}`);
     }

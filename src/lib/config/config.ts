@@ -354,8 +354,13 @@ export const configSchema = z
     /** Settings for the SDK, the CLI and FUSE mounts. */
     client: z
       .strictObject({
-        /** Timeout of one operation, including retries. See also `fuse.outageTimeoutMs`. */
+        /** Timeout of one operation, including retries. An outage extends it. */
         operationTimeoutMs: milliseconds.default(30_000),
+        /**
+         * How long a call waits while the leader, NATS or a worker that it needs does not respond.
+         * If only `operationTimeoutMs` is set, that value applies here too.
+         */
+        outageTimeoutMs: milliseconds.default(300_000),
         /**
          * Write type for new files, unless the caller or a path policy sets one. `MUST_CACHE` only
          * caches, `ASYNC_THROUGH` persists in the background, `CACHE_THROUGH` persists before close
@@ -532,11 +537,6 @@ export const configSchema = z
          * small files need no request to a master.
          */
         leases: z.boolean().default(true),
-        /**
-         * How long a call waits while no leader responds or a worker that it needs is silent. If
-         * only `client.operationTimeoutMs` is set, that value applies here too.
-         */
-        outageTimeoutMs: milliseconds.default(300_000),
         /** Forbids executing programs from the mount. */
         noExec: z.boolean().default(false),
         /** Source name shown by df(1) and mount(8). */
@@ -613,10 +613,10 @@ export function loadConfig(sources: ConfigSources): Config {
   }
   const parsed = configSchema.safeParse(raw, { reportInput: true });
   if (parsed.success) {
-    const { client, fuse } = raw as { [Key in "client" | "fuse"]?: Partial<Config[Key]> };
-    // A user who has chosen a timeout for operations expects it to bound a mount's calls too.
-    const timeoutMs = fuse?.outageTimeoutMs ?? client?.operationTimeoutMs;
-    if (timeoutMs !== undefined) parsed.data.fuse.outageTimeoutMs = timeoutMs;
+    const { client } = raw as { client?: Partial<Config["client"]> };
+    // A user who has chosen a timeout for operations expects it to hold during an outage too.
+    const timeoutMs = client?.outageTimeoutMs ?? client?.operationTimeoutMs;
+    if (timeoutMs !== undefined) parsed.data.client.outageTimeoutMs = timeoutMs;
     return parsed.data;
   }
   const lines = parsed.error.issues.map((issue) => {

@@ -22,7 +22,7 @@ const values: Readonly<Record<string, (text: string) => Settings>> = {
   uid: (text) => ({ "fuse.uid": numberIn(text) }),
   gid: (text) => ({ "fuse.gid": numberIn(text) }),
   cache: (text) => ({ "fuse.kernelCacheMs": numberIn(text, 1000) }),
-  outage_timeout: (text) => ({ "fuse.outageTimeoutMs": numberIn(text, 1000) }),
+  outage_timeout: (text) => ({ "client.outageTimeoutMs": numberIn(text, 1000) }),
   cache_entries: (text) => ({ "client.cacheEntries": numberIn(text) }),
   read_ahead: (text) => ({ "client.readAheadBytes": numberIn(text, 1024 ** 2) }),
   transport: (text) => ({ "fuse.transport": text }),

@@ -79,8 +79,6 @@ export class MasterConnection {
      * learned from a redirect.
      */
     reader: number;
-    /** When a master last fell silent during a call. */
-    silentAtMs: number;
   };
   /** Unresponsive masters for which a leader probe is running. */
   readonly #suspects: Set<RpcClient>;
@@ -100,7 +98,7 @@ export class MasterConnection {
       this.#known = [...this.each];
       this.#suspects = new Set();
       const reader = (options.reader ?? process.pid) % this.each.length;
-      this.#targets = { current: 0, reader, silentAtMs: Number.NEGATIVE_INFINITY };
+      this.#targets = { current: 0, reader };
     } else {
       this.each = params.shared.each;
       this.#known = params.shared.#known;
@@ -187,6 +185,7 @@ export class MasterConnection {
       const isRedirect = lastFailure === undefined && leaderAddressOf(failure) !== undefined;
       const isOutage =
         wait.isExtensible &&
+        this.#hasContact &&
         !isRedirect &&
         (await this.#isOutage(failure, { tried, triedAtMs }, wait));
       if (isOutage && failure.code === "DeadlineExceeded") {
@@ -234,6 +233,8 @@ export class MasterConnection {
         else hintsFollowed = 0;
       }
       if (pauses) {
+        // The leader responds with `Busy` while the data that it needs is on suspect workers.
+        if (pauseMs >= leftMs() && failure.code === "Busy") await wait.extendIfSilent("any");
         if (pauseMs >= leftMs()) throw tooLate(failure);
         try {
           await sleep(pauseMs, signal);
@@ -257,6 +258,10 @@ export class MasterConnection {
     }
   }
 
+  get #hasContact(): boolean {
+    return this.#known.some(({ hasResponded }) => hasResponded);
+  }
+
   /** Returns whether an outage explains the failure of a call, and if so extends `wait`. */
   async #isOutage(
     failure: WeirError,
@@ -275,8 +280,7 @@ export class MasterConnection {
       return true;
     }
     // Part of the attempt's time may have gone to an outage that has just ended.
-    const seenAtMs = Math.max(this.outages!.leaderlessAtMs, this.#targets.silentAtMs);
-    if (code === "DeadlineExceeded" && seenAtMs >= triedAtMs) {
+    if (code === "DeadlineExceeded" && this.outages!.leaderlessAtMs >= triedAtMs) {
       wait.extend();
       return true;
     }
@@ -332,7 +336,7 @@ export class MasterConnection {
 
   /** Fails over from an unresponsive master if the others report a different leader. */
   async #probe(suspect: RpcClient): Promise<void> {
-    this.#targets.silentAtMs = this.#clock.monotonicMs();
+    if (this.outages && this.#hasContact) this.outages.leaderlessAtMs = this.#clock.monotonicMs();
     if (this.#suspects.has(suspect)) return;
     this.#suspects.add(suspect);
     const others = this.#known.filter((each) => each !== suspect);

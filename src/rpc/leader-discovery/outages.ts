@@ -1,11 +1,12 @@
 /**
- * Lets a mount's calls wait out an outage, like a hard NFS mount with a limit. An outage is a time
- * in which no leader responds, or in which a worker is silent but not declared lost.
+ * Lets a client's calls wait out an outage, like a hard NFS mount with a limit. An outage is a time
+ * in which no leader responds promptly, NATS is down, or a worker is silent but not declared lost.
  *
  * Invariants
  * 1. Only evidence of an outage extends a wait, each time by one operation timeout. Other failures,
  *    such as a full tier or an unreachable UFS, keep their ordinary timeout.
  * 2. No wait is extended past `limitMs` from its start.
+ * 3. Masters or a NATS server that have never responded are no evidence: the address may be wrong.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
@@ -24,8 +25,13 @@ export interface Outages {
   readonly operationTimeoutMs: number;
   /** The longest wait; 0 turns waiting off. A change also applies to the running waits. */
   limitMs: number;
-  /** When a call last found no leader. That delays every operation, so all waits are extended. */
+  /**
+   * When a call last found no leader or a silent master. That delays every operation, so all waits
+   * are extended.
+   */
   leaderlessAtMs: number;
+  /** Whether the client has lost its connection to NATS, through which it reaches all workers. */
+  isNatsDown(): boolean;
   /** Asks the masters for the workers. Returns none if they do not respond. */
   workers(): Promise<readonly WorkerInfo[]>;
 }
@@ -57,6 +63,11 @@ export class OutageWait {
     return limitMs > Math.max(operationTimeoutMs, clock.monotonicMs() - this.#startMs);
   }
 
+  /** Returns whether an operation that any worker can hold up has no reason to wait longer. */
+  async isOver(): Promise<boolean> {
+    return this.leftMs === 0 && !(await this.extendIfSilent("any"));
+  }
+
   /** Records that this operation has just run into an outage. */
   extend(): void {
     this.#extendedAtMs = this.#outages?.clock.monotonicMs() ?? 0;
@@ -64,10 +75,15 @@ export class OutageWait {
 
   /**
    * Extends the wait if the masters report silent workers, and returns whether it did. `needed`
-   * selects the workers: any one, all live ones together, or one of a list.
+   * selects the workers: any one, all live ones together, or one of a list. A NATS outage counts as
+   * well, except for "all", which is about the leader's tasks.
    */
   async extendIfSilent(needed: "any" | "all" | readonly WorkerId[]): Promise<boolean> {
     if (!this.isExtensible) return false;
+    if (needed !== "all" && this.#outages!.isNatsDown()) {
+      this.extend();
+      return true;
+    }
     const live = (await this.#outages!.workers()).filter(({ state }) => state === "live");
     const silent = live.filter(isSilent);
     const isOutage =

@@ -152,6 +152,7 @@ export class RpcClient {
   readonly #onSilent: () => void;
   #link: Link | undefined;
   #closed = false;
+  #hasResponded = false;
 
   /**
    * `onSilent` is called when the peer sends nothing for 300 ms while a call made with the
@@ -264,6 +265,11 @@ export class RpcClient {
     return this.#link;
   }
 
+  /** Whether the peer has ever sent a frame to this client. */
+  get hasResponded(): boolean {
+    return this.#hasResponded || this.#link?.isAccepted === true;
+  }
+
   /** Whether the peer is still connected and has sent nothing since `onSilent`. */
   get isSilent(): boolean {
     return this.#link?.isSilent ?? false;
@@ -292,6 +298,7 @@ export class RpcClient {
     if (this.#link === undefined) {
       const onClose = (error: WeirError) => {
         if (this.#link === link) this.#link = undefined;
+        this.#hasResponded ||= link.isAccepted;
         this.#logger.debug({ address: this.address, error: error.message }, "connection lost");
       };
       const link = new Link(this.#target, { onClose, onSilent: this.#onSilent });
@@ -318,7 +325,7 @@ class Link {
   #nextId = 1;
   #connected = false;
   /** Whether the peer has sent a frame, which proves that it accepted the connection. */
-  #isAccepted = false;
+  isAccepted = false;
   #silentProbes = 0;
   #prober: NodeJS.Timeout | undefined;
   readonly #onSilent: () => void;
@@ -488,7 +495,7 @@ class Link {
   }
 
   #receive(frame: Frame): void {
-    this.#isAccepted = true;
+    this.isAccepted = true;
     this.#silentProbes = 0;
     this.#wasHeard = true;
     switch (frame.kind) {
@@ -528,7 +535,7 @@ class Link {
       this.#silentProbes = 0;
       return;
     }
-    if (this.#silentProbes++ >= (this.#isAccepted ? silenceProbes : firstFrameProbes)) {
+    if (this.#silentProbes++ >= (this.isAccepted ? silenceProbes : firstFrameProbes)) {
       this.close(
         new WeirError(
           "Unavailable",

@@ -90,7 +90,7 @@ describe("a mount during an outage [needs: fuse] [needs: root] [slow]", function
     });
     mount = cluster.process("fuse", "fuse", [], {
       WEIR_FUSE_TRANSPORT: "kernel",
-      WEIR_FUSE_OUTAGE_TIMEOUT_MS: "300000",
+      WEIR_CLIENT_OUTAGE_TIMEOUT_MS: "300000",
       WEIR_CLIENT_OPERATION_TIMEOUT_MS: String(operationTimeoutMs),
     });
     mount.start();

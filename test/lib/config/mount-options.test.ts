@@ -29,7 +29,7 @@ describe("mount options", () => {
         ...settingsOfOptions(options),
         "client.operationTimeoutMs": operationTimeoutMs,
       };
-      return loadConfig({ flags }).fuse.outageTimeoutMs;
+      return loadConfig({ flags }).client.outageTimeoutMs;
     };
     assert.equal(limitOf(""), 300_000);
     assert.equal(limitOf("", 4000), 4000);

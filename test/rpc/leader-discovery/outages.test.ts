@@ -16,6 +16,7 @@ describe("the wait during an outage", () => {
     outages = {
       clock: { monotonicMs: () => nowMs },
       ...{ operationTimeoutMs: 30, limitMs: 300, leaderlessAtMs: Number.NEGATIVE_INFINITY },
+      isNatsDown: () => false,
       workers: async () => workers as WorkerInfo[],
     };
     wait = new OutageWait(outages);

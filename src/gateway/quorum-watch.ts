@@ -1,21 +1,22 @@
 /**
  * Polls the masters to distinguish a brief leader election from a loss of quorum. Requests wait for
- * an election to finish, but fail at once without a quorum instead of timing out.
+ * an election or for slow masters, but fail at once if a majority of the masters is down.
  */
 import { EventEmitter, once } from "node:events";
 import { sleep, systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
-import { WeirError } from "../lib/errors.ts";
+import { hasCode, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { RpcClient } from "../rpc/tcp/client.ts";
+import { isSilence } from "../rpc/leader-discovery/outages.ts";
 
 export type QuorumState = "present" | "electing" | "lost";
 
 const pollMs: Record<QuorumState, number> = { present: 500, electing: 50, lost: 250 };
 const probeTimeoutMs = 2000;
-/** The quorum counts as lost after this many election timeouts without a leader. */
+/** With a majority down, the quorum is lost after this many election timeouts without a leader. */
 const toleratedElections = 10;
 
 export function noQuorumError(): WeirError {
@@ -36,13 +37,14 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
   #followedMs = Number.NEGATIVE_INFINITY;
   #isClosed = false;
 
-  constructor(masters: MasterConnection, { master }: Config, logger: Logger) {
+  constructor(masters: MasterConnection, { master, client }: Config, logger: Logger) {
     super();
     this.#masters = masters;
     this.#logger = logger;
     this.setMaxListeners(0);
     void this.#poll({
       toleranceMs: toleratedElections * master.electionTicks * master.tickMs,
+      outageMs: client.outageTimeoutMs,
       maxGraceMs: master.electionGraceTicks * master.tickMs,
     });
   }
@@ -73,8 +75,12 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
     this.#isClosed = true;
   }
 
-  async #poll(limits: { toleranceMs: number; maxGraceMs: number }): Promise<void> {
-    const { toleranceMs, maxGraceMs } = limits;
+  async #poll(limits: {
+    toleranceMs: number;
+    maxGraceMs: number;
+    outageMs: number;
+  }): Promise<void> {
+    const { toleranceMs, maxGraceMs, outageMs } = limits;
     let leaderlessSinceMs: number | undefined;
     while (!this.#isClosed) {
       const candidates = [...new Set([...this.#masters.each, this.#masters.leader])];
@@ -86,13 +92,13 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
       } catch (error) {
         const nowMs = systemClock.monotonicMs();
         leaderlessSinceMs ??= nowMs;
-        const reasons = (error as AggregateError).errors.map(String);
+        const { errors } = error as AggregateError;
         // The election begins only once the followers have given up on a silent leader.
         const graceMs = Math.min(Math.max(0, this.#followedMs - leaderlessSinceMs), maxGraceMs);
-        this.#enter(
-          nowMs - leaderlessSinceMs < graceMs + toleranceMs ? "electing" : "lost",
-          reasons,
-        );
+        const hasMajority = 2 * errors.filter(mayBeRunning).length > errors.length;
+        const limitMs = hasMajority ? outageMs : graceMs + toleranceMs;
+        if (nowMs - leaderlessSinceMs >= limitMs) this.#enter("lost", errors.map(String));
+        else if (this.#state === "present") this.#enter("electing");
       }
       await sleep(pollMs[this.#state]);
     }
@@ -124,4 +130,9 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
     this.#state = state;
     this.emit("change");
   }
+}
+
+/** Returns whether a failed probe found a master that is slow or not the leader, rather than down. */
+function mayBeRunning(error: unknown): boolean {
+  return isSilence(error) || hasCode(error, "NotLeader", "DeadlineExceeded");
 }

@@ -12,7 +12,7 @@ import type { QuorumWatch } from "../../quorum-watch.ts";
 export const recheckMs = 1000;
 /** Limits the load on the masters from unauthenticated clients that send invented key ids. */
 export const maxLookups = 64;
-const lookupTimeoutMs = 10_000;
+const lookupTimeoutMs = 60_000;
 
 export interface AccessKey {
   readonly user: User;

@@ -26,7 +26,7 @@ export interface Volume {
 }
 
 const allowedFlags = ["ro", "noexec", "writeback", "noleases"];
-const allowedValues = ["uid", "gid", "cache", "locks", "read_type", "write_type"];
+const allowedValues = ["uid", "gid", "cache", "locks", "read_type", "write_type", "outage_timeout"];
 /** Limits each value, because the driver stores them in the node's memory. */
 const maxValueLength = 32 * 1024;
 
@@ -49,6 +49,8 @@ export function parseVolume(request: PublishRequest): Volume {
     request.readonly || options.includes("ro") || readerOnlyModes.includes(accessMode?.mode ?? 0);
   const secret = parseSecret(request.secrets);
   const config = configText({
+    // Mount pods set `client.operationTimeoutMs`, which would otherwise limit outages too.
+    "client.outageTimeoutMs": loadConfig({}).client.outageTimeoutMs,
     ...settingsOfOptions(options.join()),
     ...settingsOfMasters(commaSeparated(secret.masters).join()),
     "nats.urls": commaSeparated(secret.nats),

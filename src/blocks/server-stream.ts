@@ -22,7 +22,8 @@ export class ServerStream {
   readonly #attemptTimeoutMs: number;
   readonly #abort = new AbortController();
   readonly #ticker: NodeJS.Timeout;
-  #heardAt = performance.now();
+  /** Counting ticks rather than time avoids blaming the client for a pause of this process. */
+  #silentTicks = 0;
   #sentAt = performance.now();
   /** Deadline of the running I/O operation; infinite if there is none. */
   #dueAt = Number.POSITIVE_INFINITY;
@@ -61,7 +62,7 @@ export class ServerStream {
   }
 
   receive(message: Message): void {
-    this.#heardAt = performance.now();
+    this.#silentTicks = 0;
     if (message.header.kind === "cancel") {
       this.abort(new WeirError("Cancelled", "The client cancelled the stream"));
     } else if (message.header.kind !== "alive") {
@@ -106,7 +107,7 @@ export class ServerStream {
 
   #tick(): void {
     const now = performance.now();
-    if (now - this.#heardAt > clientSilenceMs) {
+    if (++this.#silentTicks * (aliveMs / 2) > clientSilenceMs) {
       this.abort(new WeirError("Unavailable", "The client stopped responding"));
     } else if (now > this.#dueAt) {
       this.fail(new WeirError("Unavailable", "its disk or UFS does not respond"));

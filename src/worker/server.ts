@@ -89,7 +89,7 @@ const ufsTaskSlots = 32;
 const natsWaitMs = 2000;
 const pinsDeadlineMs = 5000;
 const mountTargetsDeadlineMs = 10_000;
-const writeStateDeadlineMs = 3000;
+const writeStateDeadlineMs = 10_000;
 const layoutDeadlineMs = 30_000;
 /**
  * Timeout for asking the masters where a block file was spilled to in the UFS. It is short because

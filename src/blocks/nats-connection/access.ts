@@ -18,7 +18,7 @@ interface NatsSecurity {
   login(signal: AbortSignal): Promise<NatsLogin>;
 }
 
-const connectTimeoutMs = 2000;
+export const connectTimeoutMs = 2000;
 
 /** Returns the NATS client options for one connection attempt, using the currently trusted CAs. */
 export function natsOptions(

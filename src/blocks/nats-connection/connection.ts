@@ -7,13 +7,14 @@
  * 2. At most `unsentLimitBytes` of block data are buffered for sending.
  */
 import { errors, type Msg, type NatsConnection, nuid, type Subscription } from "nats";
-import { sleep } from "../../lib/clock.ts";
+import { backoffMs } from "../../lib/backoff.ts";
+import { sleep, waitAtMost } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { NatsLogin } from "../../security/nats-logins/account.ts";
 import { type CreditOptions, CreditPool } from "../flow-control/credit.ts";
 import { encodeMessage, type Header, headerReserveBytes } from "../messages.ts";
-import { type NatsAccess, natsOptions } from "./access.ts";
+import { connectTimeoutMs, type NatsAccess, natsOptions } from "./access.ts";
 import { connectInBulk, publishInPlace } from "./transport.ts";
 
 export interface ConnectBlocksOptions extends NatsAccess {
@@ -42,6 +43,8 @@ export interface Inbox {
 const largestChunkBytes = 512 * 1024;
 const unsentLimitBytes = 8 * 1024 * 1024;
 const retryMs = 200;
+/** The timeout doubles up to this, because a starved machine may need longer for a handshake. */
+const longestConnectMs = 8000;
 const spareBuffers = 4;
 const isSubject = /^[^ \t\r\n]+$/;
 
@@ -250,7 +253,7 @@ export class BlockConnection {
       await Promise.race([nats.flush().catch(() => undefined), sleep(500)]);
       await nats.close();
     }
-    await this.#loop;
+    await waitAtMost(connectTimeoutMs, this.#loop);
   }
 
   #toSendWith(subject: string, reply: string | undefined): NatsConnection {
@@ -270,15 +273,15 @@ export class BlockConnection {
   async #run(): Promise<void> {
     const { logger, urls } = this.#options;
     const { signal } = this.#closing;
-    let warned = false;
+    let failures = 0;
     while (!signal.aborted) {
       try {
-        const nats = await this.#connect();
+        const nats = await this.#connect(backoffMs(failures, connectTimeoutMs, longestConnectMs));
         if (signal.aborted) {
           await nats.close();
           return;
         }
-        warned = false;
+        failures = 0;
         this.#connectError = undefined;
         this.#newest = nats;
         for (const subscription of this.#subscriptions) this.#attach(nats, subscription);
@@ -305,15 +308,14 @@ export class BlockConnection {
         this.#newest = undefined;
         this.#dropRejectedLogin(err);
         this.#connectError = err instanceof Error ? err.message : String(err);
-        if (!warned && !signal.aborted)
+        if (failures++ === 0 && !signal.aborted)
           logger.warn({ urls, err }, "NATS cannot be reached; will keep trying");
-        warned = true;
       }
       await sleep(retryMs, signal).catch(() => undefined);
     }
   }
 
-  async #connect(): Promise<NatsConnection> {
+  async #connect(timeout: number): Promise<NatsConnection> {
     const { urls, security, name } = this.#options;
     if (security !== undefined && this.#login === undefined) {
       this.#login = await security.login(this.#closing.signal);
@@ -321,7 +323,11 @@ export class BlockConnection {
       for (const unsubscribe of this.#inboxRoots.values()) unsubscribe();
       this.#inboxRoots.clear();
     }
-    return connectInBulk({ ...natsOptions(urls, security?.credentials, this.#login), name });
+    return connectInBulk({
+      ...natsOptions(urls, security?.credentials, this.#login),
+      name,
+      timeout,
+    });
   }
 
   #dropRejectedLogin(error: unknown): void {

@@ -379,14 +379,17 @@ export class Session {
       lastHeardMs: this.#clock.monotonicMs(),
       stopKeeping: () => undefined,
     };
-    const scheduleKeepAlive = () => {
-      open.stopKeeping = this.#clock.after(timeoutMs / 3, () => {
+    const scheduleKeepAlive = (delayMs = timeoutMs / 3) => {
+      open.stopKeeping = this.#clock.after(delayMs, () => {
+        let nextMs = timeoutMs / 3;
         this.#keepAlive(open, Math.min(this.#timeoutMs, timeoutMs / 3))
           .catch((error: unknown) => {
             this.#logger.warn({ error: String(error) }, "session keep-alive failed");
+            // After another full interval, the session would have expired.
+            nextMs /= 10;
           })
           .finally(() => {
-            if (this.#shared.open === open) scheduleKeepAlive();
+            if (this.#shared.open === open) scheduleKeepAlive(nextMs);
           });
       });
     };

@@ -168,7 +168,9 @@ export class ColocatedWorkers {
         this.forget(shared.connection);
         return;
       }
-      shared.connection.call(workerApi.renewLeases, {}, { deadlineMs: callTimeoutMs }).then(
+      // Giving up restarts the open writes, so use the time that the leases allow.
+      const deadlineMs = Math.max(callTimeoutMs, periodMs);
+      shared.connection.call(workerApi.renewLeases, {}, { deadlineMs }).then(
         ({ leaseMs }) => this.renewAfter(shared, leaseMs / 3),
         () => this.forget(shared.connection),
       );

@@ -5,7 +5,7 @@
  * Invariants
  * 1. Every call ends by its deadline, whatever the peer does.
  * 2. A call that fails before connecting has the outcome `notApplied`; after that, `unknown`.
- * 3. While calls are pending, the peer is pinged. The connection closes after `silenceProbes`
+ * 3. While calls are pending, the peer is pinged. The connection closes after `PingLimit`
  *    unanswered pings, or `firstFrameProbes` if the peer has never responded. Calls made with
  *    `watched` also trigger the `onSilent` callback, after about 300 ms.
  */
@@ -13,6 +13,7 @@ import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { FrameConnection } from "./connection.ts";
+import { PingLimit } from "./ping-limit.ts";
 import { authenticate, type Method, type StreamMethod } from "./method.ts";
 import {
   type Body,
@@ -28,11 +29,6 @@ import { connectTo, handshakeProblem } from "../../security/tls/tls.ts";
 
 const connectTimeoutMs = 3000;
 const probeEveryMs = 500;
-/**
- * Unanswered pings after which the connection is closed. Counting pings rather than time avoids
- * blaming the peer for a pause of this process.
- */
-const silenceProbes = 5;
 /**
  * Unanswered pings allowed before the peer's first frame. The limit is high because after a
  * failover all clients wait in the new leader's accept queue, and a client that reconnected would
@@ -151,6 +147,7 @@ export class RpcClient {
   readonly #logger: Logger;
   readonly #onSilent: () => void;
   #link: Link | undefined;
+  readonly #pingLimit = new PingLimit();
   #closed = false;
   #hasResponded = false;
 
@@ -301,7 +298,7 @@ export class RpcClient {
         this.#hasResponded ||= link.isAccepted;
         this.#logger.debug({ address: this.address, error: error.message }, "connection lost");
       };
-      const link = new Link(this.#target, { onClose, onSilent: this.#onSilent });
+      const link = new Link(this.#target, this.#pingLimit, { onClose, onSilent: this.#onSilent });
       this.#link = link;
     }
     return this.#link;
@@ -327,6 +324,7 @@ class Link {
   /** Whether the peer has sent a frame, which proves that it accepted the connection. */
   isAccepted = false;
   #silentProbes = 0;
+  readonly #pingLimit: PingLimit;
   #prober: NodeJS.Timeout | undefined;
   readonly #onSilent: () => void;
   /**
@@ -341,12 +339,14 @@ class Link {
 
   constructor(
     to: Target,
+    pingLimit: PingLimit,
     callbacks: { onClose: (error: WeirError) => void; onSilent: () => void },
   ) {
     const { host, port, credentials, serverRole = "master" } = to;
     const token = credentials?.token();
     const address = `${host}:${String(port)}`;
     this.address = address;
+    this.#pingLimit = pingLimit;
     this.#onSilent = callbacks.onSilent;
     const connecting = setTimeout(() => {
       this.close(
@@ -535,7 +535,8 @@ class Link {
       this.#silentProbes = 0;
       return;
     }
-    if (this.#silentProbes++ >= (this.isAccepted ? silenceProbes : firstFrameProbes)) {
+    if (this.#silentProbes++ >= (this.isAccepted ? this.#pingLimit.count : firstFrameProbes)) {
+      this.#pingLimit.reached();
       this.close(
         new WeirError(
           "Unavailable",

@@ -51,10 +51,20 @@ function groupsOf(pid: number): number[] {
     .map(Number);
 }
 
-/** Returns whether a thread has a fatal signal pending; false if the thread is not visible. */
-export function isDying(pid: number): boolean {
-  const pending = procFileOf(pid, "status")?.match(/^SigPnd:\s*([0-9a-f]+)$/m)?.[1];
-  return pending !== undefined && (BigInt(`0x${pending}`) & killBit) !== 0n;
+/**
+ * The most urgent signal that waits for a thread: one that kills it, or a request to stop that the
+ * program handles. Other signals, such as those of timers, children and Go's scheduler, are routine.
+ */
+export type PendingSignal = "fatal" | "stop" | undefined;
+
+/** Returns undefined if the thread is not visible. */
+export function pendingSignalOf(pid: number): PendingSignal {
+  const status = procFileOf(pid, "status") ?? "";
+  const maskOf = (name: string) =>
+    BigInt(`0x${new RegExp(`^${name}:\\s*([0-9a-f]+)$`, "m").exec(status)?.[1] ?? "0"}`);
+  if ((maskOf("SigPnd") & killBit) !== 0n) return "fatal";
+  const pending = (maskOf("SigPnd") | maskOf("ShdPnd")) & ~maskOf("SigBlk");
+  return (pending & stopBits) === 0n ? undefined : "stop";
 }
 
 /**
@@ -73,6 +83,8 @@ export function isExitingOnSignal(pid: number): boolean {
 
 /** SIGKILL in the pending mask. The kernel sets it on every thread for any fatal signal. */
 const killBit = 1n << 8n;
+/** SIGINT, SIGQUIT and SIGTERM. */
+const stopBits = (1n << 1n) | (1n << 2n) | (1n << 14n);
 
 function procFileOf(pid: number, name: "stat" | "status"): string | undefined {
   try {

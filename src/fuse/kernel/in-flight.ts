@@ -1,30 +1,58 @@
 /**
  * Tracks unanswered FUSE requests and handles interrupts. As on a local disk, a signal normally
- * does not abort a request. There are two exceptions: a request that waits for a lock, and one
- * whose thread is being killed, since that thread cannot exit until it gets a reply.
+ * does not abort a request, because few programs expect EINTR from a file. The exceptions are:
+ *
+ * - a request that waits for a lock;
+ * - any request whose thread is being killed, since that thread cannot exit until it gets a reply;
+ * - a request without effects that keeps a program from handling a request to stop.
  *
  * Invariant: each request gets exactly one reply. Code may reply only if `settle` returned true.
  */
+import { constants } from "node:fs";
 import type { Clock } from "../../lib/clock.ts";
+import type { PendingSignal } from "./callers.ts";
+import type { Body } from "./protocol/requests.ts";
 
 const pollIntervalMs = 100;
+/** A request gets this long to finish after a signal that the program handles. */
+const graceMs = 2000;
+
+/**
+ * READ is missing because EINTR for a page of a mapped file becomes SIGBUS, and READDIR because it
+ * advances a stream. So is GETXATTR: the kernel would take the error for a file without capabilities
+ * to remove.
+ */
+const queries: ReadonlySet<Body["kind"]> = new Set([
+  ...(["lookup", "getattr", "access", "readlink", "opendir"] as const),
+  ...(["statfs", "listxattr", "getlk", "lseek"] as const),
+]);
+
+/** Returns whether a request has no effect, so that EINTR is true even if it runs to its end. */
+function isQuery(body: Body): boolean {
+  return body.kind === "open" ? (body.flags & constants.O_TRUNC) === 0 : queries.has(body.kind);
+}
+
+interface Waiting {
+  /** The calling thread. */
+  readonly pid: number;
+  readonly isQuery: boolean;
+  /** Cancels an interruptible wait. */
+  readonly interrupt: (() => void) | undefined;
+}
+
+interface PendingRequestsOptions {
+  readonly clock: Clock;
+  readonly signalOf: (pid: number) => PendingSignal;
+  /** Must reply to the request with EINTR. */
+  readonly onAbandoned: (unique: number) => void;
+}
 
 export class PendingRequests {
-  readonly #clock: Clock;
-  readonly #isDying: (pid: number) => boolean;
-  readonly #onKilled: (unique: number) => void;
-  /** Request id → calling thread, and a callback that cancels an interruptible wait. */
-  readonly #waiting = new Map<number, { pid: number; interrupt: (() => void) | undefined }>();
+  readonly #options: PendingRequestsOptions;
+  readonly #waiting = new Map<number, Waiting>();
 
-  /** `onKilled` must reply to a request whose thread is being killed. */
-  constructor(options: {
-    clock: Clock;
-    isDying: (pid: number) => boolean;
-    onKilled: (unique: number) => void;
-  }) {
-    this.#clock = options.clock;
-    this.#isDying = options.isDying;
-    this.#onKilled = options.onKilled;
+  constructor(options: PendingRequestsOptions) {
+    this.#options = options;
   }
 
   get count(): number {
@@ -39,8 +67,8 @@ export class PendingRequests {
    * Tracks a request. `interrupt` is called if the calling thread receives a signal. An interrupted
    * request still needs a reply.
    */
-  add(unique: number, pid: number, interrupt?: () => void): void {
-    this.#waiting.set(unique, { pid, interrupt });
+  add(unique: number, pid: number, body: Body, interrupt?: () => void): void {
+    this.#waiting.set(unique, { pid, isQuery: isQuery(body), interrupt });
   }
 
   /** Claims the right to reply to a request. Returns false if it was already claimed. */
@@ -50,17 +78,19 @@ export class PendingRequests {
 
   /**
    * Handles FUSE_INTERRUPT. The kernel sends it only for the first signal that the caller receives,
-   * so from then on this polls to notice if the caller is killed.
+   * so from then on this polls to notice further ones.
    */
-  interrupt(unique: number): void {
+  interrupt(unique: number, waitedMs = 0): void {
+    const { clock, signalOf, onAbandoned } = this.#options;
     const waiting = this.#waiting.get(unique);
     if (waiting === undefined) return;
     waiting.interrupt?.();
-    if (this.#isDying(waiting.pid)) {
+    const signal = signalOf(waiting.pid);
+    if (signal === "fatal" || (signal === "stop" && waiting.isQuery && waitedMs >= graceMs)) {
       this.#waiting.delete(unique);
-      this.#onKilled(unique);
+      onAbandoned(unique);
       return;
     }
-    this.#clock.after(pollIntervalMs, () => this.interrupt(unique));
+    clock.after(pollIntervalMs, () => this.interrupt(unique, waitedMs + pollIntervalMs));
   }
 }

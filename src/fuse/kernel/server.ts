@@ -11,7 +11,7 @@ import type { Activity, AccessDetails } from "../activity.ts";
 import { errnoFor } from "../failures.ts";
 import { isControlFile } from "../control-files.ts";
 import { SavedState } from "../saved-state.ts";
-import { isDying, isExitingOnSignal } from "./callers.ts";
+import { isExitingOnSignal, pendingSignalOf } from "./callers.ts";
 import { type Device, type DeviceListener, maxBytes } from "./device.ts";
 import { isIdempotent, markRequests } from "./handover.ts";
 import { negotiate } from "./protocol/negotiation.ts";
@@ -30,7 +30,7 @@ import { toText } from "../../client/path-names.ts";
 
 /** ENOSYS, the reply to an unsupported request. The kernel then stops sending that opcode. */
 const notServed = -38;
-/** EINTR. Used only for interrupted lock waits and killed callers. */
+/** EINTR; see in-flight.ts. */
 const interrupted = -4;
 /** How long a restart waits for requests in flight. After that, the restart is cancelled. */
 const drainTimeoutMs = 30_000;
@@ -71,7 +71,7 @@ export interface KernelServerOptions {
 export class KernelServer implements DeviceListener {
   readonly #options: KernelServerOptions;
   readonly #unanswered: PendingRequests;
-  /** Requests still executing, including those already answered because their caller was killed. */
+  /** Requests still executing, including those already answered because of a signal. */
   readonly #inFlight = new Map<number, InFlight>();
   readonly #mark: (unique: number) => void;
   /** During a restart, the requests set aside for the new process to serve, encoded in base64. */
@@ -82,8 +82,8 @@ export class KernelServer implements DeviceListener {
     this.#mark = markRequests(options.state ?? new SavedState(), () => this.#unanswered.uniques);
     this.#unanswered = new PendingRequests({
       clock: options.clock,
-      isDying,
-      onKilled: (unique) => this.#send(unique, { reply: emptyReply, errno: interrupted }),
+      signalOf: pendingSignalOf,
+      onAbandoned: (unique) => this.#send(unique, { reply: emptyReply, errno: interrupted }),
     });
   }
 
@@ -205,7 +205,7 @@ export class KernelServer implements DeviceListener {
         ? { loan: message, ...received }
         : received;
     const waiting = body.kind === "setlk" && body.waits ? new AbortController() : undefined;
-    this.#unanswered.add(unique, pid, waiting && (() => waiting.abort()));
+    this.#unanswered.add(unique, pid, body, waiting && (() => waiting.abort()));
     const request: InFlight = { copy, kind: body.kind, waiting, isInterrupted: false };
     this.#inFlight.set(unique, request);
     const unwatch = body.kind === "flush" ? this.#releaseIfKilled(header) : undefined;

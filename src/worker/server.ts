@@ -1,6 +1,7 @@
 /** Assembles, starts and stops a worker: tiers, NATS block service, control RPC and heartbeats. */
 import { hostname } from "node:os";
 import { join, resolve as resolvePath } from "node:path";
+import type { BlockClient } from "../blocks/types.ts";
 import { createBlockClient } from "../blocks/client.ts";
 import { type BlockConnection, connectBlocks } from "../blocks/nats-connection/connection.ts";
 import { serveBlocks } from "../blocks/server.ts";
@@ -91,6 +92,7 @@ const pinsDeadlineMs = 5000;
 const mountTargetsDeadlineMs = 10_000;
 const writeStateDeadlineMs = 10_000;
 const layoutDeadlineMs = 30_000;
+const minHolderTimeoutMs = 10_000;
 /**
  * Timeout for asking the masters where a block file was spilled to in the UFS. It is short because
  * a reader is waiting.
@@ -185,7 +187,10 @@ export async function startWorker(
   });
   const tokens = BlockTokens.of(config, secret, systemClock);
   const transport = createBlockClient(connection, { clusterName, logger });
-  const client = tokens ? withOwnTokens(transport, tokens, own.blockSizeBytes) : transport;
+  const signed = (each: BlockClient) =>
+    tokens ? withOwnTokens(each, tokens, own.blockSizeBytes) : each;
+  const client = signed(transport);
+  const suspectMs = Math.min(config.master.workerSuspectMs, config.master.workerTimeoutMs);
   const mounts = new UfsMounts({
     targets: async () => {
       const options = { deadlineMs: mountTargetsDeadlineMs, idempotent: true };
@@ -232,9 +237,13 @@ export async function startWorker(
   const leases = new BlockLeases({ blockStore, clock: systemClock, leaseMs: own.blockLeaseMs });
 
   let id: WorkerId | undefined;
+  // A failed read restarts a job or an upload, so wait for a silent holder until it is suspect.
+  const holderTimeoutMs = Math.max(minHolderTimeoutMs, suspectMs);
   const sources: LayoutSourceOptions = {
     read: (request, ended) => service.read(request, ended),
-    client,
+    client: signed(
+      createBlockClient(connection, { clusterName, logger, deadlineMs: holderTimeoutMs }),
+    ),
     worker: () => id,
     ask: async (range, signal) => {
       const options = { deadlineMs: layoutDeadlineMs, idempotent: true, signal };
@@ -339,11 +348,7 @@ export async function startWorker(
   if (monitor !== undefined) {
     monitor.whyNotReady = () => {
       if (id === undefined) return "waiting for a leader to register with";
-      if (
-        heartbeat.leaderSilentMs >
-        Math.min(config.master.workerSuspectMs, config.master.workerTimeoutMs)
-      )
-        return "no leader answers";
+      if (heartbeat.leaderSilentMs > suspectMs) return "no leader answers";
       if (!blockStore.isScanned) return "scanning the tiers";
       if (!heartbeat.hasReported) return "reporting its replicas to the leader";
       return connection.connected ? undefined : "NATS is unreachable";

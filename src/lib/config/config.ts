@@ -223,7 +223,7 @@ export const configSchema = z
             lowWatermark: part.default(0.85),
           })
           .prefault({}),
-        /** Interval between the worker's heartbeats. */
+        /** Interval between the worker's heartbeats. The masters shorten it to at most 2 s. */
         heartbeatMs: milliseconds.default(1000),
         /** How long a stopping worker waits for write-back. Remaining dirty data moves to disk. */
         shutdownTimeoutMs: milliseconds.default(60_000),

@@ -27,8 +27,8 @@ import { hasRole } from "../../security/principal.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 
-/** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a dead one. */
-const maxWaitMs = 5000;
+/** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a silent one. */
+const maxWaitMs = silentAfterMs - 1000;
 /**
  * Shortened long poll for a heartbeat whose response allows the worker to evict replicas. A wait of
  * 0 would skip task delivery. The worker could then go without tasks for a long time, because an
@@ -79,7 +79,12 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     registry.watch(beat.worker, connection);
     const resync = !registry.report(beat);
     const reading = leadership.leaderTerm && metastore.readAhead(dirtyReplicaKeys(beat));
-    const isRead = reading === undefined || (await waitAtMost(readAheadMs, reading.then(() => true)));
+    const isRead =
+      reading === undefined ||
+      (await waitAtMost(
+        readAheadMs,
+        reading.then(() => true),
+      ));
     // Only the active leader knows for certain which workers are registered.
     const { state, isSuspect = false } = workerOf(metastore, beat.worker) ?? {};
     const register = leadership.leaderTerm !== undefined && (state !== "live" || isSuspect);
@@ -229,7 +234,7 @@ function isReleased(
   // Allow eviction only if a worker responsible for retaining this block file has reported a
   // complete replica. The metadata alone is not enough: that worker may have lost the data.
   const others = wholeReplicas(metastore, locations, { ...blockFile, size: usage.size });
-  const responds = (other: WorkerId) => parts.registry.silentMs(other) <= silentAfterMs;
+  const responds = (other: WorkerId) => parts.registry.silentMs(other) < silentAfterMs;
   return (
     usage.references === 0 || others.some((each) => usage.holders.includes(each) && responds(each))
   );

@@ -6,7 +6,7 @@ import assert from "node:assert/strict";
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdir, mkdtemp, readFile, rm, stat, symlink, writeFile } from "node:fs/promises";
-import { tmpdir } from "node:os";
+import { constants as osConstants, tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
 import { mountedAt, unmount } from "../../src/fuse/mount-point.ts";
@@ -350,8 +350,10 @@ describe("programs on a mount with the kernel transport [needs: fuse] [needs: ro
   });
 
   /** Starts a program that blocks on a request, and returns it with its eventual result. */
-  const waiting = async (name: string) => {
-    const child = spawn("cat", [join(mnt, name)], { stdio: ["ignore", "ignore", "pipe"] });
+  const waiting = async (name: string, [command, ...args]: string[] = ["cat"]) => {
+    const child = spawn(command!, [...args, join(mnt, name)], {
+      stdio: ["ignore", "ignore", "pipe"],
+    });
     const ended = once(child, "exit") as Promise<[number | null, NodeJS.Signals | null]>;
     await eventually("the program to wait in the kernel", async () => {
       const status = await readFile(`/proc/${child.pid!}/wchan`, "utf8");
@@ -395,6 +397,16 @@ describe("programs on a mount with the kernel transport [needs: fuse] [needs: ro
     assert.equal(deaf.child.exitCode, null);
     deaf.child.kill("SIGKILL");
     assert.deepEqual(await deaf.ended, [null, "SIGKILL"]);
+  });
+
+  it("can handle Ctrl-C while a lookup waits, but get no EINTR for routine signals", async () => {
+    const perl = ["perl", "-e", "$SIG{INT} = $SIG{URG} = sub {}; stat shift; exit $!"];
+    const [routine, stopped] = [await waiting("stuck-1", perl), await waiting("stuck-2", perl)];
+    routine.child.kill("SIGURG");
+    stopped.child.kill("SIGINT");
+    assert.deepEqual(await stopped.ended, [osConstants.errno.EINTR, null]);
+    routine.child.kill("SIGKILL");
+    assert.deepEqual(await routine.ended, [null, "SIGKILL"]);
   });
 
   it("block on each other's file locks until granted or interrupted", async () => {

@@ -95,7 +95,7 @@ export const blockMutants: readonly Mutant[] = [
   {
     name: "discards a damaged replica in favour of an unresponsive holder",
     file: "src/master/replication/holder-check.ts",
-    find: "registry.silentMs(holder) <= silentMs &&",
+    find: "registry.silentMs(holder) <= silentAfterMs &&",
     replace: "",
     suites: ["test/master/replication/holder-check.test.ts"],
   },

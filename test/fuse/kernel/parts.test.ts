@@ -8,6 +8,7 @@ import { OwnVersions } from "../../../src/client/files/own-versions.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
 import { statusOfFile } from "../status.ts";
+import { ManualClock } from "../../support/manual-clock.ts";
 
 const inode = 5 as InodeId;
 
@@ -203,10 +204,11 @@ describe("Request interrupts", () => {
     };
     const unanswered = new PendingRequests({
       clock: { monotonicMs: () => 0, wallMs: () => 0, after },
-      isDying: (pid) => dying.has(pid),
-      onKilled: (unique) => killed.push(unique),
+      signalOf: (pid) => (dying.has(pid) ? "fatal" : undefined),
+      onAbandoned: (unique) => killed.push(unique),
     });
-    for (const unique of [2, 4, 6, 8]) unanswered.add(unique, unique * 100);
+    for (const unique of [2, 4, 6, 8])
+      unanswered.add(unique, unique * 100, { kind: "unlink", name: "a" });
     dying.add(200);
     for (const unique of [2, 4, 6]) unanswered.interrupt(unique);
     assert.deepEqual(killed, [2]);
@@ -217,5 +219,22 @@ describe("Request interrupts", () => {
     assert.deepEqual(killed, [2, 6]);
     assert.ok(unanswered.settle(8));
     assert.equal(timers.length, 0);
+  });
+
+  it("get EINTR for a handled signal only if they have no effect and it asks to stop", () => {
+    const clock = new ManualClock();
+    const abandoned: number[] = [];
+    const unanswered = new PendingRequests({
+      clock,
+      signalOf: (pid) => (pid === 1 ? "stop" : undefined),
+      onAbandoned: (unique) => abandoned.push(unique),
+    });
+    unanswered.add(2, 1, { kind: "lookup", name: "a" });
+    unanswered.add(4, 1, { kind: "unlink", name: "a" });
+    unanswered.add(6, 2, { kind: "lookup", name: "a" });
+    for (const unique of [2, 4, 6]) unanswered.interrupt(unique);
+    assert.equal(abandoned.length, 0, "a query may still finish");
+    for (let step = 0; step < 100; step++) clock.advance(100);
+    assert.deepEqual(abandoned, [2]);
   });
 });

@@ -38,19 +38,24 @@ describe("A NATS outage", function () {
     try {
       const near = await connect({ isFar: false, operationTimeoutMs: 30_000 });
       const hurried = await connect({ isFar: true, operationTimeoutMs: readTimeoutMs });
-      const patient = await connect({ isFar: true, operationTimeoutMs: 30_000 });
+      const patient = await connect({ isFar: true, operationTimeoutMs: readTimeoutMs });
+      patient.waitOutOutages(300_000);
       const bytes = randomBytes(300_000);
       await near.writeFile("/file", [bytes], { writeType: "MUST_CACHE", writeReplicas: 1 });
       assert.ok((await read(hurried)).equals(bytes));
+      assert.ok((await read(patient)).equals(bytes));
 
       await cluster.nats.kill();
       await near.mkdir("/made");
       assert.equal((await patient.stat("/made")).kind, "directory");
       assert.ok((await read(near)).equals(bytes), "the storage is shared");
       const waiting = read(patient);
-      await assert.rejects(read(hurried), (error) =>
-        hasCode(error, "Unavailable", "DeadlineExceeded"),
-      );
+      // Twice, so that the outage outlasts the operation timeout of the waiting read.
+      for (let times = 0; times < 2; times++) {
+        await assert.rejects(read(hurried), (error) =>
+          hasCode(error, "Unavailable", "DeadlineExceeded"),
+        );
+      }
 
       cluster.nats.start();
       assert.ok((await waiting).equals(bytes), "who still waits gets it");

@@ -11,6 +11,8 @@ import { WeirClient } from "../../../src/client/client.ts";
 import { mountedAt } from "../../../src/fuse/mount-point.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
+import { isSilent } from "../../../src/rpc/protocol/worker-silence.ts";
+import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 
 const operationTimeoutMs = 5000;
@@ -82,17 +84,22 @@ describe("a mount during an outage [needs: fuse] [needs: root] [slow]", function
     }
   }
 
+  const isAnySilent = async () => (await client.replicas.workers()).some(isSilent);
+  const untilAllRespond = () => eventually("all heartbeats", async () => !(await isAnySilent()));
+
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-fuse-outages-"));
+    const settings = {
+      WEIR_FUSE_TRANSPORT: "kernel",
+      WEIR_CLIENT_OUTAGE_TIMEOUT_MS: "300000",
+      WEIR_CLIENT_OPERATION_TIMEOUT_MS: String(operationTimeoutMs),
+    };
     cluster = await LocalCluster.start({
       ...{ directory, startTimeoutMs: 60_000 },
       overrides: { master: { workerTimeoutMs: 600_000, sessionTimeoutMs } },
     });
-    mount = cluster.process("fuse", "fuse", [], {
-      WEIR_FUSE_TRANSPORT: "kernel",
-      WEIR_CLIENT_OUTAGE_TIMEOUT_MS: "300000",
-      WEIR_CLIENT_OPERATION_TIMEOUT_MS: String(operationTimeoutMs),
-    });
+    // Not with `beside`: the mount's short timeout would have to cover the cluster's start.
+    mount = cluster.process("fuse", "fuse", [], settings);
     mount.start();
     await mount.ready(60_000);
     client = await WeirClient.connect({
@@ -159,8 +166,27 @@ describe("a mount during an outage [needs: fuse] [needs: root] [slow]", function
     await assertWritten("silent");
   });
 
+  it("uses a silent worker for no new write, and does not wait for it to free a file", async () => {
+    await client.writeFile("/cached", randomBytes(size), { writeType: "CACHE_THROUGH" });
+    const warnings: unknown[] = [];
+    const logger = { ...silentLogger, warn: (details: unknown) => void warnings.push(details) };
+    const config = { ...cluster.config, client: { ...cluster.config.client, shortCircuit: false } };
+    for (const [place, worker] of cluster.workers.entries()) {
+      await untilAllRespond();
+      await whilePaused([worker], async () => {
+        await eventually("its silence", isAnySilent);
+        // A new client has seen no failure from which to learn.
+        const fresh = await WeirClient.connect({ config, logger, name: "fresh" });
+        await fresh.writeFile(`/avoids-${place}`, randomBytes(size)).finally(() => fresh.close());
+        await client.replicas.free("/cached");
+      });
+    }
+    assert.deepEqual(warnings, []);
+  });
+
   it("finishes an open write on the other holder while either one is silent", async () => {
     for (const worker of cluster.workers) {
+      await untilAllRespond();
       const program = await startWriter(worker.name);
       await whilePaused([worker], async () => {
         program.child.stdin.end("\n");

@@ -48,6 +48,16 @@ describe("a CSI volume", () => {
     assert.deepEqual(configOf(), { ...cluster, fuse });
   });
 
+  it("waits out an outage for as long as it asks, whatever the pod's operation timeout", () => {
+    const limitOf = (changes?: Changes) =>
+      loadConfig({
+        file: { path: "weir.yaml", text: volumeOf(changes).config },
+        environment: { WEIR_CLIENT_OPERATION_TIMEOUT_MS: "120000" },
+      }).client.outageTimeoutMs;
+    assert.equal(limitOf(), 300_000);
+    assert.equal(limitOf(capability(5, "outage_timeout=900")), 900_000);
+  });
+
   it("is read-only if the pod, the access mode or an option says so", () => {
     for (const changes of [{ readonly: true }, capability(2), capability(3), capability(5, "ro")]) {
       assert.equal(configOf(changes).fuse.readOnly, true);

@@ -2,6 +2,13 @@ import assert from "node:assert/strict";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { type Outages, OutageWait } from "../../../src/rpc/leader-discovery/outages.ts";
 import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
+import { systemClock } from "../../../src/lib/clock.ts";
+import { struct } from "../../../src/lib/codec/schema.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
+import { method } from "../../../src/rpc/tcp/method.ts";
+import { RpcServer } from "../../../src/rpc/tcp/server.ts";
 
 describe("the wait during an outage", () => {
   let nowMs: number;
@@ -48,6 +55,12 @@ describe("the wait during an outage", () => {
     assert.equal(wait.leftMs, 0);
   });
 
+  it("is extended by a NATS outage, unless it waits for the leader's tasks", async () => {
+    outages.isNatsDown = () => true;
+    assert.equal(await wait.extendIfSilent("all"), false);
+    assert.equal(await wait.extendIfSilent([]), true);
+  });
+
   it("is extended only by the silence of a worker that the operation needs", async () => {
     workers = [
       { id: first, state: "live", silentMs: 60_000 },
@@ -57,5 +70,48 @@ describe("the wait during an outage", () => {
     assert.equal(await wait.extendIfSilent([second]), false);
     assert.equal(await wait.extendIfSilent([first]), true);
     assert.equal(wait.leftMs, 30);
+  });
+});
+
+describe("a call to the masters during an outage", () => {
+  const ping = method("ping", struct({}), struct({}));
+  const limits = { deadlineMs: 30_000, idempotent: true };
+  let server: RpcServer;
+  let connection: MasterConnection;
+  let nowMs: number;
+
+  beforeEach(async () => {
+    nowMs = 0;
+    const clock = { ...systemClock, monotonicMs: () => nowMs };
+    server = await RpcServer.listen({ host: "127.0.0.1", port: 0, logger: silentLogger });
+    connection = new MasterConnection({
+      ...{ masters: [{ host: "127.0.0.1", port: server.port }], logger: silentLogger, clock },
+      outages: {
+        ...{ clock, operationTimeoutMs: 30_000, limitMs: 300_000, leaderlessAtMs: -Infinity },
+        isNatsDown: () => false,
+        workers: async () => [{ state: "live", silentMs: 60_000 } as WorkerInfo],
+      },
+    });
+  });
+
+  afterEach(async () => {
+    connection.close();
+    await server.close();
+  });
+
+  it("outlasts its deadline while the leader waits for a suspect worker", async () => {
+    server.handle(ping, async () => {
+      nowMs += 40_000;
+      if (nowMs < 100_000) throw new WeirError("Busy", "its holder is suspect");
+      return {};
+    });
+    await connection.call(ping, {}, limits);
+  });
+
+  it("keeps its deadline if no master has ever responded", async () => {
+    await server.close();
+    const call = connection.call(ping, {}, limits);
+    nowMs = 40_000;
+    await assert.rejects(call, { code: "Unavailable" });
   });
 });

@@ -10,7 +10,8 @@ import { AdminApi } from "./admin-api.ts";
 
 describe("The cluster routes", function () {
   this.timeout(120_000);
-  const api = new AdminApi({ masters: 3 });
+  // A frozen master may only be slow, so the gateway waits for it up to this limit.
+  const api = new AdminApi({ masters: 3, overrides: { client: { outageTimeoutMs: 5000 } } });
   const until = (what: string, holds: (cluster: Cluster) => boolean) =>
     eventually(what, async () => {
       const cluster = await api.ok<Cluster>("GET /cluster");

@@ -57,6 +57,7 @@ async function runIn(world: World): Promise<Verdict> {
   assert(!lacks("s3"), 'Cannot run "progress" without an S3 server');
   const { config } = cluster;
   const admin = await WeirClient.connect({ config, logger: silentLogger, name: "progress" });
+  admin.waitOutOutages(config.client.outageTimeoutMs);
   try {
     await mountStores(world, admin);
     await admin.mkdir(localMount);

@@ -15,11 +15,8 @@ const pageLimit = 500;
  */
 const sessionsPerEntry = 16;
 const leasesPerEntry = 64;
-/**
- * How long a client has to commit its writes after it is asked to give up a write lease. Measured
- * on the replicated cluster clock.
- */
-const recallGraceMs = 5000;
+/** How long a client that keeps renewing its session may take to give up a write lease. */
+const slowHolderMs = 300_000;
 
 export interface ExpiryContext extends LeaderContext {
   readonly leadership: Pick<Leadership, "clusterTimeMs">;
@@ -48,14 +45,28 @@ export async function closeExpiredSessions(context: ExpiryContext): Promise<void
   }
 }
 
-/** Revokes the write leases that clients were asked to give up over `recallGraceMs` ago. */
+/**
+ * Returns the cluster time at which a recalled write lease is revoked. That discards its holder's
+ * uncommitted writes, so a holder that is only slow gets much longer than a silent one.
+ */
+export function revokeAtMs(
+  recalledAtMs: number,
+  { expiresAtMs, timeoutMs }: Pick<Session, "expiresAtMs" | "timeoutMs">,
+): number {
+  const hasResponded = expiresAtMs - timeoutMs > recalledAtMs;
+  return recalledAtMs + (hasResponded ? slowHolderMs : Math.min(timeoutMs / 2, slowHolderMs));
+}
+
+/** Revokes the recalled write leases that were not given up in time. */
 export async function revokeOverdueLeases(context: ExpiryContext): Promise<void> {
   const { reader, leadership, leaderTerm, logger } = context;
   const now = leadership.clusterTimeMs();
   const commands: Command[] = [];
   for (const inode of await recalledPage(reader, pageLimit)) {
     const lease = inodeOf(reader, inode)?.lease;
-    if (lease?.recalledAtMs === undefined || lease.recalledAtMs + recallGraceMs > now) continue;
+    if (lease?.recalledAtMs === undefined) continue;
+    const holder = sessionOf(reader, lease.session);
+    if (holder !== undefined && revokeAtMs(lease.recalledAtMs, holder) > now) continue;
     logger.info(
       { inode, session: lease.session },
       "revoking a recalled lease that was not released",

@@ -44,7 +44,8 @@ import type { Message, NodeId } from "../../types.ts";
 export type { Peer } from "./link.ts";
 import type { AuditEvent } from "../../../security/audit-log.ts";
 
-const handshakeTimeoutMs = 2000;
+/** Long enough for a TLS handshake between two processes that are short of CPU time. */
+const handshakeTimeoutMs = 6000;
 /** Limit on connections awaiting a handshake, and separately on non-member connections. */
 const maxUntrusted = 64;
 /** Limit on log messages remembered for deduplication, so that peers cannot exhaust memory. */

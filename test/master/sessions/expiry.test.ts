@@ -1,0 +1,16 @@
+import assert from "node:assert/strict";
+import { revokeAtMs } from "../../../src/master/sessions/expiry.ts";
+
+describe("a recalled write lease", () => {
+  const [recalledAtMs, timeoutMs] = [100_000, 30_000];
+  const graceAfterRenewalAt = (renewedMs: number) =>
+    revokeAtMs(recalledAtMs, { timeoutMs, expiresAtMs: renewedMs + timeoutMs }) - recalledAtMs;
+
+  it("is revoked from a silent holder before the next writer gives up", () => {
+    assert.equal(graceAfterRenewalAt(recalledAtMs - 1), 15_000);
+  });
+
+  it("stays for minutes with a holder that still renews its session", () => {
+    assert.equal(graceAfterRenewalAt(recalledAtMs + 1), 300_000);
+  });
+});

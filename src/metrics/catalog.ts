@@ -22,6 +22,11 @@ const common = {
   weir_build_info: gauge("Always 1. The labels describe the process.", "role", "version"),
   weir_ready: gauge("1 if /readyz succeeds, otherwise 0."),
   weir_event_loop_busy_seconds_total: counter("Time that the main thread was not idle."),
+  weir_cpu_wait_ratio: gauge("Share of the last 10 s that the main thread waited for a CPU."),
+  weir_cpu_throttled_ratio: gauge(
+    "Share of the scheduling periods of the last 10 s in which a cgroup's CPU limit was reached.",
+  ),
+  weir_cpu_starved: gauge("1 if the process is starved of CPU, by either of these measures."),
   weir_certificate_expiry_timestamp_seconds: gauge(
     "Earliest expiry of the process's certificate (own), its CAs (ca) or gateway.certFile (https).",
     "certificate",
@@ -55,7 +60,10 @@ const master = {
 };
 
 const leader = {
-  weir_cluster_problems: gauge("Problems that the leader reports to weir status.", "kind"),
+  weir_cluster_problems: gauge(
+    "Problems and warnings that the leader reports to weir status.",
+    "kind",
+  ),
   weir_cluster_workers: gauge("Workers that are live, suspect or lost.", "state"),
   weir_cluster_inodes: gauge("Files, directories and symbolic links in the namespace."),
   weir_cluster_directory_leases: gauge("Directory leases that clients hold."),

@@ -12,6 +12,7 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import { Registry } from "prom-client";
 import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
+import { cpuUse, isStarved } from "../lib/os/cpu-starvation.ts";
 import { packageVersion } from "../lib/package.ts";
 import { rateLimited } from "../lib/rate-limited-logger.ts";
 import { certificatesIn, isExpiring } from "../security/tls/certificates.ts";
@@ -59,6 +60,9 @@ export class Monitor {
       "weir_event_loop_busy_seconds_total",
       () => performance.eventLoopUtilization().active / 1000,
     );
+    metrics.collect("weir_cpu_wait_ratio", () => cpuUse().waitPercent / 100);
+    metrics.collect("weir_cpu_throttled_ratio", () => cpuUse().throttledPercent / 100);
+    metrics.collect("weir_cpu_starved", () => isStarved(cpuUse()));
     collectCertificates(
       metrics,
       credentials,

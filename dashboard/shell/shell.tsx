@@ -33,7 +33,7 @@ export function Shell() {
         <Sidebar onSkip={focusContent} />
         <main ref={main} class="stack" tabIndex={-1}>
           {cluster.data?.hasQuorum === false && path !== "/" && (
-            <Notice tone="bad" title="The masters have no quorum">
+            <Notice tone="bad" title="No leader responds">
               Only health information is available, and it may be out of date.{" "}
               <a href={href("/")}>See what is wrong</a>
             </Notice>

@@ -47,9 +47,15 @@ export function Sidebar({ onSkip }: { onSkip: () => void }) {
 function HealthBadge() {
   const { cluster, problems } = useHealth();
   if (cluster.error ?? problems.error) return <Badge tone="bad">Offline</Badge>;
-  if (cluster.data?.hasQuorum === false) return <Badge tone="bad">No quorum</Badge>;
-  const count = problems.data?.problems.length;
-  if (count === undefined) return null;
+  if (problems.data?.problems.some(({ kind }) => kind === "noQuorum"))
+    return <Badge tone="bad">No quorum</Badge>;
+  if (cluster.data?.hasQuorum === false) return <Badge tone="warn">Not responding</Badge>;
+  if (problems.data === undefined) return null;
+  const count = problems.data.problems.length;
+  const isSlow =
+    problems.data.warnings.length > 0 ||
+    cluster.data?.masters.some((each) => each.isSlow === true || each.role === "unresponsive");
+  if (count === 0 && isSlow) return <Badge tone="warn">Slow</Badge>;
   if (count === 0) return <Badge tone="good">Healthy</Badge>;
   return <Badge tone="warn">{plural(count, "problem")}</Badge>;
 }

@@ -43,7 +43,7 @@ import { Processes } from "./monitoring/processes.ts";
 import { splitPath } from "./path-names.ts";
 import { PathPolicies } from "./admin/path-policies.ts";
 import { type FollowOptions, Paths, type ResolveOptions } from "./paths.ts";
-import { listProblems } from "./monitoring/problems.ts";
+import { checkHealth } from "./monitoring/problems.ts";
 import { removeTree } from "./metadata/removal.ts";
 import type { SessionTicket } from "./session/session.ts";
 import { TreeOps } from "./admin/tree-ops.ts";
@@ -134,9 +134,9 @@ export class WeirClient {
     return new WeirClient(connectionAs(caller, this.#connection));
   }
 
-  /** Lists the conditions that need an operator; see `listProblems`. */
-  problems(): Promise<Problem[]> {
-    return listProblems(this.masters, this.#connection.config);
+  /** Lists the conditions that need an operator; see `checkHealth`. */
+  async problems(): Promise<Problem[]> {
+    return (await checkHealth(this.masters, this.#connection.config)).problems;
   }
 
   /**

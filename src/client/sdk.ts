@@ -419,7 +419,7 @@ export class Weir {
 
   /**
    * Lists the conditions that need an operator, each with a hint on how to fix it; none for a
-   * healthy cluster. A cluster without a leader yields `noQuorum` after 5 s instead of an error.
+   * healthy cluster. A leader that does not respond within 5 s is a problem, not an error.
    */
   problems(): Promise<readonly Problem[]> {
     return this.#client.problems();

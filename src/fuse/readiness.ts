@@ -21,6 +21,6 @@ export async function whyUnusable(masters: MasterConnection): Promise<string | u
   } catch (error) {
     return hasCode(error, "Unauthenticated")
       ? "the masters reject the certificate or token of this process"
-      : "no leader: a majority of the masters is down or unreachable";
+      : `no leader responds within ${deadlineMs} ms`;
   }
 }

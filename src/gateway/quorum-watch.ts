@@ -22,7 +22,7 @@ const toleratedElections = 10;
 export function noQuorumError(): WeirError {
   return new WeirError(
     "Unavailable",
-    "Cannot serve the request: a majority of the masters is down or unreachable. " +
+    "Cannot serve the request: a majority of the masters does not respond. " +
       "Hint: run weir doctor",
   );
 }

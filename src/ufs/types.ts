@@ -134,6 +134,11 @@ export interface OperationControl {
   readonly permit?: (() => void) | undefined;
   /** Receives a promise for work that is still running in the UFS after the call was aborted. */
   readonly onStillRunning?: ((ended: Promise<unknown>) => void) | undefined;
+  /**
+   * Called after work that a retry need not repeat. With a `position`, the call counts as progress
+   * only if no attempt has reached that position before.
+   */
+  readonly onProgress?: ((position?: number) => void) | undefined;
 }
 
 /** A precondition: the required fingerprint, null for "must not exist", undefined for no check. */

@@ -99,12 +99,29 @@ describe("The dashboard [needs: browser]", function () {
     await see("tr", /master-2.*LogLevel/i);
   });
 
+  it("tells a stopped master from one that is down", async () => {
+    await tab.visit("/masters");
+    const { masters } = await get<Cluster>("/cluster");
+    const { name } = masters.find(({ role }) => role === "follower")!;
+    const follower = cluster.masters.find((each) => each.name === name)!;
+    follower.pause();
+    try {
+      await see(".card-header", new RegExp(`${name}.*unresponsive`));
+      await tab.visit("/");
+      await see("[aria-label=Problems]", new RegExp(`${name} .* may still be running`));
+      await see("header", "1 problem");
+    } finally {
+      follower.resume();
+    }
+    await see("main", "No problems found");
+  });
+
   it("shows the election after the leader is killed", async () => {
     await tab.visit("/masters");
     const { leader } = await get<Cluster>("/cluster");
     await see(".card-header", new RegExp(`${leader}.*leader`));
     await cluster.masters.find(({ name }) => name === leader)!.kill();
-    await see(".card-header", new RegExp(`${leader}.*unreachable`));
+    await see(".card-header", new RegExp(`${leader}.*down`));
     await see(".card-header", /leader$/);
     await see("tbody tr:first-child", new RegExp(`(?!${leader})master-`));
     assert.deepEqual(await inspect(page, "election"), []);

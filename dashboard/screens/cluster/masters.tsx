@@ -12,6 +12,8 @@ const roleTones: Record<Master["role"], Tone> = {
   follower: "info",
   candidate: "warn",
   learner: "neutral",
+  down: "bad",
+  unresponsive: "warn",
   unreachable: "bad",
 };
 
@@ -49,12 +51,14 @@ export function Masters() {
 }
 
 function MasterCard(master: Master) {
-  const { name, address, role, lagEntries } = master;
+  const { name, address, role, isSlow, lagEntries } = master;
   return (
     <Card
       title={name}
       description={<code>{address}</code>}
-      actions={<Badge tone={roleTones[role]}>{role}</Badge>}
+      actions={
+        <Badge tone={isSlow ? "warn" : roleTones[role]}>{isSlow ? `${role} (slow)` : role}</Badge>
+      }
     >
       <Facts
         facts={{

@@ -60,7 +60,9 @@ export function Overview() {
 
 function Totals({ cluster, stats }: { cluster: Cluster; stats: ClusterStats | undefined }) {
   const { masters, leader, capacity, pendingWriteback, hasQuorum } = cluster;
-  const mastersUp = masters.filter(({ role }) => role !== "unreachable");
+  const mastersUp = masters.filter(({ error }) => error === undefined);
+  const silentCount = masters.filter(({ role }) => role === "unresponsive").length;
+  const leaderNote = leader === undefined ? "No leader responds" : `Leader: ${leader}`;
   const workers = cluster.workers.filter(({ state }) => state !== "gone");
   const workersUp = workers.filter(({ state }) => state !== "lost" && state !== "suspect");
   const count = (state: string) =>
@@ -86,12 +88,12 @@ function Totals({ cluster, stats }: { cluster: Cluster; stats: ClusterStats | un
       <Stat
         label="Masters up"
         value={`${mastersUp.length} of ${masters.length}`}
-        note={leader === undefined ? "No leader" : `Leader: ${leader}`}
+        note={silentCount === 0 ? leaderNote : `${leaderNote}; ${silentCount} unresponsive`}
       />
       <Stat
         label="Workers up"
         value={hasQuorum ? `${workersUp.length} of ${workers.length}` : dash}
-        note={hasQuorum ? `${count("lost")}, ${count("draining")}` : "Unknown"}
+        note={hasQuorum ? `${count("suspect")}, ${count("lost")}, ${count("draining")}` : "Unknown"}
       />
     </div>
   );

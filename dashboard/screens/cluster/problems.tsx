@@ -15,11 +15,15 @@ const outages = new Set([
 ]);
 
 const details = [
-  { path: "/masters", label: "View masters", kinds: ["noQuorum", "deadMaster"] },
+  {
+    path: "/masters",
+    label: "View masters",
+    kinds: ["noQuorum", "deadMaster", "unresponsiveMaster", "starvedMaster", "frequentElections"],
+  },
   {
     path: "/workers",
     label: "View workers",
-    kinds: ["noWorkers", "lostWorker", "suspectWorker", "failingDisk"],
+    kinds: ["noWorkers", "lostWorker", "suspectWorker", "starvedWorker", "failingDisk"],
   },
   { path: "/mounts", label: "View mounts", kinds: ["unreachableUfs", "ufsAccessDenied"] },
   { path: "/writeback", label: "View the queue", kinds: ["stuckWriteback"] },
@@ -32,13 +36,21 @@ export function Problems() {
   return (
     <section class="stack tight" aria-label="Problems">
       <Loaded resource={resource}>
-        {({ problems }) =>
-          problems.length === 0
-            ? !resource.error && <Notice tone="good" title="No problems found" />
-            : problems
-                .toSorted((a, b) => Number(outages.has(b.kind)) - Number(outages.has(a.kind)))
-                .map((problem) => <Problem {...problem} />)
-        }
+        {({ problems, warnings }) => (
+          <>
+            {[...problems, ...warnings]
+              .toSorted((a, b) => Number(outages.has(b.kind)) - Number(outages.has(a.kind)))
+              .map((problem) => (
+                <Problem {...problem} />
+              ))}
+            {problems.length === 0 && !resource.error && (
+              <Notice
+                tone={warnings.length === 0 ? "good" : "info"}
+                title={`No problems found${warnings.length === 0 ? "" : ", but the cluster may be slow"}`}
+              />
+            )}
+          </>
+        )}
       </Loaded>
     </section>
   );

@@ -28,7 +28,7 @@ export function ProcessPage(props: {
       onChange={(event) => navigate(route.path, { process: event.currentTarget.value })}
     >
       {processes.map(({ id, host, isUp }) => (
-        <option key={id} value={id}>{`${id} on ${host}${isUp ? "" : " (down)"}`}</option>
+        <option key={id} value={id}>{`${id} on ${host}${isUp ? "" : " (not responding)"}`}</option>
       ))}
     </select>
   );

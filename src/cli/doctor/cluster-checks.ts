@@ -1,14 +1,18 @@
 /** The checks that contact the cluster. Every call has a deadline, and none opens a session. */
 import pMap from "p-map";
-import { type ClusterView, viewThrough } from "../../client/monitoring/cluster-view.ts";
+import {
+  type ClusterView,
+  slowMasterMs,
+  viewThrough,
+} from "../../client/monitoring/cluster-view.ts";
 import { checkNats } from "../../client/monitoring/nats-check.ts";
-import { listProblems } from "../../client/monitoring/problems.ts";
+import { checkHealth } from "../../client/monitoring/problems.ts";
 import { isRefusal, type ListedProcess } from "../../client/monitoring/process-list.ts";
 import { Processes } from "../../client/monitoring/processes.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { ufsTestTimeoutMs } from "../../rpc/protocol/problems.ts";
+import { type Problem, ufsTestTimeoutMs } from "../../rpc/protocol/problems.ts";
 import { dayMs } from "../../security/tls/certificates.ts";
 import { countOf } from "../format/output.ts";
 import { checkProcesses, type Inspected } from "./process-checks.ts";
@@ -28,8 +32,8 @@ const outageDeadlineMs = 1000;
  */
 export async function checkCluster(results: Results, cluster: Cluster): Promise<boolean> {
   const { masters, config } = cluster;
-  const view = await viewThrough(masters, config, deadlineMs);
-  const responding = masters.each.filter((_, i) => view.masters[i]!.role !== "unreachable");
+  const view = await viewThrough(masters, config, deadlineMs, { isPatient: true });
+  const responding = masters.each.filter((_, i) => view.masters[i]!.error === undefined);
   if (responding.length === 0) {
     results.done("masters", `tried ${masters.each.map(({ address }) => address).join(", ")}`);
     await checkProblems(results, cluster, view);
@@ -46,37 +50,43 @@ export async function checkCluster(results: Results, cluster: Cluster): Promise<
     checkNatsServers(results, cluster),
     inspectProcesses(results, cluster),
   ]);
-  results.skipReason = hasQuorum ? "needs an admin's credential" : "there is no leader";
+  results.skipReason = hasQuorum ? "needs an admin's credential" : "no leader responds";
   return true;
 }
 
 /** Adds the problems that `weir status` lists. Returns whether the leader responded. */
 async function checkProblems(results: Results, { masters, config }: Cluster, view: ClusterView) {
-  const limits = { deadlineMs, idempotent: true };
+  const limits = {
+    deadlineMs: view.leader === undefined ? deadlineMs : slowMasterMs,
+    idempotent: true,
+  };
   // A linearizable read succeeds only if the masters have a quorum. Run the slow UFS access tests
   // only in that case.
   const confirm = () => masters.call(masterApi.workers, { consistency: "linearizable" }, limits);
   const isUp = view.masters.some(({ error }) => error === undefined);
   const thorough = isUp && (await confirm().catch(() => undefined)) !== undefined;
-  const limitMs = thorough ? deadlineMs + ufsTestTimeoutMs : outageDeadlineMs;
-  const problems = await listProblems(masters, config, limitMs, { thorough });
-  // Skip dead FUSE mounts here, because `checkFuseMounts` reports them.
-  for (const each of problems) if (each.kind !== "deadMount") results.problem(each);
+  const limitMs = thorough ? slowMasterMs + ufsTestTimeoutMs : outageDeadlineMs;
+  const { problems, warnings } = await checkHealth(masters, config, limitMs, { thorough });
+  for (const each of [...problems, ...warnings]) {
+    // `checkFuseMounts` reports the FUSE mounts.
+    if (each.kind !== "deadMount" && each.kind !== "unresponsiveMount") results.problem(each);
+  }
   const isSecure = masters.credentials !== undefined;
   results.done(
     "certificates",
     isSecure ? "the CA, this client and the running servers" : "not used",
   );
-  if (problems.some(({ kind }) => kind === "noQuorum")) return false;
+  const has = (wanted: Problem["kind"]) => problems.some(({ kind }) => kind === wanted);
+  if (has("noQuorum") || (!thorough && has("unresponsiveMaster"))) return false;
 
   for (const { name, address, error } of view.masters) {
     const isKnown = problems.some(({ message }) => message.startsWith(`Master ${name} `));
     if (error === undefined || isKnown) continue;
-    const message = `This machine cannot reach master ${name} at ${address} (${error})`;
+    const message = `Master ${name} at ${address} does not answer this machine (${error})`;
     results.error(
       "masters",
       message,
-      'Check the firewall, and compare "masters" with weir cluster members',
+      'Check its load and the firewall, and compare "masters" with weir cluster members',
     );
   }
   const { workers } = await masters.call(masterApi.workers, { consistency: "stale" }, limits);
@@ -90,7 +100,11 @@ async function checkProblems(results: Results, { masters, config }: Cluster, vie
 }
 
 async function checkIdentity(results: Results, { masters }: Cluster): Promise<void> {
-  const identity = await masters.call(masterApi.whoami, {}, { deadlineMs, idempotent: true });
+  const identity = await masters.call(
+    masterApi.whoami,
+    {},
+    { deadlineMs: slowMasterMs, idempotent: true },
+  );
   const { kind, name, role, expiresAtMs = Infinity } = identity;
   results.done(
     "credentials",
@@ -144,7 +158,11 @@ async function inspectProcesses(results: Results, { masters, config }: Cluster):
   checkProcesses(results, inspected);
   const gateways = listed.filter(({ kind }) => kind === "gateway");
   for (const { address } of gateways.filter(({ isUp }) => !isUp)) {
-    results.warn("gateways", `The gateway at ${address} is down`, "Start it again: weir gateway");
+    results.warn(
+      "gateways",
+      `The gateway at ${address} does not respond`,
+      "Check its machine's load and network",
+    );
   }
   results.done("gateways", gateways.map(({ address }) => address).join(", ") || "none");
 }

@@ -52,11 +52,14 @@ export function checkConfiguration(
  */
 export async function checkFuseMounts(results: Results, config: Config | undefined): Promise<void> {
   const mounts = await listFuseMounts();
-  for (const { directory, state, hint } of mounts) {
-    if (hint === undefined) continue;
+  for (const { directory, state, hint: cleanup } of mounts) {
+    if (cleanup === undefined) continue;
+    const kind = state === "dead" ? "deadMount" : "unresponsiveMount";
+    const hint =
+      state === "dead" ? cleanup : `Check this machine's load. If it stays so, run: ${cleanup}`;
     const message = `The FUSE mount at "${directory}" is ${state}`;
     if (directory !== config?.fuse.mountPoint) results.warn("mounts", message, hint);
-    else results.problem(newProblem({ kind: "deadMount", message, hint }));
+    else results.problem(newProblem({ kind, message, hint }));
   }
   results.done("mounts", `${countOf(mounts.length, "FUSE mount")} on this machine`);
 }

@@ -104,7 +104,7 @@ function checkDisks(results: Results, process: Inspected): void {
 
 /**
  * Warns if the certificate of a gateway or FUSE mount expires soon. The certificates of masters and
- * workers are checked by `listProblems` instead.
+ * workers are checked by `checkHealth` instead.
  */
 function checkCertificate(results: Results, process: Inspected): void {
   const { certificateExpiresAtMs: endMs = Infinity } = process.info;

@@ -1,6 +1,6 @@
 /** Collects and formats the results of `weir doctor`. */
 import { shortened } from "../../lib/truncate-text.ts";
-import type { Problem } from "../../rpc/protocol/problems.ts";
+import { isWarning, type Problem } from "../../rpc/protocol/problems.ts";
 import { countOf, joinParts, type Output, paint } from "../format/output.ts";
 
 const checkNames = [
@@ -41,9 +41,13 @@ const checkOfProblem: Record<Problem["kind"], CheckName> = {
   insecure: "configuration",
   noQuorum: "masters",
   deadMaster: "masters",
+  unresponsiveMaster: "masters",
+  starvedMaster: "masters",
+  frequentElections: "masters",
   noWorkers: "workers",
   lostWorker: "workers",
   suspectWorker: "workers",
+  starvedWorker: "workers",
   fullDisk: "disks",
   failingDisk: "disks",
   expiringCertificate: "certificates",
@@ -52,8 +56,10 @@ const checkOfProblem: Record<Problem["kind"], CheckName> = {
   failingSpill: "ufs",
   lostFiles: "data",
   stuckWriteback: "data",
+  stuckWork: "data",
   conflicts: "data",
   deadMount: "mounts",
+  unresponsiveMount: "mounts",
 };
 
 /**
@@ -82,9 +88,10 @@ export class Results {
     this.#findings.push({ check, severity: "warning", message, hint });
   }
 
-  problem({ kind, message, hint, examples }: Problem): void {
-    const check = checkOfProblem[kind];
-    this.#findings.push({ check, severity: "error", kind, message, hint, examples });
+  problem(problem: Problem): void {
+    const { kind, message, hint, examples } = problem;
+    const severity = isWarning(problem) ? "warning" : "error";
+    this.#findings.push({ check: checkOfProblem[kind], severity, kind, message, hint, examples });
   }
 
   /** Records a thrown error. A hint in its message takes precedence over `defaultHint`. */

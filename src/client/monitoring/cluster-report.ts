@@ -7,7 +7,7 @@ import { rootInodeId } from "../../lib/ids.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { type TierUsage, wholeUsage, type WorkerInfo } from "../../rpc/protocol/namespace.ts";
-import { type ClusterView, viewThrough } from "./cluster-view.ts";
+import { type ClusterView, slowMasterMs, viewThrough } from "./cluster-view.ts";
 
 export interface ClusterReport extends ClusterView {
   /** Whether a majority has just confirmed the leader. If not, `workers` may be stale. */
@@ -20,22 +20,26 @@ export interface ClusterReport extends ClusterView {
 }
 
 /**
- * Returns the state of the cluster within four times `deadlineMs`.
+ * Returns the state of the cluster within four times `deadlineMs`. Without one, it waits for a slow
+ * leader.
  * @throws WeirError `Unauthenticated` if the masters refuse the credential
  */
 export async function reportCluster(
   connection: MasterConnection,
   config: Config,
-  deadlineMs = 1500,
+  deadlineMs?: number,
 ): Promise<ClusterReport> {
-  const view = await viewThrough(connection, config, deadlineMs, { followsMembership: true });
+  const view = await viewThrough(connection, config, deadlineMs ?? 1500, {
+    followsMembership: true,
+    isPatient: deadlineMs === undefined,
+  });
   const [freshest] = view.masters
-    .filter(({ role }) => role !== "unreachable")
+    .filter(({ error }) => error === undefined)
     .sort((a, b) => b.appliedIndex! - a.appliedIndex!);
   const leader = view.masters.find(({ name }) => name === view.leader);
   const source = freshest && connection.at((leader ?? freshest).address);
   const confirming = leader && source;
-  const options = { deadlineMs };
+  const options = { deadlineMs: deadlineMs ?? slowMasterMs };
   const absent = () => undefined;
   const [confirmed, stale, usage, pending] = await Promise.all([
     confirming?.call(masterApi.workers, { consistency: "linearizable" }, options).catch(absent),

@@ -2,22 +2,38 @@
 import { defaultCaller } from "../caller.ts";
 import { systemClock } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
-import { type ErrorCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { type ErrorCode, WeirError } from "../../lib/errors.ts";
 import { silentLogger } from "../../lib/logger.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { RpcClient } from "../../rpc/tcp/client.ts";
 import type { Election } from "../../rpc/protocol/master/cluster.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { askMaster, isDown } from "../../rpc/leader-discovery/ask-master.ts";
 import { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { MountInfo, WorkerInfo } from "../../rpc/protocol/namespace.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import { type Credentials, loadCredentials } from "../../security/tls/credentials.ts";
 
+/** How long a patient view waits for masters that may only be slow. */
+export const slowMasterMs = 10_000;
+
 export interface MasterView {
   readonly name: string;
   readonly address: string;
-  /** The master's Raft role, or `unreachable` if the status request failed (see `error`). */
-  readonly role: "leader" | "follower" | "candidate" | "learner" | "unreachable";
+  /**
+   * The master's Raft role or, if `error` is set, why it is unknown. `down`: nothing listens at its
+   * address. `unresponsive`: it has not answered in time. `unreachable`: any other failure.
+   */
+  readonly role:
+    | "leader"
+    | "follower"
+    | "candidate"
+    | "learner"
+    | "down"
+    | "unresponsive"
+    | "unreachable";
+  /** The master has answered, but only after the first deadline. */
+  readonly isSlow?: boolean;
   readonly term: number | undefined;
   readonly appliedIndex: number | undefined;
   /** Hash of the metadata at log index `hashIndex`. Masters of the same version must agree. */
@@ -46,13 +62,13 @@ export interface ClusterView {
 }
 
 /**
- * Queries every master, then the leader, each within `deadlineMs`. Tolerates a down cluster.
+ * Queries every master, then the leader. Tolerates a down cluster, and waits for a slow one.
  * @throws WeirError `Unauthenticated` if the masters refuse the credential
  */
 export async function viewCluster(config: Config, deadlineMs = 1000): Promise<ClusterView> {
   const connection = connectMasters(config);
   try {
-    return await viewThrough(connection, config, deadlineMs);
+    return await viewThrough(connection, config, deadlineMs, { isPatient: true });
   } finally {
     connection.close();
   }
@@ -125,9 +141,7 @@ async function askMasters(
   followsMembership: boolean,
 ) {
   const ask = async (name: string, client: RpcClient) => {
-    const response = await client
-      .call(masterApi.status, { exact: false }, { deadlineMs })
-      .catch((thrown: unknown) => toWeirError(thrown, "Cannot query a master"));
+    const response = await askMaster(client, masterApi.status, { exact: false }, deadlineMs);
     return { name, client, response };
   };
   const configured = await Promise.all(
@@ -149,24 +163,51 @@ async function askMasters(
   return (await Promise.all(members)).flat().sort((a, b) => a.name.localeCompare(b.name));
 }
 
+type Answer = Awaited<ReturnType<typeof askMasters>>[number];
+
+function roleOf({ response }: Answer): MasterView["role"] {
+  if (!(response instanceof Error)) return response.role;
+  if (isDown(response)) return "down";
+  const isSilent = response.code === "DeadlineExceeded" || response.code === "Unavailable";
+  return isSilent ? "unresponsive" : "unreachable";
+}
+
+/** Returns whether waiting longer could reveal a leader. */
+function mayHideLeader(answers: readonly Answer[]): boolean {
+  const roles = answers.map(roleOf);
+  const mayHaveQuorum = 2 * roles.filter((role) => role === "down").length < roles.length;
+  return mayHaveQuorum && roles.includes("unresponsive") && !roles.includes("leader");
+}
+
 /**
  * Like `viewCluster`, but uses an existing connection. With `followsMembership`, it shows the
  * cluster's current masters instead of the configured ones, which long-running processes need.
+ * Each call is limited to `deadlineMs`. With `isPatient`, the leader gets `slowMasterMs`.
  */
 export async function viewThrough(
   connection: MasterConnection,
   config: Config,
   deadlineMs: number,
-  { followsMembership = false } = {},
+  { followsMembership = false, isPatient = false } = {},
 ): Promise<ClusterView> {
-  const answers = await askMasters(connection, config, deadlineMs, followsMembership);
+  const limitMs = isPatient ? Math.max(deadlineMs, slowMasterMs) : deadlineMs;
+  let answers = await askMasters(connection, config, deadlineMs, followsMembership);
+  const late = answers.filter((each) => roleOf(each) === "unresponsive").map(({ name }) => name);
+  // Ask all masters again, because the others may elect a new leader meanwhile.
+  for (let waitedMs = deadlineMs; waitedMs < limitMs && mayHideLeader(answers); ) {
+    const waitMs = Math.min(2 * waitedMs, limitMs - waitedMs);
+    answers = await askMasters(connection, config, waitMs, followsMembership);
+    waitedMs += waitMs;
+  }
   const responses = answers.map(({ response }) => response);
-  const masters = answers.map(({ name, client, response }): MasterView => {
+  const masters = answers.map((answer): MasterView => {
+    const { name, client, response } = answer;
     const failed = response instanceof Error;
     return {
       name,
       address: client.address,
-      role: failed ? "unreachable" : response.role,
+      role: roleOf(answer),
+      isSlow: !failed && late.includes(name),
       term: failed ? undefined : response.term,
       appliedIndex: failed ? undefined : response.appliedIndex,
       stateHash: failed ? undefined : response.stateHash,
@@ -185,7 +226,7 @@ export async function viewThrough(
   if (answered === undefined) responses.forEach(throwIfAuthenticationFailed);
   const asked = leading && answers[leading.index]!.client;
   const ask = <Q, S>(method: Method<Q, S>, request: Q) =>
-    asked?.call(method, request, { deadlineMs }).catch(() => undefined);
+    asked?.call(method, request, { deadlineMs: limitMs }).catch(() => undefined);
   const [workers, mounts, underReplicated] = await Promise.all([
     ask(masterApi.workers, { consistency: "stale" }),
     ask(masterApi.mounts, {}),

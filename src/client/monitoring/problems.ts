@@ -1,12 +1,19 @@
 /** Lists the cluster's problems: those that the leader finds, and those that only a client sees. */
 import type { Config } from "../../lib/config/config.ts";
-import { isResponsiveMount } from "../../lib/os/dead-mount.ts";
+import { probeMount } from "../../lib/os/dead-mount.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { askAboutMount, servedMounts } from "../../lib/os/mount-presence.ts";
 import { isWeirMount, mountAt } from "../../lib/os/mount-table.ts";
+import { askMaster, isDown } from "../../rpc/leader-discovery/ask-master.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
-import { deadMaster, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
+import {
+  deadMaster,
+  isWarning,
+  newProblem,
+  type Problem,
+  unresponsiveMaster,
+} from "../../rpc/protocol/problems.ts";
 import { toText } from "../path-names.ts";
 import { findExpiringCertificates } from "./expiring-certificates.ts";
 
@@ -14,23 +21,31 @@ const masterTimeoutMs = 1000;
 const mountTimeoutMs = 3000;
 const certificateTimeoutMs = 2000;
 
+export interface Health {
+  /** Conditions that need an operator. */
+  readonly problems: Problem[];
+  /** Conditions that only slow the cluster down. */
+  readonly warnings: Problem[];
+}
+
 /**
- * Returns the cluster's problems, or an empty list if it is healthy. Paths are decoded as UTF-8. If
- * no leader responds within `deadlineMs`, the result contains a `noQuorum` problem. With
- * `thorough`, every UFS is tested first, so the deadline must exceed `ufsTestTimeoutMs`.
+ * Returns the cluster's problems and warnings. Paths are decoded as UTF-8. If no leader responds
+ * within `deadlineMs`, the first problem is `noQuorum` or `unresponsiveMaster`. With `thorough`,
+ * every UFS is tested first, so the deadline must exceed `ufsTestTimeoutMs`.
  */
-export async function listProblems(
+export async function checkHealth(
   masters: MasterConnection,
   config: Config,
   deadlineMs = 5000,
   { thorough = false } = {},
-): Promise<Problem[]> {
+): Promise<Health> {
   const found = await Promise.all([
     askLeader(masters, config, { deadlineMs, thorough }),
     findDeadMount(config),
     findExpiringCertificates(masters, config, Math.min(deadlineMs, certificateTimeoutMs)),
   ]);
-  return found.flat();
+  const all = found.flat();
+  return { problems: all.filter((each) => !isWarning(each)), warnings: all.filter(isWarning) };
 }
 
 async function askLeader(
@@ -47,32 +62,43 @@ async function askLeader(
     }));
   } catch (error) {
     if (!hasCode(error, "Unavailable", "DeadlineExceeded", "NotLeader")) throw error;
-    const message = "No leader answers: a majority of the masters is down or unreachable";
-    const hint = "Start the missing masters (weir master), or the local cluster (weir start)";
-    return [
-      newProblem({ kind: "noQuorum", message, hint }),
-      ...(await askEachMaster(masters, config)),
-    ];
+    return explainSilence(masters, config);
   }
 }
 
-/**
- * Queries each master directly to find out why there is no quorum. Returns an empty list if none
- * responds, because the `noQuorum` problem already covers that case.
- */
-async function askEachMaster(masters: MasterConnection, config: Config): Promise<Problem[]> {
-  const responses = await Promise.all(
-    masters.each.map((master) =>
-      master
-        .call(masterApi.ownProblems, {}, { deadlineMs: masterTimeoutMs })
-        .catch(() => undefined),
-    ),
+/** Queries each master directly to find out why no leader has responded. */
+async function explainSilence(masters: MasterConnection, config: Config): Promise<Problem[]> {
+  const reports = await Promise.all(
+    masters.each.map(async (master, i) => {
+      const [status, own] = await Promise.all([
+        askMaster(master, masterApi.status, { exact: false }, masterTimeoutMs),
+        askMaster(master, masterApi.ownProblems, {}, masterTimeoutMs),
+      ]);
+      const failure = isDown(own) ? deadMaster : unresponsiveMaster;
+      return {
+        isDown: isDown(own),
+        knowsLeader: status instanceof Error ? undefined : status.leader !== undefined,
+        problems:
+          own instanceof Error ? [failure(config.masters[i]!.name, master.address)] : own.problems,
+      };
+    }),
   );
-  if (responses.every((response) => response === undefined)) return [];
-  return config.masters.flatMap(
-    ({ name, host, rpcPort }, i) =>
-      responses[i]?.problems ?? deadMaster(name, `${host}:${rpcPort}`),
-  );
+  const downCount = reports.filter((each) => each.isDown).length;
+  const details = reports.flatMap(({ problems }) => problems);
+  if (2 * downCount >= reports.length) {
+    const message = "No leader answers: a majority of the masters is down";
+    const hint = "Start the missing masters (weir master), or the local cluster (weir start)";
+    const noQuorum = newProblem({ kind: "noQuorum", message, hint });
+    return downCount === reports.length ? [noQuorum] : [noQuorum, ...details];
+  }
+  const hint = "Check the load of the masters' machines and their network. Calls wait meanwhile";
+  const opinions = reports.flatMap(({ knowsLeader }) => knowsLeader ?? []);
+  if (opinions.length > 0 && !opinions.includes(true)) {
+    const message = "No leader answers: the masters that respond have not elected one";
+    return [newProblem({ kind: "noQuorum", message, hint }), ...details];
+  }
+  const message = "No leader has answered in time. The masters may only be slow";
+  return [newProblem({ kind: "unresponsiveMaster", message, hint }), ...details];
 }
 
 /**
@@ -82,16 +108,21 @@ async function askEachMaster(masters: MasterConnection, config: Config): Promise
 async function findDeadMount({ fuse: { mountPoint } }: Config): Promise<Problem[]> {
   const mounted = mountAt(mountPoint);
   if (mounted === undefined || !isWeirMount(mounted)) return [];
-  const report = (state: string, hint: string) => [
-    newProblem({ kind: "deadMount", message: `The FUSE mount at "${mountPoint}" ${state}`, hint }),
+  const report = (kind: Problem["kind"], state: string, hint: string) => [
+    newProblem({ kind, message: `The FUSE mount at "${mountPoint}" ${state}`, hint }),
   ];
+  const unresponsive = (hint: string) =>
+    report("unresponsiveMount", "does not respond", `Check this machine's load. ${hint}`);
   // Query the FUSE process directly if possible. A system call on the mount also waits for the
   // masters, so a master outage would make a healthy mount look dead.
   const pid = (await servedMounts([mounted])).get(mounted.device);
   if (pid !== undefined) {
     if ((await askAboutMount(mounted.device, pid, mountTimeoutMs)) !== undefined) return [];
-    return report("does not answer", `End its process, which is then replaced: kill -9 ${pid}`);
+    return unresponsive(`If it stays so, end its process, which is then replaced: kill -9 ${pid}`);
   }
-  if (await isResponsiveMount(mountPoint)) return [];
-  return report("is dead: no process serves it", "Run weir fuse umount, then weir fuse mount");
+  const state = await probeMount(mountPoint);
+  if (state === "running") return [];
+  if (state === "unresponsive") return unresponsive("It may also be waiting for the masters");
+  const hint = "Run weir fuse umount, then weir fuse mount";
+  return report("deadMount", "is dead: no process serves it", hint);
 }

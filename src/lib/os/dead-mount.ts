@@ -9,10 +9,11 @@ const script = `try { require("node:fs").statfsSync(process.argv[1]) } catch (er
 
 /** Returns whether a mount is disconnected. Hanging or inaccessible mounts are not dead. */
 export async function isDeadMount(directory: string): Promise<boolean> {
-  return (await runMountTool(process.execPath, ["-e", script, directory])) === deadStatus;
+  return (await probeMount(directory)) === "dead";
 }
 
-/** Returns false if the mount is dead or hangs. */
-export async function isResponsiveMount(directory: string): Promise<boolean> {
-  return (await runMountTool(process.execPath, ["-e", script, directory])) === 0;
+export async function probeMount(directory: string): Promise<"running" | "unresponsive" | "dead"> {
+  const status = await runMountTool(process.execPath, ["-e", script, directory]);
+  if (status === deadStatus) return "dead";
+  return status === 0 ? "running" : "unresponsive";
 }

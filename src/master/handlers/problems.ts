@@ -21,7 +21,9 @@ import { findConflicts, conflictsPage } from "../writeback/conflicts.ts";
 import type { UfsChecks } from "../problems/ufs-checks.ts";
 import { workerDiskProblems } from "../problems/worker-disks.ts";
 import { lostFiles } from "../reads/listings.ts";
-import { pathsOf } from "../writeback/mount-queue.ts";
+import { findFrequentElections, starvedWorkers } from "../problems/starvation.ts";
+import { stuckCopies, stuckJobs, stuckTreeOps, stuckWriteback } from "../problems/stuck-work.ts";
+import type { LeaderServices } from "../runtime/leader-services.ts";
 import { type MasterParts, readBarrier, confirmedLeader } from "./context.ts";
 import type { WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
@@ -40,13 +42,15 @@ const insecure = newProblem({
   hint: "Restart all processes without --insecure and security.insecure; see weir cert --help",
 });
 
-export interface ProblemSources {
+export interface ProblemSources
+  extends Pick<LeaderServices, "recovery" | "replicas" | "stepFailures"> {
   readonly reader: StateReader;
   readonly registry: WorkerRegistry;
   readonly writeback: WritebackQueue;
   readonly staging: Pick<StagingObjects, "errorOf">;
   readonly ufsChecks: UfsChecks;
   readonly workerSuspectMs: number;
+  readonly clusterTimeMs: number;
 }
 
 type Finder = (sources: ProblemSources) => Problem[] | Promise<Problem[]>;
@@ -59,8 +63,10 @@ const finders: readonly Finder[] = [
   findDeniedUfs,
   findUnreachableUfs,
   findStuckWriteback,
+  findStuckWork,
   findConflicts,
   findFailingSpills,
+  findStarvedWorkers,
 ];
 
 export function serveProblems(server: RpcServer, parts: MasterParts): void {
@@ -79,10 +85,10 @@ export function serveProblems(server: RpcServer, parts: MasterParts): void {
   });
 }
 
-/** Returns the problems for `weir status` and for the metric `weir_cluster_problems`. */
+/** Returns the problems and warnings for `weir status` and the metric `weir_cluster_problems`. */
 export async function leaderProblems(
-  { metastore: reader, registry, config, masterChecks }: MasterParts,
-  { writeback, staging, ufsChecks }: Pick<ProblemSources, "writeback" | "staging" | "ufsChecks">,
+  { metastore: reader, registry, config, masterChecks, leadership, clock }: MasterParts,
+  { writeback, staging, ufsChecks, recovery, replicas, stepFailures }: LeaderServices,
   thorough = false,
 ): Promise<Problem[]> {
   const { workerSuspectMs } = workerTimeoutsOf(config.master);
@@ -91,7 +97,11 @@ export async function leaderProblems(
     masterChecks.all(),
     ufsChecks.refresh(mountsOf(reader).map(mountTargetOf), workers, thorough),
   ]);
-  const sources = { reader, registry, writeback, staging, ufsChecks, workerSuspectMs };
+  problems.push(...findFrequentElections(leadership.elections, clock.wallMs()));
+  const sources = {
+    ...{ reader, registry, writeback, staging, ufsChecks, recovery, replicas, stepFailures },
+    ...{ workerSuspectMs, clusterTimeMs: leadership.clusterTimeMs() },
+  };
   for (const find of finders) problems.push(...(await find(sources)));
   return config.security.insecure ? [...problems, insecure] : problems;
 }
@@ -215,11 +225,30 @@ function findUnreachableUfs(sources: ProblemSources): Problem[] {
   });
 }
 
-function findStuckWriteback({ reader, writeback }: ProblemSources): Problem[] {
+function findStarvedWorkers({ reader, registry }: ProblemSources): Problem[] {
+  return starvedWorkers(
+    workersOf(reader).flatMap(({ id, address, state }) => {
+      const use = registry.strain(id).starvation;
+      return state === "live" && use !== undefined ? { id, address, use } : [];
+    }),
+  );
+}
+
+function findStuckWork(sources: ProblemSources): Problem[] {
+  const { reader, recovery, replicas, stepFailures, clusterTimeMs } = sources;
+  return [
+    ...stuckJobs(reader, recovery.attempted(), clusterTimeMs),
+    ...stuckTreeOps(reader, stepFailures.list()),
+    ...stuckCopies(reader, replicas.copier.failing(), replicas.underReplicated),
+  ];
+}
+
+function findStuckWriteback(sources: ProblemSources): Problem[] {
+  const { reader, registry } = sources;
+  const reports = liveWorkers(reader).flatMap(({ id }) => registry.strain(id).retried ?? []);
   return mountsOf(reader).flatMap((mount) => {
-    const { count, examples } = writeback.stuck(mount.id);
+    const { count, examples } = stuckWriteback(mount, reports, sources);
     if (count === 0) return [];
-    const root = (pathOf(reader, mount.root) ?? "").replace(/\/$/, "");
     const failing = `${count} of ${mount.pendingOps} queued operations failed`;
     return newProblem({
       kind: "stuckWriteback",
@@ -229,10 +258,7 @@ function findStuckWriteback({ reader, writeback }: ProblemSources): Problem[] {
       hint:
         "Fix the cause that weir writeback ls shows. Retries follow within a minute; " +
         'for operations in state "failed" run: weir writeback retry --all',
-      examples: examples.map(({ op, error }) => ({
-        path: `${root}/${pathsOf(op)[0]!}`,
-        detail: error,
-      })),
+      examples,
     });
   });
 }

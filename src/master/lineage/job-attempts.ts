@@ -83,6 +83,11 @@ export class JobAttempts {
     this.#options = options;
   }
 
+  /** The jobs that are running on workers. */
+  get running(): Iterable<LineageId> {
+    return this.#inFlight.keys();
+  }
+
   /**
    * Called when a job's lineage record changes. Cancels the running attempt if the record no longer
    * lists it, for example after a deletion.

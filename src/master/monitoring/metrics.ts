@@ -10,15 +10,15 @@ import { clusterOf, inodeCount, mountsOf, workersOf } from "../state/core/querie
 import type { Statistics } from "./statistics.ts";
 import { leaseSummaryOf } from "../state/directory-leases/table.ts";
 
-/** Timeout of the readiness check. It must be below the one-second default of Kubernetes probes. */
-const readinessTimeoutMs = 800;
+/** A slow master is still ready. This must be below the timeout of the Helm chart's probe. */
+const readinessTimeoutMs = 4000;
 
 /**
  * The kinds of problem that the leader can detect. The others are detected only by clients, so
  * exporting them here would show a misleading count of 0.
  */
 const leaderKinds = problemKinds.filter(
-  (kind) => kind !== "noQuorum" && kind !== "deadMount" && kind !== "expiringCertificate",
+  (kind) => !["noQuorum", "deadMount", "unresponsiveMount", "expiringCertificate"].includes(kind),
 );
 
 export function monitorMaster(monitor: Monitor, parts: MasterParts, statistics: Statistics): void {
@@ -64,7 +64,7 @@ async function whyNotReady(parts: MasterParts): Promise<string | undefined> {
   if (leaderName === undefined) {
     return clusterOf(parts.metastore) === undefined
       ? "waiting for the other masters to form the cluster"
-      : "no leader: a majority of the masters is down or unreachable";
+      : "no leader: a majority of the masters does not respond";
   }
   return readBarrier(parts, "linearizable", { signal: timeoutSignal(readinessTimeoutMs) }).then(
     () => undefined,

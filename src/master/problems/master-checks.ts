@@ -1,18 +1,29 @@
 /**
- * Detects masters that are down or have disk problems. Each master examines its own disk, and the
- * leader collects the results. A master exits on an I/O error, so it is then reported as down.
+ * Detects masters that are down, silent, starved of CPU or have disk problems. Each master examines
+ * itself, and the leader collects the results. A master exits on an I/O error, so it is then down.
  */
 import { statfs } from "node:fs/promises";
 import { type Clock, sleep, waitAtMost } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { silentLogger } from "../../lib/logger.ts";
+import { cpuStarvation, cpuUse } from "../../lib/os/cpu-starvation.ts";
+import { askMaster, isDown } from "../../rpc/leader-discovery/ask-master.ts";
 import type { MemberStatus } from "../../raft/host/members.ts";
 import { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { deadMaster, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
+import {
+  deadMaster,
+  isWarning,
+  newProblem,
+  type Problem,
+  unresponsiveMaster,
+} from "../../rpc/protocol/problems.ts";
 import type { Credentials } from "../../security/tls/credentials.ts";
+import { starvedMaster } from "./starvation.ts";
 
 const peerTimeoutMs = 1000;
+/** A master that still answers Raft heartbeats gets longer, because it may be starved. */
+const activePeerTimeoutMs = 3000;
 const pollIntervalMs = 50;
 const statfsTimeoutMs = 300;
 /** A journal write that takes this long indicates a failing disk. */
@@ -42,10 +53,17 @@ export class MasterChecks {
     const masters = config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort }));
     this.#options = options;
     this.#peers = new MasterConnection({ masters, credentials, clock, logger: silentLogger });
+    // Starts the measurement.
+    cpuUse();
   }
 
-  /** Returns the problems of this master's disk. */
+  /** Returns the problems of this master's disk and CPU. */
   async own(): Promise<Problem[]> {
+    const [disk, use] = [await this.#diskProblems(), cpuStarvation()];
+    return use === undefined ? disk : [...disk, starvedMaster(this.#options.name, use)];
+  }
+
+  async #diskProblems(): Promise<Problem[]> {
     const ageMs = this.#options.journal.oldestWriteAgeMs();
     if (ageMs >= hungWriteMs) {
       return [this.#failingDisk(`a write has been waiting for ${Math.round(ageMs / 1000)} s`)];
@@ -58,7 +76,7 @@ export class MasterChecks {
     return this.#measured;
   }
 
-  /** Returns the problems of all masters within about a second. Call it on the leader. */
+  /** Returns the problems of all masters within three seconds. Call it on the leader. */
   async all(): Promise<Problem[]> {
     const { raft, name } = this.#options;
     const found = raft.members().map((each) => (each.name === name ? this.own() : this.#ask(each)));
@@ -73,20 +91,24 @@ export class MasterChecks {
     const { raft, clock } = this.#options;
     const address = `${host}:${rpcPort}`;
     const endMs = clock.monotonicMs() + peerTimeoutMs;
-    const response = await this.#peers
-      .at(address)
-      ?.call(masterApi.ownProblems, {}, { deadlineMs: peerTimeoutMs })
-      .catch(() => undefined);
     const isSilent = () =>
       raft.members().some((each) => each.nodeId === nodeId && each.isActive === false);
-    if (response === undefined) return isSilent() ? [deadMaster(name, address)] : [];
-    if (response.problems.length > 0) return [...response.problems];
+    const peer = this.#peers.at(address);
+    const timeoutMs = isSilent() ? peerTimeoutMs : activePeerTimeoutMs;
+    const response = peer && (await askMaster(peer, masterApi.ownProblems, {}, timeoutMs));
+    if (response === undefined || response instanceof Error) {
+      if (!isSilent()) return [];
+      return [(isDown(response) ? deadMaster : unresponsiveMaster)(name, address)];
+    }
+    const own = [...response.problems];
+    if (!own.every(isWarning)) return own;
     // A master that has just started or stalled needs a moment to answer a Raft heartbeat.
     while (isSilent() && clock.monotonicMs() < endMs) await sleep(pollIntervalMs);
-    if (!isSilent()) return [];
+    if (!isSilent()) return own;
     return [
+      ...own,
       newProblem({
-        kind: "deadMaster",
+        kind: "unresponsiveMaster",
         message: `Master ${name} at ${address} is running, but does not follow the leader`,
         hint:
           `Read its log, and check that the masters can reach its port ${raftPort}. ` +

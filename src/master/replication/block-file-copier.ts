@@ -22,6 +22,7 @@ import { wholeReplicas } from "./target-replicas.ts";
 import { diskNeed } from "./disk-replicas.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
+import type { Repetition } from "../runtime/repetition.ts";
 
 const maxConcurrent = 8;
 const initialBackoffMs = 1000;
@@ -83,6 +84,12 @@ interface Destination {
 }
 
 interface Failure {
+  readonly inode: InodeId;
+  /** Failures since the copy last advanced, and the time of the first of them. */
+  readonly attempts: number;
+  readonly sinceMs: number;
+  /** The most blocks that a target had after a failure. */
+  readonly blocks: number;
   readonly reason: string;
   /** The targets of the most recent failed attempts. */
   readonly targets: readonly WorkerId[];
@@ -110,6 +117,14 @@ export class BlockFileCopier {
   /** Returns whether the block file is being copied to the worker, which must then not evict it. */
   isBeingCopied(worker: WorkerId, inode: InodeId, writeId: WriteId): boolean {
     return this.#inFlight.get(nameOf(inode, writeId))?.has(worker) === true;
+  }
+
+  /** Returns the background copies that have failed and are still being retried. */
+  failing(): Repetition[] {
+    const nowMs = this.#options.clock.monotonicMs();
+    return [...this.#failures]
+      .filter(([name, { untilMs }]) => this.#inFlight.has(name) || nowMs < untilMs + maxBackoffMs)
+      .map(([, each]) => ({ ...each, forMs: nowMs - each.sinceMs, error: each.reason }));
   }
 
   /** Resolves when the copies of a block file that are now in flight have succeeded or failed. */
@@ -298,7 +313,13 @@ export class BlockFileCopier {
         const targets = [...(last?.targets ?? []).slice(-7), target];
         if (this.#failures.size >= maxFailures) this.#failures.clear();
         const untilMs = clock.monotonicMs() + pauseMs;
+        const blocks = this.#blocksOn(target, inode, part);
+        const isRepeat = last !== undefined && blocks <= last.blocks;
         this.#failures.set(name, {
+          inode,
+          attempts: isRepeat ? last.attempts + 1 : 1,
+          sinceMs: isRepeat ? last.sinceMs : clock.monotonicMs(),
+          blocks: isRepeat ? last.blocks : blocks,
           reason,
           isUnavailable: code === "Unavailable",
           targets,
@@ -306,6 +327,17 @@ export class BlockFileCopier {
           untilMs,
         });
       });
+  }
+
+  #blocksOn(worker: WorkerId, inode: InodeId, { writeId, size }: Part): number {
+    const { reader, locations } = this.#options;
+    if (!this.#begunBy(inode, writeId).has(worker)) return 0;
+    const blockCount = Math.ceil(size / clusterOf(reader)!.blockSizeBytes);
+    let count = 0;
+    for (let index = 0; index < blockCount; index++) {
+      if (locations.workersWith(inode, writeId, index).includes(worker)) count++;
+    }
+    return count;
   }
 
   /** Copies a block file, and lists the copy in `#inFlight` until the new replica is recorded. */

@@ -1,7 +1,7 @@
 /** Wires up the leader-only services, which start and stop with each leader term. */
 import { type Clock, sleepOn, timeoutSignal } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
-import type { InodeId, MountId, WorkerId, WritebackOpId } from "../../lib/ids.ts";
+import type { InodeId, MountId, TreeOpId, WorkerId, WritebackOpId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Worker } from "../state/core/model.ts";
 import { acceptsNewReplicas, workerOf, workersOf } from "../state/core/queries.ts";
@@ -40,6 +40,7 @@ import { Spiller } from "../writeback/spiller.ts";
 import { StagingObjects } from "../writeback/staging-objects.ts";
 import { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { TtlExpiry } from "../gc/ttl-expiry.ts";
+import { StepFailures } from "../tree-ops/step-failures.ts";
 import { TreeOps } from "../tree-ops/runner.ts";
 import { WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
@@ -111,6 +112,7 @@ export class LeaderServices {
   readonly ufsChecks: UfsChecks;
   readonly ufsFreeSpace: UfsFreeSpace;
   readonly recentObjects: RecentObjects;
+  readonly stepFailures: StepFailures;
   readonly releases = new Releases();
   readonly #prefetchBase: (inode: InodeId) => void;
   readonly #treeOps: TreeOps;
@@ -327,14 +329,17 @@ export class LeaderServices {
       targets,
     });
     const { copier } = this.replicas;
+    this.stepFailures = new StepFailures(shared);
+    const onStepFailure = (id: TreeOpId, thrown: unknown) => this.stepFailures.add(id, thrown);
     this.#treeOps = new TreeOps({
       ...shared,
+      onStepFailure,
       isBacklogStuck,
       load: (directory, signal) => this.loader.loadSinceMove(directory, signal),
       loadAttributes: this.attributes.load,
       runDataJob: (id, signal) =>
         runDataJob(id, signal, {
-          ...{ ...shared, drop, load, isInformed },
+          ...{ ...shared, drop, load, isInformed, onStepFailure },
           loadAttributes: this.attributes.load,
           copier,
           bulkLoader: this.bulkLoader,

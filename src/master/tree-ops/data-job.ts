@@ -46,6 +46,8 @@ export interface DataJobOptions extends FileActionsOptions {
   readonly loadAttributes: LoadAttributes;
   /** Whether all reachable workers have sent a full block report. */
   readonly isInformed: () => boolean;
+  /** Called for each failed step that will be retried. */
+  readonly onStepFailure?: (id: TreeOpId, thrown: unknown) => void;
   readonly clock: Clock;
   readonly logger: Logger;
 }
@@ -175,6 +177,7 @@ class Run {
         if (this.#signal.aborted) return;
         const { message } = toWeirError(thrown, "Cannot continue a data job");
         logger.warn({ treeOp: this.#id, error: message }, "data job step failed; retrying");
+        this.#options.onStepFailure?.(this.#id, thrown);
         await sleep(failurePauseMs, this.#signal).catch(() => undefined);
       }
     }
@@ -243,8 +246,9 @@ class Run {
       if (this.#persists && open.isWhole && directory === this.#root && matches("")) {
         open.error ??= await this.#persistRoot();
       }
-    } catch {
+    } catch (thrown) {
       // A transient error, such as a failed proposal. Restart from the committed position.
+      if (!this.#signal.aborted) this.#options.onStepFailure?.(this.#id, thrown);
       await sleep(failurePauseMs, this.#signal).catch(() => undefined);
       this.#open.delete(directory);
     } finally {

@@ -33,6 +33,8 @@ export interface TreeRemovalOptions extends LeaderContext, Omit<BacklogOptions, 
    */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   readonly loadAttributes: LoadAttributes;
+  /** Called for each failed step that will be retried. */
+  readonly onStepFailure?: (id: TreeOpId, thrown: unknown) => void;
 }
 
 /** Runs or resumes a removal until it is complete or `signal` is aborted. */
@@ -53,6 +55,7 @@ export async function removeTree(
       if (signal.aborted) return;
       const { message } = toWeirError(thrown, "Cannot continue a tree removal");
       options.logger.warn({ treeOp: id, error: message }, "tree removal step failed; retrying");
+      options.onStepFailure?.(id, thrown);
       await sleepOn(options.clock, failurePauseMs, signal);
     }
   }

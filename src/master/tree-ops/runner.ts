@@ -142,6 +142,7 @@ export class TreeOps {
           if (leaderTerm.signal.aborted) return;
           const { message } = toWeirError(thrown, "Cannot continue a tree operation");
           logger.warn({ treeOp: id, error: message }, "tree operation step failed; retrying");
+          this.#options.onStepFailure?.(id, thrown);
           await this.#rest(failurePauseMs);
         }
       }

@@ -324,6 +324,11 @@ export class WorkerRegistry {
     return this.#reports.get(worker)?.latest.disks;
   }
 
+  /** Returns the worker's last report of CPU starvation and of retried write-back. */
+  strain(worker: WorkerId): Pick<Heartbeat, "starvation" | "retried"> {
+    return this.#reports.get(worker)?.latest ?? {};
+  }
+
   /** Whether the worker has just refused a write for lack of space. */
   isFull(worker: WorkerId): boolean {
     return this.#reports.get(worker)?.latest.isFull === true;

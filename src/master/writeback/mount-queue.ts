@@ -31,11 +31,15 @@ const pausedPerRestMs = 500;
 /** When deciding whether enough work is loaded, this many batched operations count as one. */
 const batchedPerOp = 8;
 /** Consecutive failures after which an operation counts as stuck. */
-const stuckAttempts = 3;
+export const stuckAttempts = 3;
 
 export interface StuckOps {
   readonly count: number;
-  readonly examples: readonly { readonly op: WritebackOp; readonly error: string }[];
+  readonly examples: readonly {
+    readonly op: WritebackOp;
+    readonly attempts: number;
+    readonly error: string;
+  }[];
 }
 
 export interface PendingWriteback {
@@ -142,9 +146,10 @@ export class MountQueue {
 
   /** Counts the operations that failed permanently or keep failing. */
   stuck(): StuckOps {
-    const examples: { op: WritebackOp; error: string }[] = [];
-    for (const { op, error = "" } of this.#stuck) {
-      if (examples.push({ op, error: op.failed?.error ?? error }) === maxExamples) break;
+    const examples: StuckOps["examples"][number][] = [];
+    for (const pending of this.#stuck) {
+      const { attempts, error = "" } = pending.op.failed ?? pending;
+      if (examples.push({ op: pending.op, attempts, error }) === maxExamples) break;
     }
     return { count: this.#stuck.size, examples };
   }

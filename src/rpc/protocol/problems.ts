@@ -11,11 +11,12 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
+import type { WritebackOpId } from "../../lib/ids.ts";
 import { mountId, workerId } from "./ids.ts";
 
 /**
- * The kinds of problem. `noQuorum`, `deadMount` and `expiringCertificate` are detected by the
- * client itself; all others are reported by the leader.
+ * The kinds of problem. The client itself detects `noQuorum`, `expiringCertificate` and those of
+ * FUSE mounts. The leader reports all others.
  */
 export const problemKinds = [
   "noQuorum",
@@ -34,7 +35,18 @@ export const problemKinds = [
   "failingDisk",
   "ufsAccessDenied",
   "suspectWorker",
+  "unresponsiveMaster",
+  "unresponsiveMount",
+  "frequentElections",
+  "stuckWork",
+  "starvedMaster",
+  "starvedWorker",
 ] as const;
+
+/** Returns whether a problem only slows the cluster down. Clients list such warnings separately. */
+export function isWarning({ kind }: Problem): boolean {
+  return kind === "starvedMaster" || kind === "starvedWorker";
+}
 
 /** A problem lists at most this many of the paths that it affects. */
 export const maxExamples = 5;
@@ -71,9 +83,39 @@ export function newProblem(
 export function deadMaster(master: string, address: string): Problem {
   return newProblem({
     kind: "deadMaster",
-    message: `Master ${master} at ${address} does not respond`,
+    message: `Master ${master} at ${address} is down: nothing listens there`,
     hint:
       `Read its log, and start it again: weir master --name ${master}. ` +
       `If its data is lost, also run: weir cluster replace ${master}`,
   });
 }
+
+export function unresponsiveMaster(master: string, address: string): Problem {
+  return newProblem({
+    kind: "unresponsiveMaster",
+    message: `Master ${master} at ${address} does not respond, but may still be running`,
+    hint:
+      "Check its machine's load and network before you restart it. " +
+      `If the machine is gone for good, run: weir cluster replace ${master}`,
+  });
+}
+
+/** The measurements of a starved worker; see `CpuUse`. */
+export const cpuStarvation = struct({
+  runPercent: unsigned(),
+  waitPercent: unsigned(),
+  throttledPercent: unsigned(),
+});
+
+/** A write-back operation that has failed on the reporting worker, or is taking long. */
+export const retriedOp = struct({
+  mount: mountId,
+  op: unsigned<WritebackOpId>(),
+  /** Failed attempts since the operation last advanced, in any leader term. */
+  attempts: unsigned(),
+  error: text,
+  /** Time since the last failure or progress. */
+  idleMs: unsigned(),
+  advancedAgoMs: optional(unsigned()),
+});
+export type RetriedOp = Infer<typeof retriedOp>;

@@ -34,6 +34,7 @@ import {
   ufsObject,
   lineageOutput,
 } from "./namespace.ts";
+import { cpuStarvation, retriedOp } from "./problems.ts";
 import { formatMark } from "../../lib/codec/format-version.ts";
 import { toDisk } from "./durability.ts";
 import { blockFileId, inodeId, lineageId, mountId, workerId, writeId } from "./ids.ts";
@@ -551,6 +552,9 @@ export const heartbeat = struct({
   isolatesJobs: appended(boolean),
   /** The base URL of the worker's metrics and health checks. */
   metricsUrl: appended(text),
+  /** Absent unless the worker is starved of CPU. */
+  starvation: appended(cpuStarvation),
+  retried: appended(list(retriedOp)),
 });
 
 export const heartbeatReply = struct({

@@ -224,6 +224,7 @@ class DirectoryRename {
     const refusals = await this.#store.deleteMany(known, this.#control, this.#operation);
     const refusal = refusals.find(({ error }) => !hasCode(error, "Stale", "NotFound"));
     if (refusal !== undefined) throw refusal.error;
+    if (objects.length > refusals.length) this.#control.onProgress?.();
   }
 
   /**
@@ -286,6 +287,7 @@ class DirectoryRename {
       this.#copies.set(key, now);
       await note(now);
       if (now !== print || !isUsableEtag(head.ETag)) this.#changed.set(key, print);
+      else control.onProgress?.();
     } catch (thrown) {
       // The object was replaced or deleted after the HEAD. The next pass handles it.
       if (!hasCode(thrown, "Stale", "NotFound")) throw thrown;

@@ -683,6 +683,7 @@ function isInLayer(layer: UnionLayer, shown: UfsStat | undefined): boolean {
  * Extracts the options that cancel an operation or withdraw its permission to change the UFS, so
  * that they can be passed on to each of its steps.
  */
-function controlOf({ signal, permit, onStillRunning }: OperationControl): OperationControl {
-  return { signal, permit, onStillRunning };
+function controlOf(control: OperationControl): OperationControl {
+  const { signal, permit, onStillRunning, onProgress } = control;
+  return { signal, permit, onStillRunning, onProgress };
 }

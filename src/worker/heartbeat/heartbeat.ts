@@ -13,6 +13,7 @@ import { sleep, systemClock } from "../../lib/clock.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { cpuStarvation } from "../../lib/os/cpu-starvation.ts";
 import type { RpcClient } from "../../rpc/tcp/client.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
@@ -265,6 +266,8 @@ export class WorkerHeartbeat {
             term: this.#tasks.term,
             ending: this.#tasks.ending,
             taskIds: this.#tasks.ids,
+            retried: this.#tasks.retries.report(),
+            starvation: cpuStarvation(),
           },
           { deadlineMs: waitMs + responseTimeoutMs, signal },
         );

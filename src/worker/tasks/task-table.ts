@@ -23,6 +23,7 @@ import {
   type TaskResult,
 } from "../../rpc/protocol/tasks.ts";
 import type { CopyTask } from "./replicate-task.ts";
+import { RetryHistory } from "./retry-history.ts";
 import { WritebackLease } from "../writeback/lease.ts";
 import { type JobRun, RunningJobs } from "../jobs/running-jobs.ts";
 
@@ -35,6 +36,7 @@ export interface Attempt {
   /** Called before each visible UFS change. Throws if the attempt may no longer proceed. */
   readonly permit: () => void;
   readonly onStillRunning: (ended: Promise<unknown>) => void;
+  readonly onProgress?: ((position?: number) => void) | undefined;
 }
 
 interface Running {
@@ -60,6 +62,7 @@ interface WritebackEntry {
 export type Orders = Pick<HeartbeatReply, "term" | "tasks" | "cancelled" | "writebackLeaseMs">;
 
 export class WorkerTasks {
+  readonly retries: RetryHistory;
   readonly #execute: (task: Task, attempt: Attempt) => Promise<TaskResult>;
   readonly #onResult: () => void;
   readonly #running = new Map<number, Running | JobRun>();
@@ -84,6 +87,7 @@ export class WorkerTasks {
   }) {
     this.#execute = options.execute;
     this.#onResult = options.onResult;
+    this.retries = new RetryHistory(options.clock);
     this.#jobs = new RunningJobs(options.clock, options.onResult);
     this.#lease = new WritebackLease(options.clock, (error) => {
       for (const { running } of this.#writeback.values()) running.abort.abort(error);
@@ -231,7 +235,11 @@ export class WorkerTasks {
     onStillRunning: Attempt["onStillRunning"] = () => undefined,
   ): Promise<TaskResult> {
     const permit = () => this.#permit(running);
-    return this.#execute(task, { signal: running.abort.signal, permit, onStillRunning });
+    const attempt = { signal: running.abort.signal, permit, onStillRunning };
+    if (task.kind !== "writebackOp") return this.#execute(task, attempt);
+    return this.retries.record(task, (onProgress) =>
+      this.#execute(task, { ...attempt, onProgress }),
+    );
   }
 
   /** Runs a write-back task once earlier attempts and their UFS calls have ended. */

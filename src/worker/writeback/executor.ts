@@ -265,7 +265,7 @@ export class WritebackExecutor {
   ): Promise<Outcome | { readonly readError: unknown }> {
     const { path, base, mode, uid, gid, mtime, acls, properties, isConditional } = action;
     const { readFile, holeBytesOf } = this.#files;
-    const { signal } = this.#attempt;
+    const { signal, onProgress } = this.#attempt;
     const { size } = layout.status;
     let readError: unknown;
     async function* bytes(): AsyncIterable<Uint8Array> {
@@ -323,7 +323,13 @@ export class WritebackExecutor {
       if (changed !== undefined) return otherRights(path, changed);
       // An upload can take hours, and must not undo a chmod that was made meanwhile.
       async function* checkedBytes(): AsyncIterable<Uint8Array> {
-        yield* bytes();
+        let takenBytes = 0;
+        for await (const chunk of bytes()) {
+          takenBytes += chunk.length;
+          yield chunk;
+          // Whole MiB, so that a small file does not advance just by being tried on another worker.
+          onProgress?.(Math.floor(takenBytes / 2 ** 20));
+        }
         if ((await changedRights()) !== undefined) throw conflictError(`Cannot write "${path}"`);
       }
       const fingerprint = await this.#ufs.write(path, checkedBytes(), {

@@ -87,7 +87,7 @@ describe("weir doctor", function () {
       const { errors } = await doctor({ cwd: cluster.config.fuse.mountPoint });
       assert.deepEqual(
         errors.map(({ kind }) => kind),
-        ["deadMount"],
+        ["unresponsiveMount"],
       );
     } finally {
       mount.resume();
@@ -99,7 +99,11 @@ describe("weir doctor", function () {
     cluster.masters[0]!.pause();
     await cluster.nats.kill();
     assert.match((await run("--timeout", "1s")).errors[0]!.hint, /--timeout/);
-    await eventually("both faults", async () => (await errorKinds()) === "deadMaster,nats", 60_000);
+    await eventually(
+      "both faults",
+      async () => (await errorKinds()) === "unresponsiveMaster,nats",
+      60_000,
+    );
   });
 
   it("names the missing masters without a quorum, and still inspects the others", async () => {

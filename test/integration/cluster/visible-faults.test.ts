@@ -120,7 +120,7 @@ describe("an operator [needs: root] [needs: browser] [needs: prometheus]", funct
   it("sees a dead master", () =>
     expectFault({
       kind: "deadMaster",
-      message: /Master master-3 at .* does not respond/,
+      message: /Master master-3 at .* is down/,
       alert: "WeirMasterDown",
       cause: () => cluster.masters[2]!.kill(),
       fix: () => restart(cluster.masters[2]!),

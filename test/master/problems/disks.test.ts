@@ -5,6 +5,7 @@ import { loadConfig } from "../../../src/lib/config/config.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { MasterChecks } from "../../../src/master/problems/master-checks.ts";
 import { workerDiskProblems } from "../../../src/master/problems/worker-disks.ts";
+import { isWarning } from "../../../src/rpc/protocol/problems.ts";
 
 describe("disk problems", () => {
   it("include a master's journal write while it hangs", async () => {
@@ -19,7 +20,10 @@ describe("disk problems", () => {
     });
     assert.equal((await checks.own())[0]?.kind, "failingDisk");
     ageMs = 0;
-    assert.deepEqual(await checks.own(), []);
+    assert.deepEqual(
+      (await checks.own()).filter((each) => !isWarning(each)),
+      [],
+    );
     await checks.close();
   });
 

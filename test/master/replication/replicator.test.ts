@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { InodeId, MountId, WorkerId } from "../../../src/lib/ids.ts";
 import { dropReplicas } from "../../../src/master/replication/cached-replicas.ts";
+import { stuckCopies } from "../../../src/master/problems/stuck-work.ts";
 import { Replicator } from "../../../src/master/replication/replicator.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
 import { pinOf } from "../../../src/master/replication/target-replicas.ts";
@@ -373,8 +374,15 @@ describe("replication policies", () => {
     assert.match(replicas.underReplicated[0]!.reason, /to worker 2: it is full/);
     const { length } = tasks;
     assert.ok(length >= 2 && length < 5, `${String(length)} attempts`);
+    const stuck = () =>
+      stuckCopies(fixture.machine.state, replicas.copier.failing(), replicas.underReplicated);
+    assert.deepEqual(stuck(), []);
+    await pass(4);
+    assert.equal(stuck()[0]?.examples[0]?.path, "/a/x");
+    assert.match(stuck()[0]!.examples[0]!.detail, /it is full \(\d failed attempts in \d+ s\)$/);
     answer = succeed;
     await pass(10);
+    assert.deepEqual(stuck(), []);
     assert.equal(holdersOf(inode).length, 2);
     assert.deepEqual(replicas.underReplicated, []);
     set({ replication: { min: 3, max: undefined } });

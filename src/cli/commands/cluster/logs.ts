@@ -28,7 +28,7 @@ export function registerLogs(program: Command, context: CliContext): void {
       withProcesses(context, options, async (processes, output) => {
         const listed = await processes.list();
         const rows = listed.map(({ id, isUp, host, address, metricsUrl = "" }) =>
-          [id, isUp ? "up" : "down", host, address, metricsUrl].map(printable),
+          [id, isUp ? "up" : "not responding", host, address, metricsUrl].map(printable),
         );
         printResult(output, listed, () =>
           table(["ID", "STATE", "HOST", "ADDRESS", "METRICS"], rows),

@@ -1,12 +1,13 @@
 /** `weir status`: the cluster's problems, then its masters, its workers and the mount. */
 import type { Command } from "commander";
-import { listProblems } from "../../../client/monitoring/problems.ts";
+import { checkHealth } from "../../../client/monitoring/problems.ts";
 import { shortened } from "../../../lib/truncate-text.ts";
 import type { Problem } from "../../../rpc/protocol/problems.ts";
 import { mountAt } from "../../../lib/os/mount-table.ts";
 import {
   type ClusterView,
   connectLeader,
+  slowMasterMs,
   viewCluster,
 } from "../../../client/monitoring/cluster-view.ts";
 import type { MisplacedPins } from "../../../rpc/protocol/namespace.ts";
@@ -26,6 +27,8 @@ import { type Addresses, addressesOf } from "../../endpoints.ts";
 
 interface Status extends ClusterView, Partial<Addresses> {
   readonly problems: readonly Problem[];
+  /** These do not affect the exit status. */
+  readonly warnings: readonly Problem[];
   /** This machine's configured mount point, and whether it is mounted. */
   readonly mount: { readonly path: string; readonly mounted: boolean };
 }
@@ -41,15 +44,16 @@ export function registerStatus(program: Command, context: CliContext): void {
       const [view, masters] = await Promise.all([viewCluster(config), connectLeader(config)]);
       // Without a leader, use a short timeout so that the command reports the current state instead
       // of waiting for an election.
-      const deadlineMs = view.leader === undefined ? 500 : undefined;
-      const [problems, addresses] = await Promise.all([
-        listProblems(masters, config, deadlineMs),
+      const deadlineMs = view.leader === undefined ? 500 : slowMasterMs;
+      const [{ problems, warnings }, addresses] = await Promise.all([
+        checkHealth(masters, config, deadlineMs),
         addressesOf(masters, config),
       ]).finally(() => masters.close());
       const path = config.fuse.mountPoint;
       const mounts = view.mounts.map((each) => ({ ...each, path: showPath(each.path) }));
       const status: Status = {
         problems,
+        warnings,
         ...view,
         ...addresses,
         mounts,
@@ -60,14 +64,16 @@ export function registerStatus(program: Command, context: CliContext): void {
     });
 }
 
-function problemsText(problems: readonly Problem[]): string {
+function problemsText(problems: readonly Problem[], noun: string): string {
   if (problems.length === 0) return "";
   const lines = problems.flatMap(({ message, hint, examples }) => [
     `- ${message}`,
     ...examples.map(({ path, detail }) => `    ${shortened(path, 100)}: ${shortened(detail, 300)}`),
     `  Hint: ${hint}`,
   ]);
-  return `${countOf(problems.length, "problem")}:\n${lines.join("\n")}\n\n`;
+  // File names and the output of jobs must not send escape sequences to the terminal.
+  const shown = lines.map((line) => line.replace(/\p{Cc}/gu, " "));
+  return `${countOf(problems.length, noun)}:\n${shown.join("\n")}\n`;
 }
 
 function misplacedText(worker: number, { medium, bytes, hasTier }: MisplacedPins): string {
@@ -84,9 +90,10 @@ function replicasText(count: number): string | undefined {
 }
 
 export function statusText(status: Status): string {
+  const isAnySilent = status.masters.some(({ role }) => role === "unresponsive");
   const head = sheet([
     ["cluster", status.clusterName],
-    ["leader", status.leader ?? "none"],
+    ["leader", status.leader ?? (isAnySilent ? "unknown" : "none")],
     ["inodes", status.inodes === undefined ? "unknown" : countText(status.inodes)],
     ["replicas", replicasText(status.underReplicatedPaths ?? 0)],
     ["dashboard", status.endpoints?.http],
@@ -98,7 +105,7 @@ export function statusText(status: Status): string {
     status.masters.map((master) => [
       master.name,
       master.address,
-      master.role,
+      master.isSlow === true ? `${master.role} (slow)` : master.role,
       master.term ?? "-",
       master.appliedIndex ?? "-",
     ]),
@@ -120,5 +127,7 @@ export function statusText(status: Status): string {
     (worker.misplaced ?? []).map((pins) => misplacedText(worker.id, pins)),
   );
   const workers = `${workerTable}${misplaced.join("")}${disksText(status.workers)}`;
-  return `${problemsText(status.problems)}${head}\n${masters}\n${workers}`;
+  const problems = problemsText(status.problems, "problem");
+  const warnings = problemsText(status.warnings, "warning");
+  return [problems, head, masters, workers, warnings].filter((part) => part !== "").join("\n");
 }

@@ -1,9 +1,10 @@
 /** Routes for the state of the cluster, its problems and its workers. */
 import { type ClusterReport, reportCluster } from "../../../client/monitoring/cluster-report.ts";
-import { listProblems } from "../../../client/monitoring/problems.ts";
+import { checkHealth } from "../../../client/monitoring/problems.ts";
 import { findNamedWorker, forgetWorker, stateOf } from "../../../client/admin/workers.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { neverHeardMs, type TierUsage, type WorkerInfo } from "../../../rpc/protocol/namespace.ts";
+import type { Problem } from "../../../rpc/protocol/problems.ts";
 import type { Gateway } from "../../context.ts";
 import type { Api } from "../api.ts";
 import * as schemas from "../schemas/cluster.ts";
@@ -39,8 +40,8 @@ export function clusterRoutes(api: Api, { config, quorum }: Gateway): void {
       }),
     },
     async ({ client }) => {
-      const problems = await listProblems(client.masters, config, timeoutMs());
-      return { problems: problems.map((each) => ({ ...each, examples: [...each.examples] })) };
+      const { problems, warnings } = await checkHealth(client.masters, config, timeoutMs());
+      return { problems: problems.map(problemOf), warnings: warnings.map(problemOf) };
     },
   );
 
@@ -98,6 +99,10 @@ export async function findWorker(client: WeirClient, { id }: { id: number }): Pr
 async function detailOf(client: WeirClient, params: { id: number }): Promise<schemas.WorkerDetail> {
   const worker = await findWorker(client, params);
   return { ...workerOf(worker), unpersisted: await client.replicas.unpersistedOn(worker.id) };
+}
+
+function problemOf(problem: Problem): schemas.ClusterProblem {
+  return { ...problem, examples: [...problem.examples] };
 }
 
 function clusterOf(report: ClusterReport): schemas.Cluster {

@@ -6,13 +6,16 @@ import { bytesPerSecond, count, epochMs, medium, shownPath, totalBytes } from ".
 const master = z.object({
   name: z.string(),
   address: z.string(),
-  role: z.enum(["leader", "follower", "candidate", "learner", "unreachable"]),
+  role: z
+    .enum(["leader", "follower", "candidate", "learner", "down", "unresponsive", "unreachable"])
+    .describe("down: nothing listens at its address; unresponsive: no answer in time"),
+  isSlow: z.boolean().optional().describe("It has answered, but late"),
   term: count.optional(),
   commitIndex: count.optional(),
   appliedIndex: count.optional(),
   lagEntries: count.optional().describe("Committed log entries that it has not applied yet"),
   version: z.string().optional(),
-  error: z.string().optional().describe("The error code, if it is unreachable"),
+  error: z.string().optional().describe("The error code, if it has not answered"),
 });
 export type Master = z.infer<typeof master>;
 
@@ -94,5 +97,8 @@ const clusterProblem = z.object({
 export type ClusterProblem = z.infer<typeof clusterProblem>;
 
 /** Response of `GET /problems`, which works even if the masters have no quorum. */
-export const problemList = z.object({ problems: z.array(clusterProblem) });
+export const problemList = z.object({
+  problems: z.array(clusterProblem),
+  warnings: z.array(clusterProblem).describe("Conditions that only slow the cluster down"),
+});
 export type ProblemList = z.infer<typeof problemList>;

@@ -141,6 +141,13 @@ export class RecoveryService {
     return this.#runs.has(lineage);
   }
 
+  /** Returns the jobs that are running, or are queued again after an interruption. */
+  attempted(): Set<LineageId> {
+    const found = new Set(this.#attempts.running);
+    for (const [id, run] of this.#runs) if (run.interruption !== undefined) found.add(id);
+    return found;
+  }
+
   /** Returns whether a running or queued job may read the file. */
   isInput(inode: InodeId): boolean {
     if (this.#inputs.has(inode)) return true;

@@ -125,7 +125,7 @@ export const pathMethods = {
     }),
     struct({ problems: list(problem) }),
   ),
-  /** Lists the problems of the called master's own disk. Needs no leader. */
+  /** Lists the problems of the called master's own disk and CPU. Needs no leader. */
   ownProblems: method("ownProblems", nothing, struct({ problems: list(problem) })),
   /** Lists one page of conflicts between write-back and external UFS changes. Superuser only. */
   conflicts: method(

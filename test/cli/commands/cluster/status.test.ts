@@ -12,6 +12,7 @@ describe("weir status", () => {
     };
     const text = statusText({
       problems: [],
+      warnings: [],
       ...{
         clusterName: "c",
         clusterId: undefined,

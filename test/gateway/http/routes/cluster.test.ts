@@ -63,10 +63,23 @@ describe("The cluster routes", function () {
       await api.fails("503 Unavailable", "GET /mounts");
       const outage = await api.ok<Cluster>("GET /cluster", undefined, api.user);
       assert.equal(outage.hasQuorum, false);
-      assert.equal(outage.masters.filter(({ role }) => role === "unreachable").length, 2);
+      const roleOf = (name?: string) => outage.masters.find((each) => each.name === name)!.role;
+      assert.deepEqual([roleOf(first.leader), roleOf(second.leader)], ["down", "unresponsive"]);
       assert.deepEqual([outage.workers.length, outage.unpersistedBytes], [2, 5000]);
-      const { problems } = await api.ok<ProblemList>("GET /problems");
-      assert.ok(problems.some(({ kind }) => kind === "noQuorum"));
+      // The remaining master waits a while before it gives its leader up.
+      await eventually(
+        "the missing quorum",
+        async () => {
+          const { problems } = await api.ok<ProblemList>("GET /problems");
+          return (
+            problems
+              .map(({ kind }) => kind)
+              .sort()
+              .join() === "deadMaster,noQuorum,unresponsiveMaster"
+          );
+        },
+        60_000,
+      );
     } finally {
       leaderOf(second).resume();
     }
@@ -74,7 +87,7 @@ describe("The cluster routes", function () {
 
   it("follow changes of the membership", async () => {
     const { masters } = await until("a quorum", ({ hasQuorum }) => hasQuorum);
-    const { name } = masters.find(({ role }) => role === "unreachable")!;
+    const { name } = masters.find(({ role }) => role === "down")!;
     const options = { deadlineMs: 20_000, idempotent: true };
     await api.client.masters.call(masterApi.removeMember, { name }, options);
     await until("two masters", (cluster) => cluster.masters.length === 2);

@@ -18,7 +18,8 @@ x-weir: &weir
 # Each process reports its own readiness. Docker does not restart a container for being unready.
 x-healthcheck: &healthcheck
   interval: 10s
-  timeout: 5s
+  # A slow process is still healthy.
+  timeout: 30s
   retries: 3
   start_period: 15s
 

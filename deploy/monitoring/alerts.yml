@@ -14,12 +14,24 @@ groups:
           runbook: docs/operations/monitoring.md#weirnoquorum
 
       - alert: WeirMasterDown
-        expr: min by (cluster, member) (weir_raft_member_up) == 0
+        expr: |
+          min by (cluster, member) (weir_raft_member_up) == 0
+          and on (cluster) weir_cluster_problems{kind="deadMaster"} > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Master {{ $labels.member }} does not respond to the leader"
+          summary: "Master {{ $labels.member }} does not respond, and a master is down"
           runbook: docs/operations/monitoring.md#weirmasterdown
+
+      - alert: WeirMasterUnresponsive
+        expr: |
+          min by (cluster, member) (weir_raft_member_up) == 0
+          unless on (cluster) weir_cluster_problems{kind="deadMaster"} > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Master {{ $labels.member }} does not respond, but may still be running"
+          runbook: docs/operations/monitoring.md#weirmasterunresponsive
 
       - alert: WeirMasterLagging
         expr: |
@@ -52,16 +64,32 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "No worker is live, so no file can be read or written"
+          summary: "No worker responds, so no file can be read or written"
           runbook: docs/operations/monitoring.md#weirnoworkers
 
-      - alert: WeirWorkerLost
-        expr: max by (cluster) (sum without (state) (weir_cluster_workers{state=~"suspect|lost"})) > 0
+      - alert: WeirWorkerSuspect
+        expr: max by (cluster) (weir_cluster_workers{state="suspect"}) > 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "Suspect or lost workers: {{ $value }}"
+          summary: "Workers that do not respond, but may still be running: {{ $value }}"
+          runbook: docs/operations/monitoring.md#weirworkersuspect
+
+      - alert: WeirWorkerLost
+        expr: max by (cluster) (weir_cluster_workers{state="lost"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Lost workers: {{ $value }}"
           runbook: docs/operations/monitoring.md#weirworkerlost
+
+      - alert: WeirCpuStarved
+        expr: avg_over_time(weir_cpu_starved[5m]) > 0.5
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} ({{ $labels.job }}) is starved of CPU"
+          runbook: docs/operations/monitoring.md#weircpustarved
 
       - alert: WeirLostFiles
         expr: max by (cluster) (weir_cluster_problems{kind="lostFiles"}) > 0
@@ -130,6 +158,14 @@ groups:
         annotations:
           summary: "Changes cannot be written to a UFS"
           runbook: docs/operations/monitoring.md#weirwritebackstuck
+
+      - alert: WeirWorkStuck
+        expr: max by (cluster) (weir_cluster_problems{kind="stuckWork"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Jobs, tree operations or replica copies are retried without progress"
+          runbook: docs/operations/monitoring.md#weirworkstuck
 
       - alert: WeirSpillFailing
         expr: max by (cluster) (weir_cluster_problems{kind="failingSpill"}) > 0

@@ -20,6 +20,7 @@ tests:
     input_series:
       - { series: 'weir_raft_member_up{member="m3",instance="m1"}', values: 0 0 stale }
       - { series: 'weir_raft_member_up{member="m3",instance="m2"}', values: _ _ 0x4 }
+      - { series: 'weir_cluster_problems{kind="deadMaster"}', values: 1x4 }
       - { series: 'weir_cluster_workers{state="live"}', values: 0x4 }
       - { series: 'weir_cluster_problems{kind="ufsAccessDenied"}', values: 1x4 }
       - { series: 'weir_cluster_problems{kind="fullDisk"}', values: 0x4 }
@@ -36,3 +37,19 @@ tests:
           - { labels: '{alertname="WeirUfsAccessDenied"}', value: 1 }
           - { labels: '{alertname="WeirDiskFull"}', value: 1 }
           - { labels: '{alertname="WeirCertificateExpiring"}', value: 1 }
+
+  - name: a silent master or worker is not called down or lost
+    interval: 15s
+    input_series:
+      - { series: 'weir_raft_member_up{member="m3"}', values: 0x24 }
+      - { series: 'weir_cluster_problems{kind="deadMaster"}', values: 0x24 }
+      - { series: 'weir_cluster_workers{state="suspect"}', values: 1x24 }
+      - { series: 'weir_cluster_workers{state="lost"}', values: 0x24 }
+      - { series: weir_cpu_starved, values: 1x24 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="WeirMasterUnresponsive"}', value: 1 }
+          - { labels: '{alertname="WeirWorkerSuspect"}', value: 1 }
+          - { labels: '{alertname="WeirCpuStarved"}', value: 1 }

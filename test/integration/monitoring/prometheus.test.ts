@@ -189,7 +189,7 @@ describe("a monitored cluster [needs: prometheus] [needs: fuse]", function () {
       rules.map(() => "ok"),
     );
     // These depend on the speed of this machine, and on what else uses its disk.
-    const ofMachine = /SlowJournal|FillingUp|FrequentElections/;
+    const ofMachine = /SlowJournal|FillingUp|FrequentElections|CpuStarved/;
     await eventually("no alerts", async () => {
       assert.deepEqual(
         (await prometheus.alerts()).filter(({ name }) => !ofMachine.test(name)),

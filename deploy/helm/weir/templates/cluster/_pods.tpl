@@ -128,7 +128,7 @@ env:
 {{/*
 Takes `(list PORT MIN_READY_SECONDS)`. The delay is part of the probe because disruption budgets,
 and parallel StatefulSets in older versions of Kubernetes, ignore `spec.minReadySeconds`. Liveness
-is lenient, because a restart does not cure overload.
+fails only after ten minutes without any response, because a restart does not cure overload.
 */}}
 {{- define "weir.probes" -}}
 readinessProbe:
@@ -138,9 +138,9 @@ readinessProbe:
   timeoutSeconds: 5
 livenessProbe:
   httpGet: { scheme: HTTPS, port: {{ first . }}, path: /livez }
-  periodSeconds: 20
-  timeoutSeconds: 10
-  failureThreshold: 6
+  periodSeconds: 30
+  timeoutSeconds: 30
+  failureThreshold: 20
 {{- end }}
 
 {{/* Pods start together, since no master is ready without a quorum. Updates are still serial. */}}

@@ -32,7 +32,7 @@ spec:
             tcpSocket: { port: client }
             initialDelaySeconds: {{ .Values.cluster.minReadySeconds }}
             periodSeconds: 2
-            failureThreshold: 60
+            failureThreshold: 300
           resources: {{ toJson .Values.nats.resources }}
           volumeMounts:
             {{- include "weir.volumeMounts" $nats | nindent 12 }}

@@ -11,6 +11,7 @@ import { toWeirError, WeirError, hasCode } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import { currentBootId } from "../lib/os/boot-id.ts";
+import { discountingStarvation } from "../lib/os/cpu-starvation.ts";
 import { stateDirOf } from "../lib/config/worker-state-dir.ts";
 import { removeTrees } from "../lineage/remove-trees.ts";
 import { decryptedOptions } from "../rpc/protocol/credentials.ts";
@@ -203,7 +204,7 @@ export async function startWorker(
         options: decryptedOptions(target, secret),
         warn: (message) => logger.warn({ uri: target.uri }, message),
       }),
-    clock: systemClock,
+    clock: discountingStarvation(systemClock),
     localInFlight: threadsPerDevice,
     observe: metrics && ufsObserver(metrics),
   });

@@ -6,6 +6,7 @@
  */
 import { readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
+import type { Clock } from "../clock.ts";
 import { parseMountInfo } from "./mount-table.ts";
 
 const intervalMs = 2000;
@@ -14,6 +15,8 @@ const windowMs = 10_000;
 const periodMs = 100;
 const minWaitPercent = 10;
 const minThrottledPercent = 25;
+/** A timeout lasts at most this many times its nominal length. */
+const maxStretch = 6;
 
 /** Measurements of about the last ten seconds, in whole percent. */
 export interface CpuUse {
@@ -57,6 +60,26 @@ export function cpuUse(): CpuUse {
 export function cpuStarvation(): CpuUse | undefined {
   const use = cpuUse();
   return isStarved(use) ? use : undefined;
+}
+
+/**
+ * Returns a clock for timeouts. Its timers do not count the time in which this process was starved,
+ * so that the process does not blame a peer for its own delay.
+ */
+export function discountingStarvation(clock: Clock, starvation = cpuStarvation): Clock {
+  return {
+    monotonicMs: () => clock.monotonicMs(),
+    wallMs: () => clock.wallMs(),
+    after(delayMs, callback) {
+      let cancel = clock.after(delayMs, () => {
+        const waitShare = (starvation()?.waitPercent ?? 0) / 100;
+        const stretch = Math.min(maxStretch, 1 / (1 - waitShare));
+        if (stretch > 1) cancel = clock.after(delayMs * (stretch - 1), callback);
+        else callback();
+      });
+      return () => cancel();
+    },
+  };
 }
 
 export function isStarved(use: CpuUse): boolean {

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { cpuStatFiles, isStarved, useBetween } from "../../../src/lib/os/cpu-starvation.ts";
+import { cpuStatFiles, discountingStarvation, isStarved, useBetween } from "../../../src/lib/os/cpu-starvation.ts";
+import { ManualClock } from "../../support/manual-clock.ts";
 
 describe("CPU starvation", () => {
   const after = (runMs: number, waitMs: number, periods = 0, throttled = 0) => {
@@ -33,5 +34,18 @@ describe("CPU starvation", () => {
     assert.deepEqual(found("0::/a\n", v2), ["/cg/unified", "/cg/unified/a"]);
     assert.deepEqual(found("0::/\n", v2), ["/cg/unified"]);
     assert.deepEqual(found("", ""), []);
+  });
+
+  it("stretches a timeout by the time that the process waited, up to a limit", () => {
+    const secondsWith = (waitPercent: number) => {
+      const clock = new ManualClock();
+      const use = { runPercent: 1, waitPercent, throttledPercent: 0 };
+      const timers = discountingStarvation(clock, () => (waitPercent > 0 ? use : undefined));
+      timers.after(10_000, () => undefined);
+      let seconds = 0;
+      for (; clock.waiting > 0; seconds++) clock.advance(1000);
+      return seconds;
+    };
+    assert.deepEqual([0, 50, 100].map(secondsWith), [10, 20, 60]);
   });
 });

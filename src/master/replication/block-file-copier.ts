@@ -9,14 +9,15 @@
  * 3. Every copy has a timeout, so a live worker with a hung disk cannot block other copies forever.
  */
 import { backoffMs } from "../../lib/backoff.ts";
+import { sleepOn } from "../../lib/clock.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Medium, UfsObject } from "../../rpc/protocol/namespace.ts";
 import type { BlockSpan, TaskResult } from "../../rpc/protocol/tasks.ts";
-import { clusterOf, blockFileOf, workerOf } from "../state/core/queries.ts";
+import { clusterOf, blockFileOf, workerOf, workersOf } from "../state/core/queries.ts";
 import type { Locations } from "../workers/locations.ts";
-import { type BlockRange, blocksInRange, type Part } from "./under-replicated-ranges.ts";
+import { type BlockRange, blocksInRange, isStaying, type Part } from "./under-replicated-ranges.ts";
 import type { NewTask, Placement } from "../workers/task-dispatcher.ts";
 import { wholeReplicas } from "./target-replicas.ts";
 import { diskNeed } from "./disk-replicas.ts";
@@ -36,6 +37,7 @@ const slowBytesPerMs = 1024;
 const exclusionMs = 10 * 60_000;
 /** Maximum number of block files whose copy failures are remembered. */
 const maxFailures = 10_000;
+const silentPollMs = 500;
 
 /** A reachable worker that can receive replicas. */
 export interface CopyTarget {
@@ -163,7 +165,8 @@ export class BlockFileCopier {
   /**
    * Caches a range of a persisted file on one more worker and returns that worker. Prefers a worker
    * that is already fetching the range or, for a small file, one that has some of the file.
-   * Otherwise spreads the load over the workers in proportion to their free space.
+   * Otherwise spreads the load over the workers in proportion to their free space. If all suitable
+   * workers are silent, waits until one responds or all are lost.
    * @throws WeirError if the copy fails or is cancelled
    */
   async load(
@@ -172,8 +175,15 @@ export class BlockFileCopier {
     range: BlockRange,
     { bytesPerSecond, signal }: ReplicaCopyOptions,
   ): Promise<WorkerId> {
+    const { reader, clock } = this.#options;
+    const isEligible = ({ id }: { readonly id: WorkerId }) =>
+      !this.#isExcluded(id) && !range.holders.includes(id);
+    const mustWait = () =>
+      !this.#options.targets().some(isEligible) &&
+      workersOf(reader).some((each) => isStaying(each) && isEligible(each));
+    while (!signal.aborted && mustWait()) await sleepOn(clock, silentPollMs, signal);
     signal.throwIfAborted();
-    const { blockSizeBytes } = clusterOf(this.#options.reader)!;
+    const { blockSizeBytes } = clusterOf(reader)!;
     const targets = this.#options.targets();
     const isWhole = part.size <= blocksInRange(blockSizeBytes) * blockSizeBytes;
     const begun = isWhole ? this.#begunBy(inode, part.writeId) : nobody;
@@ -185,7 +195,7 @@ export class BlockFileCopier {
     const share = ({ id, freeBytes }: CopyTarget) =>
       (this.#loadedBytes.get(id) ?? 0) / Math.max(1, freeBytes);
     const [target] = targets
-      .filter(({ id }) => !this.#isExcluded(id) && !range.holders.includes(id))
+      .filter(isEligible)
       .sort(
         (a, b) =>
           Number(isArriving(b)) - Number(isArriving(a)) ||
@@ -366,7 +376,7 @@ export class BlockFileCopier {
     const operation = `Cannot copy block file ${nameOf(inode, writeId)} to worker ${worker}`;
     // Include partial replicas as sources: one may have the blocks that another has lost.
     const holders = range?.holders ?? this.#holdersOf({ inode, writeId, size });
-    const from = holders.filter((holder) => holder !== worker);
+    const from = holders.filter((each) => each !== worker && !workerOf(reader, each)?.isSuspect);
     const ufs = isStored ? await objectOf(inode) : undefined;
     if (isStored && ufs?.writeId !== writeId) {
       throw new WeirError("Stale", `${operation}: the UFS content has changed`);

@@ -6,14 +6,18 @@
 import { sleep } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import { failureClassOf } from "../../lib/ufs-failures.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { BlockFileCopier } from "./block-file-copier.ts";
 import type { Locations } from "../workers/locations.ts";
 import { type BlockRange, underReplicatedRanges, type Part } from "./under-replicated-ranges.ts";
 import { partsOf } from "./target-replicas.ts";
 
-/** Maximum consecutive attempts without progress. */
-const attempts = 4;
+/**
+ * Maximum consecutive attempts without progress. They outlast the first probe of a circuit breaker,
+ * which a worker's own stall can open.
+ */
+const attempts = 6;
 const retryMs = 500;
 
 export interface FileReplicasOptions {
@@ -88,9 +92,10 @@ export async function copyFile(
       return;
     } catch (thrown) {
       signal.throwIfAborted();
-      // Do not retry `NoSpace`, because the tier will still be too small. Retry other errors, such
-      // as a lost worker, which may be transient.
-      if (attempt === attempts || hasCode(thrown, "NoSpace")) throw thrown;
+      // The tier will still be too small, and the UFS will still refuse. Other errors, such as a
+      // lost worker, may be transient.
+      const isFinal = hasCode(thrown, "NoSpace") || failureClassOf(thrown) === "refused";
+      if (attempt === attempts || isFinal) throw thrown;
       await sleep(retryMs * attempt, signal);
     }
   }
@@ -104,7 +109,9 @@ async function piecesOf(
   const pieces: Piece[] = [];
   for (const part of await partsOf(reader, locations, inode)) {
     if (part.isStored) {
-      const ranges = await underReplicatedRanges(reader, locations, { inode, part, replicas });
+      // A worker that has only stalled still has its blocks.
+      const wanted = { inode, part, replicas, countsSuspects: true };
+      const ranges = await underReplicatedRanges(reader, locations, wanted);
       for (const range of ranges) {
         pieces.push({ part, range, bytes: range.bytes, holders: range.holders });
       }

@@ -4,7 +4,8 @@
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
-import { clusterOf, acceptsNewReplicas } from "../state/core/queries.ts";
+import { clusterOf, acceptsNewReplicas, workerOf } from "../state/core/queries.ts";
+import type { Worker } from "../state/core/model.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Locations } from "../workers/locations.ts";
 
@@ -44,6 +45,11 @@ export interface BlockRange {
   readonly holders: readonly WorkerId[];
 }
 
+/** Returns whether a worker is expected to keep its replicas, even if it is silent now. */
+export function isStaying(worker: Worker | undefined): boolean {
+  return worker?.state === "live" && worker.draining !== true;
+}
+
 export function blocksInRange(blockSizeBytes: number): number {
   return Math.max(1, Math.min(maxBlocks, Math.floor(maxBytes / blockSizeBytes)));
 }
@@ -54,7 +60,13 @@ export function blocksInRange(blockSizeBytes: number): number {
 export async function underReplicatedRanges(
   reader: PointReader,
   locations: Locations,
-  options: { readonly inode: InodeId; readonly part: Part; readonly replicas: number },
+  options: {
+    readonly inode: InodeId;
+    readonly part: Part;
+    readonly replicas: number;
+    /** Whether the replicas of suspect workers count. */
+    readonly countsSuspects?: boolean;
+  },
 ): Promise<BlockRange[]> {
   const { inode, replicas } = options;
   const { writeId, size, holders: whole } = options.part;
@@ -62,10 +74,14 @@ export async function underReplicatedRanges(
   const { blockSizeBytes } = clusterOf(reader)!;
   const length = blocksInRange(blockSizeBytes);
   const count = Math.ceil(size / blockSizeBytes);
+  const counts = (worker: WorkerId) =>
+    options.countsSuspects === true
+      ? isStaying(workerOf(reader, worker))
+      : acceptsNewReplicas(reader, worker);
   const some = new Set(
     locations
       .blockFilesOf(inode)
-      .filter((each) => each.writeId === writeId && acceptsNewReplicas(reader, each.worker))
+      .filter((each) => each.writeId === writeId && counts(each.worker))
       .map(({ worker }) => worker),
   );
   const endOf = (block: number) => Math.min(size, block * blockSizeBytes);

@@ -358,6 +358,32 @@ describe("data jobs", () => {
     assert.equal(copied.length, 28);
   });
 
+  it("do not fetch again what a suspect worker has cached", async () => {
+    stored(["/t/a/large"], [], 3 * rangeBytes);
+    const { id: inode, source } = fixture.machine.at("/t/a/large");
+    const suspect = workers.pop()!;
+    fixture.locations.add(suspect, inode, source!.writeId, { from: 0, to: 2 * perRange });
+    fixture.machine.done({ kind: "workerSuspect", worker: suspect });
+    leaderTerm();
+    assert.equal((await end(start("/t", {}))).movedBytes, rangeBytes);
+  });
+
+  it("wait while all workers are silent", async () => {
+    stored(["/t/a/1"]);
+    const silent = workers.splice(0);
+    leaderTerm();
+    const timers = fixture.clock.waiting;
+    const id = start("/t", {});
+    await eventually("the load to wait", () => fixture.clock.waiting > timers);
+    fixture.clock.advance(60_000);
+    workers.push(...silent);
+    await eventually("the load to go on", () => {
+      fixture.clock.advance(1000);
+      return stateOf(id).state === "done";
+    });
+    assert.deepEqual([stateOf(id).done, stateOf(id).failed, copied.length], [1, 0, 1]);
+  });
+
   it("abort running tasks when cancelled", async () => {
     stored(Array.from({ length: 40 }, (_, i) => `/t/a/${i}`));
     answer = () => new Promise<TaskResult>(() => undefined);

@@ -11,6 +11,8 @@ export function isObjectStoreUri(uri: string): boolean {
 
 export const maxKeyBytes = 1024;
 export const maxObjectBytes = 5 * 2 ** 40;
+/** Weir uploads a larger object in parts. */
+export const maxSingleUploadBytes = 16 * 1024 ** 2;
 /** Limit for an encoded symlink target, which must fit in S3's 2 KiB of user metadata. */
 export const maxTargetBytes = 1600;
 

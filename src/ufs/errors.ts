@@ -147,6 +147,17 @@ export function cancellation(signal: AbortSignal, operation: string): WeirError 
     : new WeirError("Cancelled", `${operation}: it was cancelled`, { cause });
 }
 
+const obsoleteCause = new Error("the operation will not be retried");
+
+/** Returns the reason for cancelling an operation whose partial results nobody will need. */
+export function obsolete(message: string): WeirError {
+  return new WeirError("Cancelled", message, { cause: obsoleteCause });
+}
+
+export function isObsolete(signal: AbortSignal): boolean {
+  return signal.reason instanceof WeirError && signal.reason.cause === obsoleteCause;
+}
+
 /** @throws WeirError `Cancelled` or `DeadlineExceeded` when the signal is aborted */
 export function refuseIfAborted(signal: AbortSignal | undefined, operation: string): void {
   if (signal?.aborted === true) throw cancellation(signal, operation);

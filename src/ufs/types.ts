@@ -248,6 +248,11 @@ export type ReadAttributes = Pick<UfsStat, "mode" | "uid" | "gid" | "mtime">;
 export interface WriteOptions extends Conditional {
   /** Exact length of the source, in bytes. */
   readonly size: number;
+  /**
+   * Identifies the source's bytes, so that a write can continue an interrupted one with the same id.
+   * Different bytes must never have the same id.
+   */
+  readonly contentId?: string | undefined;
   readonly attributes?: UfsAttributes | undefined;
   /** Properties for the new file. Default: those of the file that it replaces. */
   readonly properties?: PortableProperties | undefined;
@@ -267,7 +272,7 @@ export interface WriteOptions extends Conditional {
   readonly holeBytes?: (() => Promise<number>) | undefined;
   /**
    * Pauses the write timeout until `waiting` settles. Used for waits that the UFS did not cause,
-   * such as waiting for upload memory.
+   * such as waiting for upload memory, and for long requests that have their own timeout.
    */
   readonly aside?: (<T>(waiting: Promise<T>) => Promise<T>) | undefined;
 }

@@ -3,10 +3,11 @@ import { isDeepStrictEqual } from "node:util";
 import type { Clock } from "../../lib/clock.ts";
 import { expectedBase } from "./object-times.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import type { KnownDirectory } from "../../rpc/protocol/conflicts.ts";
+import type { BaseVersion, KnownDirectory } from "../../rpc/protocol/conflicts.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { isExchangePath, isUnlinkedPath, unlinkedPath } from "../../lib/reserved-names.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import { maxSingleUploadBytes } from "../../lib/s3-limits.ts";
+import type { FileLayout, Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";
 import {
   baseOf,
@@ -18,7 +19,7 @@ import { conflictOf, nameOf, siblingPath } from "../state/writeback/conflicts.ts
 import { currentLinkObjects } from "../state/writeback/hard-links.ts";
 import type { Inode, WritebackOp } from "../state/core/model.ts";
 import { takesLaterVersion } from "../state/writeback/superseded.ts";
-import { inodeOf } from "../state/core/queries.ts";
+import { clusterOf, inodeOf } from "../state/core/queries.ts";
 import { ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { unwrittenProperties } from "../state/writeback/properties.ts";
@@ -90,6 +91,7 @@ export async function workOf(
           isConditional: op.isConditional,
           retainAt: retainedInputOf(context, op),
           ...(action.primary && replicasOf(reader, file)),
+          ...resumptionOf(reader, op, layout, base),
         },
         prefer: holdersOf(layout),
       };
@@ -187,6 +189,22 @@ export async function workOf(
       });
     }
   }
+}
+
+/** Returns the fields that make the attempts of a large upload alike, so that they can resume. */
+function resumptionOf(
+  reader: StateReader,
+  { id, queuedMs, action }: WritebackOp,
+  { status: { inode, version, size } }: FileLayout,
+  { uploads }: BaseVersion,
+): { readonly contentId?: string; readonly mtime?: Timestamp } {
+  // The zeros of a salvaged file depend on what each attempt can read.
+  if (size <= maxSingleUploadBytes || ("salvage" in action && action.salvage === true)) return {};
+  // Ids and versions recur after a restore from a backup, but at other times.
+  const contentId = [clusterOf(reader)!.clusterId, id, queuedMs, inode, version].join(".");
+  // Copy tools set the mtime once the upload has begun, which queues an operation of its own.
+  const earlier = uploads.findLast((each) => each.op === id && each.version === version);
+  return { contentId, ...(earlier && { mtime: earlier.mtime }) };
 }
 
 /** Maximum number of ancestors whose rights a task carries. */

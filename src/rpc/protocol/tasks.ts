@@ -109,6 +109,8 @@ export const ufsAction = union({
     isConditional: appended(boolean),
     /** A hidden path at which to keep the replaced object, which recorded jobs still need. */
     retainAt: appended(name),
+    /** Identifies the bytes of a large upload, so that a retry can use an earlier attempt's work. */
+    contentId: appended(text),
   },
   /**
    * Looks for the object of an upload whose result was lost, and changes nothing. Returns its

@@ -5,7 +5,6 @@
  * Invariant: uploads and copies are conditional on the version that was seen just before, so a
  * request that arrives late cannot replace a newer blob.
  */
-import { randomUUID } from "node:crypto";
 import type { Agent } from "node:http";
 import { isDeepStrictEqual } from "node:util";
 import type { BlobRequestConditions, BlockBlobClient, ContainerClient } from "@azure/storage-blob";
@@ -17,7 +16,14 @@ import { requireExpected } from "../conditions.ts";
 import { ignoreCodes, refuseIfAborted, requirePermit } from "../errors.ts";
 import { below } from "../object-store/keys.ts";
 import type { StoreOptions } from "../object-store/options.ts";
-import { sendParts, sendWhole, smallestPartBytes, withGrace } from "../object-store/parts.ts";
+import {
+  digestOf,
+  type PartOptions,
+  sendParts,
+  sendWhole,
+  smallestPartBytes,
+  withGrace,
+} from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import {
   fingerprintOf,
@@ -160,17 +166,7 @@ export class Container extends ObjectStore {
           commit((options) => blob.upload(body, body.length, { ...options, ...settings })),
         );
       }
-      // Azure keeps one set of uncommitted blocks per blob, so a random id keeps concurrent uploads
-      // apart. All block ids of a blob must be equally long; 48 bytes matches the SDK's ids. Azure
-      // discards uncommitted blocks after a week.
-      const uploadId = randomUUID();
-      const ids = await sendParts(source, parts, async (body, partNumber) => {
-        const id = btoa(uploadId + String(partNumber).padStart(12, "0"));
-        await request(operation, upload.signal, (options) =>
-          blob.stageBlock(id, body, body.length, options),
-        );
-        return id;
-      });
+      const ids = await stageBlocks(blob, source, parts);
       return await commit((options) => blob.commitBlockList(ids, { ...options, ...settings }));
     } catch (thrown) {
       throw azureError(thrown, operation, upload.signal);
@@ -242,7 +238,7 @@ export class Container extends ObjectStore {
    */
   async #replace<T>(
     key: string,
-    control: Conditional,
+    control: Conditional & { readonly size?: number },
     operation: string,
     send: ConditionalRequest<T>,
   ): Promise<T> {
@@ -257,10 +253,15 @@ export class Container extends ObjectStore {
       const conditions = seen === undefined ? { ifNoneMatch: "*" } : ifMatch(seen);
       try {
         return await withGrace(control.signal, ({ abortSignal }) =>
-          request(operation, abortSignal, (options) => {
-            requirePermit(control, operation);
-            return send({ ...options, conditions });
-          }),
+          request(
+            operation,
+            abortSignal,
+            (options) => {
+              requirePermit(control, operation);
+              return send({ ...options, conditions });
+            },
+            Math.min(control.size ?? 0, smallestPartBytes),
+          ),
         );
       } catch (thrown) {
         if (!hasCode(thrown, "Stale", "NotFound")) throw thrown;
@@ -271,6 +272,37 @@ export class Container extends ObjectStore {
     }
     throw new WeirError("Busy", `${operation}: other clients keep overwriting the blob`);
   }
+}
+
+/**
+ * Sends the blocks that the service does not have yet, and returns the ids of all blocks. An id is
+ * the hash of the block, so any attempt may use the blocks of any other, and none can replace them.
+ * Azure discards uncommitted blocks when the blob is written, or after a week.
+ */
+async function stageBlocks(
+  blob: BlockBlobClient,
+  source: AsyncIterable<Uint8Array>,
+  upload: PartOptions,
+): Promise<string[]> {
+  const { operation, signal } = upload;
+  const listed = await request(operation, signal, (options) =>
+    blob.getBlockList("uncommitted", options),
+  ).catch(ignoreCodes("NotFound", "PermissionDenied", "NotSupported"));
+  const staged = new Set(listed?.uncommittedBlocks?.map(({ name }) => name));
+  return sendParts(source, upload, async (body, partNumber) => {
+    // All block ids of a blob must be equally long; 48 bytes matches the SDK's ids.
+    const number = Buffer.from(String(partNumber).padStart(16, "0"));
+    const id = Buffer.concat([await digestOf("sha256", body), number]).toString("base64");
+    if (staged.has(id)) return id;
+    const send = (options: { abortSignal: AbortSignal }) => {
+      refuseIfAborted(signal, operation);
+      return blob.stageBlock(id, body, body.length, options);
+    };
+    await withGrace(signal, ({ abortSignal }) =>
+      request(operation, abortSignal, send, body.length),
+    );
+    return id;
+  });
 }
 
 function ifMatch(fingerprint: string | undefined): BlobRequestConditions {

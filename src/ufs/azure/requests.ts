@@ -8,6 +8,8 @@ import { Retries } from "../resilience/retries.ts";
 
 /** Limits the wait for a response. The SDK has no timeout of its own. */
 const responseTimeoutMs = 60_000;
+/** A request also gets the time that its body takes at this rate. */
+const slowBytesPerMs = 64;
 const retries = new Retries();
 
 /** The error codes of the Blob service whose HTTP status would be misleading. */
@@ -55,13 +57,14 @@ export async function request<T>(
   operation: string,
   signal: AbortSignal | undefined,
   send: (options: { abortSignal: AbortSignal }) => Promise<T>,
+  bodyBytes = 0,
 ): Promise<T> {
   let token = await retries.acquireInitialRetryToken();
   for (;;) {
     refuseIfAborted(signal, operation);
     const timeout = new AbortController();
     const expire = () => timeout.abort(new DOMException("No response", "TimeoutError"));
-    const timer = setTimeout(expire, responseTimeoutMs);
+    const timer = setTimeout(expire, responseTimeoutMs + bodyBytes / slowBytesPerMs);
     const abortSignal = signal ? AbortSignal.any([signal, timeout.signal]) : timeout.signal;
     try {
       return await send({ abortSignal });

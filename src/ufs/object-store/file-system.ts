@@ -61,6 +61,7 @@ import {
 } from "./keys.ts";
 import { listBelow } from "./listing.ts";
 import { type KeyLocation, locateKey } from "./locations.ts";
+import { smallestPartBytes } from "./parts.ts";
 import { findKnown, previousFingerprints, retainHiddenCopy } from "./previous-fingerprints.ts";
 import { fromPortable, type ObjectProperties, toPortable, userMetadataOf } from "./properties.ts";
 import { removeEmpty, removeMarker, removeObject } from "./removal.ts";
@@ -318,7 +319,10 @@ export class ObjectFileSystem implements UnderFileSystem {
     const replaced = replacedKey(key);
     if (keeps !== undefined && replaced !== undefined) {
       const found = await findKnown(this.#store, key, keeps, operation);
-      if (found !== undefined)
+      // An interrupted attempt may have made the copy. For a small object, asking costs as much.
+      const isLarge = (found?.head.ContentLength ?? 0) > smallestPartBytes;
+      const copy = isLarge ? await findKnown(this.#store, replaced, keeps, operation) : undefined;
+      if (found !== undefined && copy === undefined)
         await retainHiddenCopy(this.#store, found, replaced, options, operation);
     }
     if (options.retainAt !== undefined) {

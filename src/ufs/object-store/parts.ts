@@ -1,13 +1,19 @@
 /**
  * Buffers the parts of an upload. One part is filled while another is sent. Under memory pressure
  * only one part is held.
+ *
+ * The write timeout does not run while a part is sent, because it cannot see the part's progress.
+ * Each request has a timeout of its own, which a slow transfer does not trigger.
  */
+import { createHash } from "node:crypto";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { maxSingleUploadBytes } from "../../lib/s3-limits.ts";
 import { refuseIfAborted } from "../errors.ts";
 import { assertLength } from "../paths.ts";
 import type { WriteOptions } from "../types.ts";
 import type { UploadMemory } from "./upload-memory.ts";
 
-export const smallestPartBytes = 16 * 1024 ** 2;
+export const smallestPartBytes = maxSingleUploadBytes;
 /** S3's limit on parts per upload. */
 const maxParts = 10_000;
 
@@ -18,9 +24,26 @@ export function partBytesOf(size: number): number {
 }
 
 /**
- * How long a cancelled upload still waits for the response to its final request; see `withGrace`.
+ * How long a cancelled upload still waits for the response to its last request; see `withGrace`.
  */
 const graceMs = 5000;
+/** A body of up to this size is hashed in one step, and sent under the write timeout. */
+const stepBytes = 1024 ** 2;
+
+/** Hashes a part in steps, so that heartbeats do not wait for it. */
+export async function digestOf(algorithm: string, part: Buffer): Promise<Buffer> {
+  const hash = createHash(algorithm);
+  for (let offset = 0; offset < part.length; offset += stepBytes) {
+    hash.update(part.subarray(offset, offset + stepBytes));
+    await nextTurn();
+  }
+  return hash.digest();
+}
+
+/** Pauses the write timeout until `waiting` settles. */
+export function untimed<T>({ aside }: PartOptions, waiting: Promise<T>): Promise<T> {
+  return aside?.(waiting) ?? waiting;
+}
 
 export interface PartOptions extends Pick<WriteOptions, "size" | "signal" | "aside"> {
   /** Memory budget shared with other uploads. */
@@ -33,7 +56,7 @@ export interface PartOptions extends Pick<WriteOptions, "size" | "signal" | "asi
 class PartBuffers {
   readonly #options: PartOptions;
   #heldBytes = 0;
-  #sending: Promise<unknown> | undefined;
+  #sending: Promise<unknown> = Promise.resolve();
 
   constructor(options: PartOptions) {
     this.#options = options;
@@ -41,12 +64,12 @@ class PartBuffers {
 
   async next(bytes: number): Promise<Buffer> {
     if (bytes === 0) return Buffer.alloc(0);
-    const { memory, signal, aside = (waiting) => waiting } = this.#options;
+    const { memory, signal } = this.#options;
     if (!memory.tryTake(bytes)) {
       // Wait until the previous part is sent and its memory released. Uploads that held memory
       // while waiting for more could deadlock each other.
-      await this.#sending;
-      await aside(memory.take(bytes, signal));
+      await untimed(this.#options, this.#sending);
+      await untimed(this.#options, memory.take(bytes, signal));
     }
     this.#heldBytes += bytes;
     return Buffer.allocUnsafe(bytes);
@@ -82,7 +105,7 @@ export async function sendWhole<T>(
     let body: Buffer = Buffer.alloc(0);
     // Read to the end, so that an overlong source is rejected before anything is stored.
     for await (const part of splitIntoParts(source, options, buffers)) body = part;
-    return await send(body);
+    return await (body.length > stepBytes ? untimed(options, send(body)) : send(body));
   } finally {
     buffers.end();
   }
@@ -99,13 +122,13 @@ export async function sendParts<T>(
   let sending: Promise<T> | undefined;
   try {
     for await (const part of splitIntoParts(source, options, buffers)) {
-      if (sending !== undefined) completed.push(await sending);
+      if (sending !== undefined) completed.push(await untimed(options, sending));
       refuseIfAborted(options.signal, options.operation);
       sending = buffers.send(part, (body) => send(body, completed.length + 1));
       // Avoid an unhandled rejection. The promise is awaited later.
       sending.catch(() => undefined);
     }
-    if (sending !== undefined) completed.push(await sending);
+    if (sending !== undefined) completed.push(await untimed(options, sending));
     return completed;
   } finally {
     // Wait for the part in flight even after an error, so that it cannot arrive after the upload
@@ -146,9 +169,9 @@ async function* splitIntoParts(
 }
 
 /**
- * Sends the request that creates the object. If cancelled, waits up to `graceMs` for the response
- * before disconnecting. A server may still execute a request after a disconnect, and could then
- * recreate an object that Weir has since deleted.
+ * Sends a part, or the request that creates the object. If cancelled, waits up to `graceMs` for the
+ * response before disconnecting. A server may still execute a request after a disconnect, and could
+ * then recreate an object that Weir has since deleted.
  */
 export async function withGrace<T>(
   signal: AbortSignal | undefined,

@@ -14,7 +14,7 @@
  *    preliminary note is written first, which identifies the copy by a random token in its
  *    metadata.
  */
-import { randomUUID } from "node:crypto";
+import { createHash } from "node:crypto";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { requirePermit } from "../errors.ts";
 import type { OperationControl } from "../types.ts";
@@ -64,7 +64,13 @@ export async function announceCopy(
 ): Promise<Record<string, string>> {
   const at = noteKey(store.root, key);
   if (at === undefined) return {};
-  const token = randomUUID();
+  // A retry must get the same token, or it could not resume a copy that is made in parts.
+  const token = createHash("sha256")
+    .update(
+      JSON.stringify([key, objectFingerprint(head), head.LastModified, head.Metadata?.[tokenName]]),
+    )
+    .digest("hex")
+    .slice(0, 32);
   const note = {
     [formerName]: textOf(former),
     [nowName]: objectFingerprint(head),
@@ -115,7 +121,9 @@ export async function retainHiddenCopy(
   const former = [...(await previousFingerprints(store, seen, operation)), objectFingerprint(head)];
   const metadata = { ...hiddenCopyMetadata(head), [formerName]: textOf(former) };
   requirePermit(control, operation);
-  await store.copy(key, target, head, operation, { ...encryptionOf(head), Metadata: metadata });
+  const properties = { ...encryptionOf(head), Metadata: metadata };
+  const { signal, permit } = control;
+  await store.copy(key, target, head, operation, properties, { signal, permit });
 }
 
 /** Records that the object with fingerprint `now` previously had the fingerprints in `former`. */

@@ -38,7 +38,9 @@ export interface Download {
   readonly fingerprint: string;
 }
 
-export interface PutOptions extends Conditional, Pick<WriteOptions, "size" | "aside"> {
+export interface PutOptions
+  extends Conditional,
+    Pick<WriteOptions, "size" | "aside" | "contentId"> {
   readonly properties: ObjectProperties;
 }
 

@@ -76,7 +76,7 @@ export class Bucket extends ObjectStore {
     this.#client = options.client;
     this.#name = options.bucket;
     this.#nowMs = options.nowMs;
-    this.#uploads = new MultipartUploads(options);
+    this.#uploads = new MultipartUploads(options, bucketOptions);
   }
 
   async checkWritable(operation: string): Promise<void> {
@@ -92,6 +92,7 @@ export class Bucket extends ObjectStore {
   }
 
   close(): void {
+    this.#uploads.close();
     this.#client.destroy();
   }
 
@@ -175,17 +176,18 @@ export class Bucket extends ObjectStore {
     options: PutOptions,
     operation: string,
   ): Promise<string> {
-    const { size, properties, signal, permit, aside } = options;
+    const { size, properties, signal, permit, aside, contentId } = options;
     const [sdk, client, bucket] = [this.#sdk, this.#client, this.#name];
     const look = () => this.#checkedEtag(key, { signal }, operation);
     const check = () => this.#checkedEtag(key, options, operation);
     const target = {
       ...{ sdk, client, bucket, key, properties, size, signal, permit, aside, look, operation },
       check,
+      contentId,
       memory: this.memory,
       ...{ fence: this.#fence, uploads: this.#uploads },
     };
-    void this.#uploads.sweepIfDue();
+    this.#uploads.startSweeping();
     const etag = await this.#run(operation, signal, () => upload(target, source));
     if (size > smallestPartBytes) await this.properties.restoreTags(key, properties, operation);
     if (isUsableEtag(etag)) return fingerprintOf(etag!);
@@ -262,9 +264,13 @@ export class Bucket extends ObjectStore {
       CopySourceIfMatch: isUsableEtag(etag) ? `"${etag}"` : undefined,
     };
     const guard = this.#copyGuard({ source, target }, head, options, operation);
-    const copied = await this.#run(operation, undefined, async () => {
+    const { signal, permit } = options;
+    // Without an ETag, nothing guarantees that all parts come from one version.
+    const contentId = from.CopySourceIfMatch && JSON.stringify([from, head.LastModified]);
+    const copied = await this.#run(operation, signal, async () => {
       if (uploadedByParts || size > maxCopyBytes) {
-        return this.#uploads.copy(to, from, { size, partBytes, properties, guard });
+        const control = { guard, signal, permit, operation };
+        return this.#uploads.copy(to, from, { size, partBytes, properties, contentId, ...control });
       }
       const copy = { ...properties, ...to, ...from, ...copyDirectives(head, own) };
       const keepsMtime = fromMetadata(head.Metadata ?? {}).mtime !== undefined;
@@ -277,7 +283,7 @@ export class Bucket extends ObjectStore {
       // Ceph cannot copy encrypted objects, so download and upload them instead.
       if (!hasCode(thrown, "NotSupported")) throw thrown;
       const content = this.contentOf(source, head);
-      return this.put(target, content, { ...options, size, properties }, operation);
+      return this.put(target, content, { ...options, size, properties, contentId }, operation);
     });
     await this.properties.restoreTags(target, properties, operation);
     if (conditionOf(fingerprintOf(copied ?? "")) !== undefined) return fingerprintOf(copied!);

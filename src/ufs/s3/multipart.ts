@@ -1,22 +1,60 @@
 /**
- * Life cycle of multipart uploads. S3 stores and bills the parts of an unfinished upload
- * indefinitely. Each upload therefore has a hidden record object, and any worker aborts uploads
- * whose record has not been renewed for a day. Uploads by other programs are never touched.
+ * Life cycle of multipart uploads. Each upload has a hidden record object, through which any worker
+ * can resume it. S3 stores and bills the parts of an unfinished upload indefinitely, so workers also
+ * abort uploads whose record has not been renewed for a day.
+ *
+ * Invariants
+ * 1. Only recorded uploads are resumed or aborted, so those of other programs are never touched.
+ * 2. An upload is resumed only for the same key, content and properties. Attempts that overlap
+ *    therefore send equal parts, and each checks its own permit before it completes the upload.
  */
-import { createHash } from "node:crypto";
+import { createHash, randomUUID } from "node:crypto";
 import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
+import { hasCode } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
-import { isNoSuchObject } from "../errors.ts";
+import {
+  httpStatusOf,
+  isNoSuchObject,
+  isObsolete,
+  refuseIfAborted,
+  requirePermit,
+  s3Error,
+} from "../errors.ts";
 import { below } from "../object-store/keys.ts";
+import { withGrace } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
+import type { OperationControl, WriteOptions } from "../types.ts";
 import type { Guard } from "./fence.ts";
 import type { Sdk } from "./middleware.ts";
+import type { BucketOptions } from "./options.ts";
+import { decodeListed } from "./responses.ts";
 
 export interface Part {
   readonly Bucket: string;
   readonly Key: string;
   readonly UploadId: string;
 }
+
+export interface OpenUpload {
+  readonly upload: Part;
+  /** The ETags of the parts that earlier attempts have sent, by part number. */
+  readonly stored: ReadonlyMap<number, string>;
+  /** Whether KMS encrypts the parts, in which case their ETags are not checksums. */
+  readonly usesKms: boolean;
+}
+
+interface Recorded extends OpenUpload {
+  readonly record: string;
+  /** When the record was last written, or undefined if it does not exist yet. */
+  readonly recordedMs: number | undefined;
+}
+
+interface UploadOptions extends Pick<WriteOptions, "size" | "contentId" | "signal"> {
+  readonly properties: ObjectProperties;
+}
+
+/** The mount's options that override the properties of every new object. */
+type Encryption = Pick<BucketOptions, "sse" | "sseKmsKeyId">;
 
 const hourMs = 3_600_000;
 /**
@@ -41,72 +79,143 @@ export interface MultipartUploadsOptions {
 
 export class MultipartUploads {
   readonly #options: MultipartUploadsOptions;
+  readonly #encryption: Encryption;
   readonly #prefix: string;
-  #sweptMs = -Infinity;
+  #sweeper: NodeJS.Timeout | undefined;
 
-  constructor(options: MultipartUploadsOptions) {
+  constructor(options: MultipartUploadsOptions, encryption: Encryption) {
+    this.#encryption = encryption;
     this.#options = options;
     this.#prefix = `${below(options.root)}${temporaryPrefix}uploads/`;
   }
 
   /**
-   * Starts an upload, and aborts it on failure. `use` must send the parts, call `onPart` for each,
-   * and complete the upload.
+   * Starts or resumes an upload. `use` must send the missing parts, call `onPart` for each, and
+   * complete the upload. After a failure, the upload is aborted unless a retry can resume it.
    */
   async run<T>(
-    target: { readonly Bucket: string; readonly Key: string },
-    options: { readonly properties: ObjectProperties; readonly signal?: AbortSignal | undefined },
-    use: (upload: Part, onPart: () => void) => Promise<T>,
+    target: Omit<Part, "UploadId">,
+    options: UploadOptions,
+    use: (open: OpenUpload, onPart: () => void) => Promise<T>,
   ): Promise<T> {
-    const { sdk, client, nowMs } = this.#options;
-    const { UploadId } = await client.send(
-      new sdk.CreateMultipartUploadCommand({ ...options.properties, ...target }),
-      options.signal === undefined ? {} : { abortSignal: options.signal },
-    );
-    const upload = { ...target, UploadId: UploadId! };
-    let recordedMs = nowMs();
-    // Write the record object that lets workers abort this upload after a crash. Do not wait for
-    // it, so that the first part can be sent concurrently.
-    let recording = this.#record(upload);
+    const { nowMs } = this.#options;
+    const { contentId, signal } = options;
+    this.startSweeping();
+    const prefix = `${this.#prefix}${identityOf(target.Key, options, this.#encryption)}/`;
+    const found = contentId === undefined ? undefined : await this.#find(target, prefix, signal);
+    const open = found ?? (await this.#create(target, prefix, options));
+    let { recordedMs } = open;
+    let recording = Promise.resolve();
+    // Do not wait for the record, so that a part can be sent concurrently.
     const onPart = () => {
-      if (nowMs() - recordedMs < renewalMs) return;
-      recordedMs = nowMs();
-      recording = recording.then(() => this.#record(upload));
+      recording = recording.then(async () => {
+        const isDue = recordedMs === undefined || nowMs() - recordedMs >= renewalMs;
+        if (isDue && (await this.#record(open))) recordedMs = nowMs();
+      });
     };
-    const forget = async () => {
-      await recording;
-      await this.#forget(this.#recordOf(upload));
-    };
+    onPart();
     try {
-      const done = await use(upload, onPart);
-      await forget();
+      const done = await use(open, onPart);
+      await recording;
+      await this.#forget(open.record);
       return done;
     } catch (thrown) {
-      // Abort the upload even after cancellation. If that fails, keep its record for later cleanup.
-      if (await this.#abort(upload)) await forget();
+      await recording;
+      const isKept =
+        contentId !== undefined && recordedMs !== undefined && mayBeRetried(thrown, signal);
+      if (!isKept) await this.#discard(open);
       throw thrown;
     }
+  }
+
+  async #create(
+    target: Omit<Part, "UploadId">,
+    prefix: string,
+    { properties, signal }: UploadOptions,
+  ): Promise<Recorded> {
+    const { sdk, client } = this.#options;
+    signal?.throwIfAborted();
+    const command = new sdk.CreateMultipartUploadCommand({ ...properties, ...target });
+    // Without the response, nobody could abort the upload.
+    const { UploadId, ServerSideEncryption } = await withGrace(signal, (options) =>
+      client.send(command, options),
+    );
+    const usesKms = ServerSideEncryption?.startsWith("aws:kms") === true;
+    // The name holds all that a retry needs, which saves it a request.
+    const record = `${prefix}${usesKms ? "kms" : "md5"}.${Buffer.from(UploadId!).toString("base64url")}`;
+    const upload = { ...target, UploadId: UploadId! };
+    return { upload, stored: new Map(), usesKms, record, recordedMs: undefined };
+  }
+
+  /** Returns the unfinished upload that is recorded under `Prefix`, if its parts can be listed. */
+  async #find(
+    target: Omit<Part, "UploadId">,
+    Prefix: string,
+    signal: AbortSignal | undefined,
+  ): Promise<Recorded | undefined> {
+    const { sdk, client } = this.#options;
+    const control = signal === undefined ? {} : { abortSignal: signal };
+    const unlessTransient = (thrown: unknown) => {
+      if (signal?.aborted === true || hasCode(s3Error(thrown, ""), "Busy", "Unavailable"))
+        throw thrown;
+      return undefined;
+    };
+    const range = { Bucket: target.Bucket, Prefix, MaxKeys: 1, EncodingType: "url" } as const;
+    const listed = await client
+      .send(new sdk.ListObjectsV2Command(range), control)
+      .catch(unlessTransient);
+    const [first] = listed?.Contents ?? [];
+    if (first === undefined) return undefined;
+    const record = decodeListed(first.Key!);
+    const [etags, id = ""] = record.slice(Prefix.length).split(".");
+    const upload = { ...target, UploadId: Buffer.from(id, "base64url").toString() };
+    // Without an id, the requests below would read and delete the object itself.
+    if (upload.UploadId === "") return undefined;
+    const stored = new Map<number, string>();
+    let PartNumberMarker: string | undefined;
+    do {
+      const page = await client
+        .send(new sdk.ListPartsCommand({ ...upload, PartNumberMarker }), control)
+        .catch(unlessTransient);
+      if (page === undefined) {
+        // The upload has ended, or a policy denies ListParts.
+        await this.#discard({ upload, record });
+        return undefined;
+      }
+      for (const { PartNumber, ETag } of page.Parts ?? []) if (ETag) stored.set(PartNumber!, ETag);
+      PartNumberMarker = page.IsTruncated === true ? page.NextPartNumberMarker : undefined;
+    } while (PartNumberMarker !== undefined);
+    const recordedMs = first.LastModified?.getTime() ?? 0;
+    return { upload, stored, usesKms: etags === "kms", record, recordedMs };
   }
 
   /** Copies a large object in parts on the server. Returns the ETag if the server reports one. */
   copy(
     target: Omit<Part, "UploadId">,
     source: { readonly CopySource: string; readonly CopySourceIfMatch: string | undefined },
-    options: { size: number; partBytes: number; properties: ObjectProperties; guard: Guard },
+    options: UploadOptions &
+      OperationControl & { partBytes: number; guard: Guard; operation: string },
   ): Promise<string | undefined> {
     const { sdk, client } = this.#options;
-    const { size, partBytes, guard } = options;
-    return this.run(target, options, async (upload, onPart) => {
+    const { size, partBytes, guard, operation } = options;
+    return this.run(target, options, async ({ upload, stored }, onPart) => {
       const parts: CompletedPart[] = [];
-      for (let offset = 0; offset < size; offset += partBytes) {
+      const copyPart = async (PartNumber: number, offset: number) => {
+        refuseIfAborted(options.signal, operation);
         const CopySourceRange = `bytes=${offset}-${Math.min(offset + partBytes, size) - 1}`;
-        const PartNumber = parts.length + 1;
         const { CopyPartResult } = await client.send(
           new sdk.UploadPartCopyCommand({ ...upload, ...source, PartNumber, CopySourceRange }),
         );
-        parts.push({ ETag: CopyPartResult?.ETag, PartNumber });
         onPart();
+        return CopyPartResult?.ETag;
+      };
+      for (let offset = 0; offset < size; offset += partBytes) {
+        const PartNumber = parts.length + 1;
+        const ETag = stored.get(PartNumber) ?? (await copyPart(PartNumber, offset));
+        parts.push({ ETag, PartNumber });
       }
+      // An unconditional `guard` checks no permit, and the last check may be hours old.
+      requirePermit(options, operation);
       const request = { ...upload, MultipartUpload: { Parts: parts } };
       const { ETag } = await guard((condition) =>
         client.send(new sdk.CompleteMultipartUploadCommand({ ...request, ...condition })),
@@ -135,11 +244,20 @@ export class MultipartUploads {
     }
   }
 
-  /** Aborts abandoned uploads, at most once per `sweepMs`. Never rejects. */
-  async sweepIfDue(): Promise<void> {
+  /** Aborts abandoned uploads now and then every `sweepMs`, unless that is already being done. */
+  startSweeping(): void {
+    if (this.#sweeper !== undefined) return;
+    this.#sweeper = setInterval(() => void this.#sweep(), sweepMs).unref();
+    void this.#sweep();
+  }
+
+  close(): void {
+    clearInterval(this.#sweeper);
+  }
+
+  /** Never rejects. */
+  async #sweep(): Promise<void> {
     const { sdk, client, bucket: Bucket, nowMs } = this.#options;
-    if (nowMs() - this.#sweptMs < sweepMs) return;
-    this.#sweptMs = nowMs();
     try {
       const range = { Bucket, Prefix: this.#prefix, MaxKeys: sweepLimit };
       const { Contents = [] } = await client.send(new sdk.ListObjectsV2Command(range));
@@ -147,12 +265,17 @@ export class MultipartUploads {
         if (nowMs() - (LastModified?.getTime() ?? Infinity) < abandonedMs) continue;
         const { Body } = await client.send(new sdk.GetObjectCommand({ Bucket, Key }));
         const upload = uploadIn(await Body?.transformToString());
-        const isGone = upload === undefined || (await this.#abort({ Bucket, ...upload }));
-        if (isGone) await this.#forget(Key!);
+        if (upload === undefined) await this.#forget(Key!);
+        else await this.#discard({ upload: { Bucket, ...upload }, record: Key! });
       }
     } catch {
       // Ignore the error. The next sweep will find the remaining abandoned uploads.
     }
+  }
+
+  /** Aborts an upload and deletes its record. If the upload remains, a sweep needs the record. */
+  async #discard({ upload, record }: Pick<Recorded, "upload" | "record">): Promise<void> {
+    if (await this.#abort(upload)) await this.#forget(record);
   }
 
   /** Aborts an upload and returns whether it is gone. */
@@ -163,25 +286,41 @@ export class MultipartUploads {
       .then(() => true, isNoSuchObject);
   }
 
-  /**
-   * Writes the hidden object that lets workers find and abort this upload after a crash. Ignores
-   * errors, because the upload itself does not need it.
-   */
-  async #record({ Bucket, Key, UploadId }: Part): Promise<void> {
+  /** Writes an upload's record and returns whether that succeeded. The upload can do without. */
+  #record({ upload: { Bucket, Key, UploadId }, record }: Recorded): Promise<boolean> {
     const { sdk, client } = this.#options;
     const Body = JSON.stringify({ key: Key, uploadId: UploadId });
-    const record = { Bucket, Key: this.#recordOf({ UploadId }), Body };
-    await client.send(new sdk.PutObjectCommand(record)).catch(() => undefined);
+    return client.send(new sdk.PutObjectCommand({ Bucket, Key: record, Body })).then(
+      () => true,
+      () => false,
+    );
   }
 
   async #forget(Key: string): Promise<void> {
     const { sdk, client, bucket: Bucket } = this.#options;
     await client.send(new sdk.DeleteObjectCommand({ Bucket, Key })).catch(() => undefined);
   }
+}
 
-  #recordOf({ UploadId }: Pick<Part, "UploadId">): string {
-    return this.#prefix + createHash("sha256").update(UploadId).digest("hex").slice(0, 32);
-  }
+/** Returns a name for everything that determines the new object. */
+function identityOf(key: string, options: UploadOptions, encryption: Encryption): string {
+  const { contentId = randomUUID(), size, properties } = options;
+  const sorted = (record: object) => Object.entries(record).sort(([a], [b]) => (a < b ? -1 : 1));
+  const all = sorted({ ...properties, Metadata: sorted(properties.Metadata ?? {}) });
+  return createHash("sha256")
+    .update(JSON.stringify([key, contentId, size, all, encryption.sse, encryption.sseKmsKeyId]))
+    .digest("hex");
+}
+
+/** Returns whether another attempt may complete an upload that has failed with `thrown`. */
+function mayBeRetried(thrown: unknown, signal: AbortSignal | undefined): boolean {
+  // The successor of a cancelled attempt may already be using the upload.
+  if (signal?.aborted === true) return !isObsolete(signal);
+  const error = s3Error(thrown, "");
+  // Any other answer, such as InvalidPart, might be repeated for as long as the upload is reused.
+  if (httpStatusOf(thrown) !== undefined)
+    return hasCode(error, "Busy", "Unavailable", "PermissionDenied");
+  return !hasCode(error, "Conflict", "Stale", "InvalidArgument");
 }
 
 /** Parses an upload record. Returns undefined if it is invalid. */

@@ -3,17 +3,19 @@ import { createHash } from "node:crypto";
 import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
 import { isNoSuchObject, refuseIfAborted } from "../errors.ts";
 import {
+  digestOf,
   type PartOptions,
   sendParts,
   sendWhole,
   smallestPartBytes,
+  untimed,
   withGrace,
 } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import { fingerprintOf } from "../object-store/responses.ts";
 import type { Condition, Fence } from "./fence.ts";
 import type { Sdk } from "./middleware.ts";
-import type { MultipartUploads, Part } from "./multipart.ts";
+import type { MultipartUploads, OpenUpload, Part } from "./multipart.ts";
 
 /** Middleware at this step runs inside the SDK's retry loop. */
 const eachAttempt = { step: "deserialize" } as const;
@@ -24,6 +26,7 @@ export interface Upload extends PartOptions {
   readonly bucket: string;
   readonly key: string;
   readonly properties: ObjectProperties;
+  readonly contentId: string | undefined;
   readonly permit: (() => void) | undefined;
   readonly fence: Fence;
   readonly uploads: MultipartUploads;
@@ -58,15 +61,28 @@ function uploadParts(
   source: AsyncIterable<Uint8Array>,
 ): Promise<string | undefined> {
   const target = { Bucket: upload.bucket, Key: upload.key };
-  return upload.uploads.run(target, upload, async (begun, onPart) => {
-    const completed = await sendParts(source, upload, (body, PartNumber) => {
+  return upload.uploads.run(target, upload, async (open, onPart) => {
+    const completed = await sendParts(source, upload, async (body, PartNumber) => {
       onPart();
-      return sendPart(upload, { ...begun, PartNumber }, body);
+      const stored = await storedEtag(open, PartNumber, body);
+      if (stored !== undefined) return { ETag: stored, PartNumber };
+      return sendPart(upload, { ...open.upload, PartNumber }, body);
     });
     return upload.fence.put({ ...upload, look: upload.check }, (condition) =>
-      complete(upload, begun, completed, condition),
+      untimed(upload, complete(upload, open.upload, completed, condition)),
     );
   });
+}
+
+/** Returns the ETag of a part that need not be sent again. Verifies it unless KMS prevents that. */
+async function storedEtag(
+  { stored, usesKms }: OpenUpload,
+  partNumber: number,
+  body: Buffer,
+): Promise<string | undefined> {
+  const etag = stored.get(partNumber);
+  if (etag === undefined || usesKms) return etag;
+  return fingerprintOf(etag) === (await digestOf("md5", body)).toString("hex") ? etag : undefined;
 }
 
 /** Completes the upload. After a lost response, recognizes success by the object's ETag. */
@@ -101,7 +117,11 @@ async function sendPart(
   body: Buffer,
 ): Promise<CompletedPart> {
   const command = new upload.sdk.UploadPartCommand({ ...part, Body: body });
-  const { ETag } = await upload.client.send(command, withSignal(upload.signal));
+  command.middlewareStack.add(unlessCancelled(upload), eachAttempt);
+  // Let a part that is on its way arrive, because the next attempt can use it.
+  const { ETag } = await withGrace(upload.signal, (options) =>
+    upload.client.send(command, options),
+  );
   return { ETag, PartNumber: part.PartNumber };
 }
 
@@ -112,8 +132,4 @@ function unlessCancelled({ signal, operation }: Upload) {
       refuseIfAborted(signal, operation);
       return await next(input);
     };
-}
-
-function withSignal(signal: AbortSignal | undefined): { abortSignal?: AbortSignal } {
-  return signal === undefined ? {} : { abortSignal: signal };
 }

@@ -350,6 +350,7 @@ export class UnionLayers {
     const properties = await propertiesIn(source, path);
     const now = await target.ufs.write(path, content, {
       size,
+      contentId: JSON.stringify([source.ufs.uri, fingerprint]),
       attributes,
       properties,
       clientProperties,

@@ -22,6 +22,7 @@ import {
   type Task,
   type TaskResult,
 } from "../../rpc/protocol/tasks.ts";
+import { obsolete } from "../../ufs/errors.ts";
 import type { CopyTask } from "./replicate-task.ts";
 import { RetryHistory } from "./retry-history.ts";
 import { WritebackLease } from "../writeback/lease.ts";
@@ -133,8 +134,7 @@ export class WorkerTasks {
     this.follow(orders.term);
     this.#lease.extend(sentMs, orders.writebackLeaseMs);
     for (const taskId of orders.cancelled ?? []) {
-      const error = new WeirError("Cancelled", "The leader cancelled the task");
-      this.#running.get(taskId)?.abort.abort(error);
+      this.#running.get(taskId)?.abort.abort(obsolete("The leader cancelled the task"));
     }
     for (const task of orders.tasks) this.#start(task);
     return true;

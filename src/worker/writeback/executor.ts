@@ -37,6 +37,7 @@ import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { conflictError } from "../../ufs/conditions.ts";
 import { restoreParents } from "./parents.ts";
 import { isReplaced } from "./replaced-directories.ts";
+import { uploadOnce } from "./finished-uploads.ts";
 
 type ActionOf<K extends UfsAction["kind"]> = Extract<UfsAction, { kind: K }>;
 type Outcome = Partial<Omit<Extract<TaskResult, { kind: "ufsDone" }>, "kind" | "taskId" | "op">>;
@@ -332,8 +333,9 @@ export class WritebackExecutor {
         }
         if ((await changedRights()) !== undefined) throw conflictError(`Cannot write "${path}"`);
       }
-      const fingerprint = await this.#ufs.write(path, checkedBytes(), {
+      const options = {
         size,
+        contentId: action.contentId,
         expected,
         isExpectedTime,
         clientProperties: properties,
@@ -342,8 +344,11 @@ export class WritebackExecutor {
         keeps: replacedSource(layout, path),
         holeBytes: () => holeBytesOf(layout, signal),
         ...this.#attempt,
-      });
-      const rights = await this.#checks.storedRights(path, action, fingerprint);
+      };
+      const [ufs, checks] = [this.#ufs, this.#checks];
+      const write = () => ufs.write(path, checkedBytes(), options);
+      const fingerprint = await uploadOnce({ ufs, checks }, action, expected, write);
+      const rights = await checks.storedRights(path, action, fingerprint);
       return { fingerprint, stored: { fingerprint, size, mtime }, rights };
     } catch (thrown) {
       if (readError === undefined || signal.aborted) throw thrown;

@@ -86,6 +86,19 @@ describe("An Azure container as UFS", function () {
     assert.equal(downloads, 2);
   });
 
+  it("resumes an upload with the staged blocks that have the right content", async () => {
+    const content = randomBytes(33 * 1024 ** 2);
+    const size = content.length;
+    const permit = () => assert.fail("the lease has lapsed");
+    await assert.rejects(ufs.write("f", chunksOf(content), { size, permit }));
+    assert.equal(await ufs.stat("f"), undefined);
+    content[size - 1]! ^= 1;
+    tap.takeChanges();
+    await ufs.write("f", chunksOf(content), { size });
+    assert.equal(tap.takeChanges().length, 2, "the last block and the list");
+    assert.ok(content.equals(await readWhole(ufs, "f")));
+  });
+
   it("keeps a blob that another client writes between the check and the change", async () => {
     const conflict = { code: "Conflict" };
     const write = (expected: string | null) => ufs.write("f", chunksOf("x"), { size: 1, expected });

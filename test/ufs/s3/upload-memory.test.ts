@@ -59,7 +59,7 @@ class SlowBucket {
       },
       uploads: {
         run: (target: object, _: unknown, use: (begun: object, onPart: () => void) => unknown) =>
-          use({ ...target, UploadId: "u" }, () => undefined),
+          use({ upload: { ...target, UploadId: "u" }, stored: new Map() }, () => undefined),
       },
       check: async () => undefined,
       ...{ look: async () => undefined, memory: this.memory, aside: undefined },

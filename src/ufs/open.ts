@@ -95,7 +95,7 @@ function openAt(address: UfsAddress, target: OpenOptions): Promise<UnderFileSyst
         target.disks?.filter((disk) => disk.uri === uri),
       );
     case "s3":
-      return openS3(address, options, Date.now, target.warn);
+      return openS3(address, options, Date.now, target.warn, target.readOnly);
     case "az":
       return openAzure(address, options, target.warn);
     case "http":

@@ -91,6 +91,11 @@ export class Bucket extends ObjectStore {
     }
   }
 
+  /** Periodically aborts Weir's abandoned multipart uploads, until `close`. */
+  scheduleSweeps(): void {
+    this.#uploads.scheduleSweeps();
+  }
+
   close(): void {
     this.#uploads.close();
     this.#client.destroy();
@@ -187,7 +192,7 @@ export class Bucket extends ObjectStore {
       memory: this.memory,
       ...{ fence: this.#fence, uploads: this.#uploads },
     };
-    this.#uploads.startSweeping();
+    void this.#uploads.sweepOnce();
     const etag = await this.#run(operation, signal, () => upload(target, source));
     if (size > smallestPartBytes) await this.properties.restoreTags(key, properties, operation);
     if (isUsableEtag(etag)) return fingerprintOf(etag!);

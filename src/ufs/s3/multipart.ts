@@ -41,6 +41,8 @@ export interface OpenUpload {
   readonly stored: ReadonlyMap<number, string>;
   /** Whether KMS encrypts the parts, in which case their ETags are not checksums. */
   readonly usesKms: boolean;
+  /** True while a request to complete the upload has had no response. */
+  isCompleting: boolean;
 }
 
 interface Recorded extends OpenUpload {
@@ -82,6 +84,7 @@ export class MultipartUploads {
   readonly #encryption: Encryption;
   readonly #prefix: string;
   #sweeper: NodeJS.Timeout | undefined;
+  #hasSwept = false;
 
   constructor(options: MultipartUploadsOptions, encryption: Encryption) {
     this.#encryption = encryption;
@@ -100,7 +103,6 @@ export class MultipartUploads {
   ): Promise<T> {
     const { nowMs } = this.#options;
     const { contentId, signal } = options;
-    this.startSweeping();
     const prefix = `${this.#prefix}${identityOf(target.Key, options, this.#encryption)}/`;
     const found = contentId === undefined ? undefined : await this.#find(target, prefix, signal);
     const open = found ?? (await this.#create(target, prefix, options));
@@ -123,7 +125,8 @@ export class MultipartUploads {
       await recording;
       const isKept =
         contentId !== undefined && recordedMs !== undefined && mayBeRetried(thrown, signal);
-      if (!isKept) await this.#discard(open);
+      // Only an abort keeps an abandoned request from completing the upload at some later time.
+      if (!isKept || open.isCompleting) await this.#discard(open);
       throw thrown;
     }
   }
@@ -144,7 +147,14 @@ export class MultipartUploads {
     // The name holds all that a retry needs, which saves it a request.
     const record = `${prefix}${usesKms ? "kms" : "md5"}.${Buffer.from(UploadId!).toString("base64url")}`;
     const upload = { ...target, UploadId: UploadId! };
-    return { upload, stored: new Map(), usesKms, record, recordedMs: undefined };
+    return {
+      upload,
+      stored: new Map(),
+      usesKms,
+      isCompleting: false,
+      record,
+      recordedMs: undefined,
+    };
   }
 
   /** Returns the unfinished upload that is recorded under `Prefix`, if its parts can be listed. */
@@ -186,7 +196,7 @@ export class MultipartUploads {
       PartNumberMarker = page.IsTruncated === true ? page.NextPartNumberMarker : undefined;
     } while (PartNumberMarker !== undefined);
     const recordedMs = first.LastModified?.getTime() ?? 0;
-    return { upload, stored, usesKms: etags === "kms", record, recordedMs };
+    return { upload, stored, usesKms: etags === "kms", isCompleting: false, record, recordedMs };
   }
 
   /** Copies a large object in parts on the server. Returns the ETag if the server reports one. */
@@ -198,7 +208,8 @@ export class MultipartUploads {
   ): Promise<string | undefined> {
     const { sdk, client } = this.#options;
     const { size, partBytes, guard, operation } = options;
-    return this.run(target, options, async ({ upload, stored }, onPart) => {
+    return this.run(target, options, async (open, onPart) => {
+      const { upload, stored } = open;
       const parts: CompletedPart[] = [];
       const copyPart = async (PartNumber: number, offset: number) => {
         refuseIfAborted(options.signal, operation);
@@ -218,7 +229,10 @@ export class MultipartUploads {
       requirePermit(options, operation);
       const request = { ...upload, MultipartUpload: { Parts: parts } };
       const { ETag } = await guard((condition) =>
-        client.send(new sdk.CompleteMultipartUploadCommand({ ...request, ...condition })),
+        completing(
+          open,
+          client.send(new sdk.CompleteMultipartUploadCommand({ ...request, ...condition })),
+        ),
       );
       return ETag;
     });
@@ -244,11 +258,14 @@ export class MultipartUploads {
     }
   }
 
-  /** Aborts abandoned uploads now and then every `sweepMs`, unless that is already being done. */
-  startSweeping(): void {
-    if (this.#sweeper !== undefined) return;
-    this.#sweeper = setInterval(() => void this.#sweep(), sweepMs).unref();
-    void this.#sweep();
+  /** Aborts abandoned uploads every `sweepMs`, because no further write may ever come. */
+  scheduleSweeps(): void {
+    this.#sweeper ??= setInterval(() => void this.#sweep(), sweepMs).unref();
+  }
+
+  /** Aborts abandoned uploads unless that has been done before. Never rejects. */
+  async sweepOnce(): Promise<void> {
+    if (!this.#hasSwept) await this.#sweep();
   }
 
   close(): void {
@@ -258,6 +275,7 @@ export class MultipartUploads {
   /** Never rejects. */
   async #sweep(): Promise<void> {
     const { sdk, client, bucket: Bucket, nowMs } = this.#options;
+    this.#hasSwept = true;
     try {
       const range = { Bucket, Prefix: this.#prefix, MaxKeys: sweepLimit };
       const { Contents = [] } = await client.send(new sdk.ListObjectsV2Command(range));
@@ -299,6 +317,17 @@ export class MultipartUploads {
   async #forget(Key: string): Promise<void> {
     const { sdk, client, bucket: Bucket } = this.#options;
     await client.send(new sdk.DeleteObjectCommand({ Bucket, Key })).catch(() => undefined);
+  }
+}
+
+/** Awaits the request that completes an upload, and notes whether it may still be on its way. */
+export async function completing<T>(open: OpenUpload, request: Promise<T>): Promise<T> {
+  open.isCompleting = true;
+  try {
+    return await request;
+  } catch (thrown) {
+    open.isCompleting = httpStatusOf(thrown) === undefined;
+    throw thrown;
   }
 }
 

@@ -13,6 +13,7 @@ export async function openS3(
   options: Readonly<Record<string, string>>,
   nowMs: () => number = Date.now,
   warn: Warn = () => undefined,
+  readOnly = false,
 ): Promise<UnderFileSystem> {
   const uri = prefix === "" ? `s3://${bucket}` : `s3://${bucket}/${prefix}`;
   const sdk = await import("@aws-sdk/client-s3");
@@ -20,5 +21,6 @@ export async function openS3(
   const bucketOptions = bucketOptionsOf(options, uri, Object.values(sdk.StorageClass));
   const client = await clientOf(sdk, options, uri, bucketOptions);
   const s3Bucket = new Bucket({ sdk, client, bucket, root: prefix, nowMs, warn }, bucketOptions);
+  if (!readOnly) s3Bucket.scheduleSweeps();
   return new ObjectFileSystem(uri, s3Bucket, max);
 }

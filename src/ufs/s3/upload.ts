@@ -15,7 +15,7 @@ import type { ObjectProperties } from "../object-store/properties.ts";
 import { fingerprintOf } from "../object-store/responses.ts";
 import type { Condition, Fence } from "./fence.ts";
 import type { Sdk } from "./middleware.ts";
-import type { MultipartUploads, OpenUpload, Part } from "./multipart.ts";
+import { completing, type MultipartUploads, type OpenUpload, type Part } from "./multipart.ts";
 
 /** Middleware at this step runs inside the SDK's retry loop. */
 const eachAttempt = { step: "deserialize" } as const;
@@ -69,7 +69,7 @@ function uploadParts(
       return sendPart(upload, { ...open.upload, PartNumber }, body);
     });
     return upload.fence.put({ ...upload, look: upload.check }, (condition) =>
-      untimed(upload, complete(upload, open.upload, completed, condition)),
+      untimed(upload, completing(open, complete(upload, open.upload, completed, condition))),
     );
   });
 }

@@ -142,6 +142,16 @@ describe("an interrupted multipart upload [needs: s3]", function () {
     assert.deepEqual([await unfinished(), await keys()], [[], undefined]);
   });
 
+  it("is aborted if a request to complete it may still arrive", async () => {
+    const ending = new AbortController();
+    tap.beforeCall = async ({ method, query }) => {
+      if (method === "POST" && query.includes("uploadId")) ending.abort(lapse);
+      return method !== "POST" || !ending.signal.aborted;
+    };
+    await assert.rejects(write(ufs, { signal: ending.signal }), lapse);
+    assert.deepEqual([await unfinished(), await keys()], [[], undefined]);
+  });
+
   it("cannot be completed by a stale attempt after its successor", async () => {
     let wake: (() => void) | undefined;
     async function* stalling() {

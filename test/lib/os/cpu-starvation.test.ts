@@ -1,5 +1,10 @@
 import assert from "node:assert/strict";
-import { cpuStatFiles, discountingStarvation, isStarved, useBetween } from "../../../src/lib/os/cpu-starvation.ts";
+import {
+  cpuStatFiles,
+  discountingStarvation,
+  isStarved,
+  useBetween,
+} from "../../../src/lib/os/cpu-starvation.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 
 describe("CPU starvation", () => {

@@ -21,6 +21,8 @@ const codeOfS3Name: Readonly<Record<string, ErrorCode>> = {
   TokenRefreshRequired: "PermissionDenied",
   // The object is archived.
   InvalidObjectState: "PermissionDenied",
+  "KMS.DisabledException": "PermissionDenied",
+  "KMS.KMSInvalidStateException": "PermissionDenied",
   InvalidStorageClass: "InvalidArgument",
   CredentialsProviderError: "PermissionDenied",
   PreconditionFailed: "Stale",
@@ -28,6 +30,7 @@ const codeOfS3Name: Readonly<Record<string, ErrorCode>> = {
   OperationAborted: "Busy",
   SlowDown: "Busy",
   ThrottlingException: "Busy",
+  "KMS.ThrottlingException": "Busy",
   TooManyRequests: "Busy",
   RequestLimitExceeded: "Busy",
   QuotaExceeded: "NoSpace",
@@ -40,6 +43,20 @@ const codeOfS3Name: Readonly<Record<string, ErrorCode>> = {
   TimeoutError: "Unavailable",
   InternalError: "Unavailable",
   ServiceUnavailable: "Unavailable",
+  // These have the status 400, but concern one transfer, so another attempt can succeed.
+  BadDigest: "ProtocolError",
+  IncompleteBody: "ProtocolError",
+  InvalidPart: "ProtocolError",
+  XAmzContentSHA256Mismatch: "ProtocolError",
+};
+
+/**
+ * A response to HEAD has no body, and so no error code. S3's usual 503 is SlowDown, and its usual
+ * 400 means an expired token or an object that is encrypted with a customer's key.
+ */
+const codeOfBareStatus: Readonly<Record<number, ErrorCode>> = {
+  400: "PermissionDenied",
+  503: "Busy",
 };
 
 const connectionErrorCodes: ReadonlySet<unknown> = new Set([
@@ -100,10 +117,9 @@ export function s3Error(thrown: unknown, operation: string, signal?: AbortSignal
   if (certificate !== undefined) return certificate;
   const { name, code, message, $metadata } = (thrown ?? {}) as ServiceFailure;
   const status = $metadata?.httpStatusCode;
-  // A response to HEAD has no body, and so no error code. S3's usual 503 is SlowDown.
-  const isBareSlowDown = status === 503 && (name === "Unknown" || name === "503");
+  const isBare = status !== undefined && (name === "Unknown" || name === String(status));
   const meaning =
-    (isBareSlowDown ? "Busy" : undefined) ??
+    (isBare ? codeOfBareStatus[status] : undefined) ??
     (typeof name === "string" ? codeOfS3Name[name] : undefined) ??
     (connectionErrorCodes.has(code) ? "Unavailable" : undefined) ??
     (status === undefined ? undefined : codeOfStatus(status));
@@ -199,6 +215,8 @@ export function statusError(status: number, operation: string, detail?: string):
 }
 
 const statusCodes: Readonly<Record<number, ErrorCode>> = {
+  // Not `InvalidArgument`, which write-back takes for a refused name or a missing object.
+  400: "NotPermitted",
   401: "PermissionDenied",
   403: "PermissionDenied",
   404: "NotFound",

@@ -17,6 +17,7 @@ import type { InodeId } from "../../../src/lib/ids.ts";
 import { unlinkedPath } from "../../../src/lib/reserved-names.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import { openS3 } from "../../../src/ufs/s3/s3.ts";
+import { failureClassOf } from "../../../src/lib/ufs-failures.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { chunksOf, put, readWhole, removeTree } from "../../contract/ufs.ts";
 import { eventually } from "../../support/eventually.ts";
@@ -100,6 +101,18 @@ describe("a bucket with server or network faults [needs: s3]", function () {
     await putDirectly("f", "x");
     tap.beforeCall = () => Promise.resolve(slowDown);
     await assert.rejects(ufs.stat("f", "file"), { code: "Busy" });
+  });
+
+  it("treats an unknown 400 as a refusal, but not one that another attempt can avoid", async () => {
+    const classOf = (code: string) => {
+      tap.beforeCall = async ({ method }) => method !== "PUT" || { status: 400, code };
+      return put(ufs, "f", "x").then(() => assert.fail("it was stored"), failureClassOf);
+    };
+    assert.equal(await classOf("InvalidRequest"), "refused");
+    assert.equal(await classOf("BadDigest"), undefined);
+    // Write-back keeps retrying denials, which outlasts the renewal of an expired token.
+    tap.beforeCall = async () => ({ status: 400, code: "ExpiredToken" });
+    await assert.rejects(put(ufs, "f", "x"), { code: "PermissionDenied" });
   });
 
   it("reads successive objects on the fast path and falls back to the SDK on errors", async () => {

@@ -226,6 +226,11 @@ export interface Move {
   readonly replacedProperties?: PortableProperties | undefined;
   /** Where to retain the file that the rename replaces. */
   readonly aside?: RetainOptions | undefined;
+  /**
+   * Lets a directory rename go on without the files that the UFS refuses to copy, such as archived
+   * objects. They stay in place with their directories. It may throw to end the rename.
+   */
+  readonly onDenied?: ((path: string, error: WeirError) => void) | undefined;
 }
 
 export interface ReadOptions {

@@ -1,9 +1,13 @@
 /**
- * Rejects a directory rename if a path below it would exceed S3's key length limit. The state
- * machine cannot walk a tree or list a bucket, so the leader checks before proposing the rename.
+ * Rejects directory renames that write-back could not finish.
  *
+ * One kind is a rename after which a path below it would exceed S3's key length limit. The state
+ * machine cannot walk a tree or list a bucket, so the leader checks before proposing the rename.
  * The check has a time limit, because the client is waiting. If it misses an overlong key, the
  * rename fails later during write-back, before any object is deleted, and the failure is reported.
+ *
+ * The other kind would wait behind an operation that a bucket keeps denying, such as the rename of
+ * an archived object. All later changes in the directory would then wait too.
  */
 import { timeoutSignal } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -18,6 +22,9 @@ import { edgeOf, inodeOf, may, mountOf } from "../state/core/queries.ts";
 import { extraKeyBytes, keyBytesOf, keyBytesOfName } from "../state/writeback/ufs-limits.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
+import { ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
+import { bucketsOf } from "../state/mounts/buckets.ts";
+import type { WritebackQueue } from "../writeback/queue.ts";
 import { namesBelow } from "../reads/listings.ts";
 
 const walkTimeoutMs = 3000;
@@ -56,6 +63,25 @@ export function lengthenedDirectories(
   if (command.exchange !== true) return move(source, target);
   const temporary = { parent: source.parent, name: longestExchangeName };
   return [...move(source, target), ...move(target, source), ...move(source, temporary)];
+}
+
+/** Returns whether a command moves a directory in which a bucket keeps denying write-back. */
+export function movesBlockedDirectory(
+  reader: StateReader,
+  writeback: Pick<WritebackQueue, "isDeniedBelow"> | undefined,
+  command: Command,
+): boolean {
+  if (command.kind !== "rename") return false;
+  const links = [{ parent: command.sourceParent, name: command.sourceName }];
+  if (command.exchange === true)
+    links.push({ parent: command.targetParent, name: command.targetName });
+  return links.some((link) => {
+    const edge = edgeOf(reader, link.parent, link.name);
+    const directory = edge?.kind === "directory" ? inodeOf(reader, edge.child)! : undefined;
+    if (directory?.mountPoint !== false || bucketsOf(reader, directory).length === 0) return false;
+    const path = ufsPathOfLink(reader, link);
+    return path !== undefined && writeback?.isDeniedBelow(directory.mountId, path) === true;
+  });
 }
 
 /** @throws WeirError `NameTooLong` if a key below one of the directories would be too long */

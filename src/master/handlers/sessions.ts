@@ -21,7 +21,11 @@ import { checkUfs, ufsToCheck } from "../ufs-sync/mount-check.ts";
 import { isFresh, type MasterParts, readBarrier } from "./context.ts";
 import type { Outcome } from "../runtime/proposer.ts";
 import { inheritedChanges, preservePrefixRights } from "./prefix-rights.ts";
-import { checkDescendantKeys, lengthenedDirectories } from "./rename-check.ts";
+import {
+  checkDescendantKeys,
+  lengthenedDirectories,
+  movesBlockedDirectory,
+} from "./rename-check.ts";
 import { hasRole } from "../../security/principal.ts";
 import { isKnownOwner, ownsSession, sessionOwnerOf } from "../auth/session-owners.ts";
 import { writeTokensOf } from "./block-tokens.ts";
@@ -134,11 +138,16 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
 
 /**
  * Returns whether the request must be validated against a UFS first: it adds or changes a mount as
- * the superuser, or renames a directory to a longer path.
+ * the superuser, or renames a directory that gets a longer path or has blocked write-back.
  */
-function queriesUfs({ metastore }: MasterParts, { caller, commands }: Request): boolean {
+function queriesUfs(parts: MasterParts, { caller, commands }: Request): boolean {
+  const { metastore } = parts;
   if (caller === undefined && commands.some(changesUfs)) return true;
-  return commands.some((command) => lengthenedDirectories(metastore, command, caller).length > 0);
+  return commands.some(
+    (command) =>
+      lengthenedDirectories(metastore, command, caller).length > 0 ||
+      movesBlockedDirectory(metastore, parts.leading()?.writeback, command),
+  );
 }
 
 function deletesJob({ commands }: Request): boolean {
@@ -302,7 +311,11 @@ async function checkAgainstUfs(
   for (const [place, command] of commands.entries()) {
     const ufs = caller === undefined ? ufsToCheck(parts.metastore, command) : undefined;
     const moved = lengthenedDirectories(parts.metastore, command, caller);
-    const { dispatcher, loader } = await parts.leader(signal);
+    const { dispatcher, loader, writeback } = await parts.leader(signal);
+    if (movesBlockedDirectory(parts.metastore, writeback, command)) {
+      const detail = "the UFS denies an earlier change in the directory; see weir status";
+      return refused(request, { place, code: "PermissionDenied", detail });
+    }
     try {
       await checkDescendantKeys({ reader: parts.metastore, loader }, moved);
       if (ufs === undefined) continue;

@@ -151,6 +151,7 @@ export class LeaderServices {
     leaderTerm.signal.addEventListener("abort", () => (proposer.onClientRequest = undefined));
     this.loader = new DirectoryLoader({
       ...shared,
+      renamesOf: (mount) => moves.renamesOf(mount),
       moveOf: (mount, path) => {
         const move = moves.moveOf(mount, path);
         // The UFS directory cannot be listed until this rename or delete is written back, so stop

@@ -21,7 +21,15 @@ import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { Caller, Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Link, Mount, WritebackOp } from "../state/core/model.ts";
-import { edgeOf, inodeOf, may, mountOf, mountTargetOf, movesPath } from "../state/core/queries.ts";
+import {
+  edgeOf,
+  inodeOf,
+  may,
+  mountOf,
+  mountTargetOf,
+  movesPath,
+  remainingPathsOf,
+} from "../state/core/queries.ts";
 import { mayBeSameObject } from "../state/mounts/fingerprints.ts";
 import { isRefreshable } from "../state/mounts/load-commands.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
@@ -102,7 +110,11 @@ export class NameObserver {
     const scope = { ...request, mount, path: join(above, ...request.below), signal };
     const hasTimes = bucketsOf(reader, parent).length > 0 && scope.mode !== "settled";
     if (hasTimes) await this.#awaitCopies(scope);
-    const isMoving = () => renamesOf(mount.id).some((op) => movesPath(op, scope.path));
+    const isAsked = (path: string) => request.names.some((name) => join(scope.path, name) === path);
+    const isMoving = () =>
+      renamesOf(mount.id).some(
+        (op) => movesPath(op, scope.path) || remainingPathsOf(op)?.some(isAsked) === true,
+      );
     const listed = await this.#query(scope, async (limited) => {
       await this.#waitWhile(isMoving, parent.id, limited);
       return this.#listRange(scope, limited);

@@ -1,5 +1,5 @@
 /** Lists a page of a UFS directory, or looks up a single name, through a worker. */
-import { type Clock, sleep, timeoutSignal } from "../../lib/clock.ts";
+import { type Clock, sleep, sleepOn, timeoutSignal } from "../../lib/clock.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
@@ -10,8 +10,10 @@ import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 import { disksWith } from "../state/mounts/disks.ts";
+import { nameOf } from "../state/writeback/conflicts.ts";
 import { runListing } from "./disk-workers.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import { remainingNames, withRemaining } from "./remaining-entries.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 
 /** Names per page. */
@@ -21,6 +23,11 @@ const pageTimeoutMs = 600_000;
 const movePauseMs = 20;
 /** How long a listing waits for a pending rename, which may be slow or blocked by a failure. */
 const moveTimeoutMs = 600_000;
+/** A directory that is not loaded yet is waited for during this much of a remote UFS's outage. */
+const outageWaitMs = 20_000;
+const outagePauseMs = 1000;
+/** A failure that comes this long after the previous one belongs to another outage. */
+const outageGapMs = 60_000;
 
 /**
  * One page of a UFS listing, with the log index that this master had applied when it requested the
@@ -55,6 +62,8 @@ export interface UfsListerOptions {
    * for. Pending changes below the directory do not matter, because a sync skips their names.
    */
   readonly moveOf: (mount: MountId, path: string) => WritebackOp | undefined;
+  /** Returns the mount's queued renames. Default: none. */
+  readonly renamesOf?: (mount: MountId) => readonly WritebackOp[];
 }
 
 /** A directory's location in a UFS. */
@@ -65,6 +74,8 @@ interface UfsLocation {
 
 export class UfsLister {
   readonly #options: UfsListerOptions;
+  /** Monotonic times of the first and the latest failed listing of each unreachable UFS. */
+  readonly #outages = new Map<MountId, { readonly firstMs: number; readonly lastMs: number }>();
 
   constructor(options: UfsListerOptions) {
     this.#options = options;
@@ -95,6 +106,8 @@ export class UfsLister {
     if (location === undefined) return undefined;
     const { mount, path } = location;
     const listedAtIndex = appliedIndex();
+    // These are looked up first, so that one that is moved meanwhile is seen at least once.
+    const remaining = await this.#remainingIn(location, request, signal);
     const result = await runListing(
       this.#options,
       {
@@ -109,6 +122,11 @@ export class UfsLister {
       },
       AbortSignal.any([signal, timeoutSignal(pageTimeoutMs)]),
     );
+    if (this.#awaitsOutage(directory, mount, result)) {
+      await sleepOn(clock, outagePauseMs, signal);
+      signal.throwIfAborted();
+      return this.list(directory, request, signal);
+    }
     const disks = result.kind === "listed" ? result.disks : undefined;
     if (disks !== undefined && disksWith(mount, disks)?.length !== mount.disks?.length) {
       await propose([{ kind: "recordDisks", mount: mount.id, disks }], signal);
@@ -118,8 +136,10 @@ export class UfsLister {
     if (result.kind === "listed") {
       const { entries, last, hasMarker } = result;
       const upTo = last ? undefined : (result.after ?? entries.at(-1)?.name);
+      const isInPage = ({ name }: UfsEntry) =>
+        request.only !== undefined || upTo === undefined || name <= upTo;
       return {
-        entries,
+        entries: withRemaining(entries, remaining.filter(isInPage)),
         upTo,
         listedAtIndex,
         hasMarker,
@@ -130,10 +150,47 @@ export class UfsLister {
     }
     if (path !== "" && isMissing(result)) {
       await this.#checkRoot(mount, signal);
-      return { entries: [], upTo: undefined, listedAtIndex, isGone: true, isSteady };
+      const isGone = remaining.length === 0;
+      return { entries: remaining, upTo: undefined, listedAtIndex, isGone, isSteady };
     }
     if (path === "" && isMissing(result)) throw noRoot(mount, result);
     throw failureOf(result, `Cannot list "${mount.uri}/${path}"`);
+  }
+
+  /**
+   * Returns whether to repeat a failed listing. A loaded directory has metadata to fall back on, and
+   * a long outage must not delay every caller.
+   */
+  #awaitsOutage(directory: InodeId, mount: Mount, result: TaskResult): boolean {
+    if (result.kind !== "failed" || result.code !== "Unavailable") {
+      this.#outages.delete(mount.id);
+      return false;
+    }
+    const { reader, clock } = this.#options;
+    const lastMs = clock.monotonicMs();
+    const known = this.#outages.get(mount.id);
+    const firstMs = known && lastMs - known.lastMs < outageGapMs ? known.firstMs : lastMs;
+    this.#outages.set(mount.id, { firstMs, lastMs });
+    const isRemote = (mount.layers ?? [mount]).some(({ uri }) => !uri.startsWith("file:"));
+    const isLoaded = inodeOf(reader, directory)?.loaded !== false;
+    return isRemote && !isLoaded && lastMs - firstMs < outageWaitMs;
+  }
+
+  /** Looks up the requested entries that a rename of the directory has not been able to move. */
+  async #remainingIn(
+    { mount, path }: UfsLocation,
+    { after = "", only }: { after?: string | undefined; only?: string | undefined },
+    signal: AbortSignal,
+  ): Promise<UfsEntry[]> {
+    const paths = remainingNames(this.#options.renamesOf?.(mount.id) ?? [], path).filter(
+      ({ name }) => (only === undefined ? name > after : name === only),
+    );
+    if (paths.length === 0) return [];
+    const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path: "", paths };
+    const limit = AbortSignal.any([signal, timeoutSignal(pageTimeoutMs)]);
+    const result = await runListing(this.#options, { ...task, after: undefined, limit: 0 }, limit);
+    if (result.kind !== "listed") throw failureOf(result, `Cannot list "${mount.uri}/${path}"`);
+    return result.entries.map((entry) => ({ ...entry, name: nameOf(entry.name) }));
   }
 
   /**

@@ -3,7 +3,7 @@
  * result, or with its operation back in the queue for a retry after a backoff.
  */
 import { sleepOn } from "../../lib/clock.ts";
-import { toWeirError, type WeirError } from "../../lib/errors.ts";
+import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { UfsObstacle } from "../../rpc/protocol/conflicts.ts";
@@ -249,6 +249,16 @@ export class WritebackAttempts {
   async #resolve(pending: PendingWriteback, obstacle: UfsObstacle): Promise<void> {
     const { op } = pending;
     const { reader, logger, resync } = this.#options;
+    if (obstacle.denied !== undefined && op.action.kind === "rename") {
+      const { remaining, message } = obstacle.denied;
+      // The set can only shrink, so an equal length means that this attempt has moved nothing.
+      if (remaining.length === op.action.remaining?.length)
+        throw new WeirError("PermissionDenied", message);
+      const narrowed = { op: op.id, obstacle, affected: [], scannedUpTo: op.id };
+      await this.#propose([pending], [{ kind: "ufsConflict", ...narrowed }]);
+      this.#pause(pending);
+      return;
+    }
     logger.warn(
       { op: op.id, reason: obstacle.reason, path: obstacle.path },
       "write-back conflicts with a change in the UFS",

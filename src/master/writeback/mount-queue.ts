@@ -17,6 +17,7 @@ import type { WritebackOpId } from "../../lib/ids.ts";
 import { SortedIds } from "../../lib/collections/sorted-ids.ts";
 import { maxExamples } from "../../rpc/protocol/problems.ts";
 import type { WritebackOp } from "../state/core/model.ts";
+import { remainingPathsOf } from "../state/core/queries.ts";
 import { PathOrder } from "./path-order.ts";
 
 const lookAhead = 256;
@@ -152,6 +153,17 @@ export class MountQueue {
       if (examples.push({ op: pending.op, attempts, error }) === maxExamples) break;
     }
     return { count: this.#stuck.size, examples };
+  }
+
+  /** Returns whether the UFS keeps denying an operation below `directory`. Checks only a sample. */
+  isDeniedBelow(directory: string): boolean {
+    let left = alwaysHeld;
+    for (const { op, refusal } of this.#stuck) {
+      if (left-- === 0) break;
+      const isBelow = pathsOf(op).some((path) => path.startsWith(`${directory}/`));
+      if (isBelow && refusal === "PermissionDenied") return true;
+    }
+    return false;
   }
 
   /** Whether another scheduling round may find more ready operations. */
@@ -436,9 +448,9 @@ function contentPathOf({ action }: WritebackOp): readonly string[] {
   return action.kind === "persist" ? [`\0${action.inode}`] : [];
 }
 
-export function pathsOf({ action }: WritebackOp): readonly string[] {
+export function pathsOf(op: WritebackOp): readonly string[] {
+  const { action } = op;
   if (action.kind === "persist" && action.reads !== undefined) return [action.path, action.reads];
   if (action.kind !== "rename") return [action.path];
-  const { from, to } = action;
-  return [from, to];
+  return [action.from, ...(remainingPathsOf(op) ?? [action.to])];
 }

@@ -178,6 +178,11 @@ export class WritebackQueue {
     return this.#queues.get(mount)?.writeback.latestAt(path);
   }
 
+  /** Returns whether the UFS keeps denying an operation below the directory `path`. */
+  isDeniedBelow(mount: MountId, path: string): boolean {
+    return this.#queues.get(mount)?.writeback.isDeniedBelow(path) === true;
+  }
+
   /** Counts a mount's operations that failed permanently or keep failing. */
   stuck(mount: MountId): StuckOps {
     return this.#queues.get(mount)?.writeback.stuck() ?? { count: 0, examples: [] };

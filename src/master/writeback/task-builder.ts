@@ -120,6 +120,7 @@ export async function workOf(
         base,
         ...knownDirectoryOf(reader, inodeOf(reader, inode), from),
         maySubstitute: action.maySubstitute,
+        remaining: action.remaining,
         replacedProperties: action.replacedProperties,
         targetBase: isExchangePath(to) ? undefined : expectedBase(context, op, targetNameOf(op)),
       });

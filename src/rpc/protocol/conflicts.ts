@@ -103,10 +103,13 @@ export const ufsObstacle = struct({
    * - `refused`: the UFS cannot store the name at the end of `path`, which a rename would create.
    * - `noParent`: the directory `path` is missing. Only a batch reports this.
    * - `otherRights`: the entry at `path` was given `rights` outside Weir.
+   * - `denied`: the directory `path` was renamed, except for some files that cannot be copied.
    */
-  reason: word("occupied", "baseLost", "refused", "otherRights", "noParent"),
+  reason: word("occupied", "baseLost", "refused", "otherRights", "noParent", "denied"),
   path: name,
   rights: appended(rights),
+  /** For `denied`: those files, relative to `path`, and why the first one cannot be moved. */
+  denied: appended(struct({ remaining: list(name), message: text })),
 });
 export type UfsObstacle = Infer<typeof ufsObstacle>;
 

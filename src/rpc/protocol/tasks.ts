@@ -154,6 +154,8 @@ export const ufsAction = union({
     replacedProperties: appended(clientProperties),
     /** For a directory: one that has replaced it is left alone. */
     directory: appended(knownDirectory),
+    /** Only these files, relative to `from`, are still to be moved. */
+    remaining: appended(list(name)),
   },
   mkdir: {
     path: name,

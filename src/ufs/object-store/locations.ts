@@ -1,8 +1,8 @@
-/** Resolves UFS paths to object keys. */
+/** Resolves UFS paths to object keys, and back. */
 import { WeirError } from "../../lib/errors.ts";
 import { internalComponentsOf, joinPath } from "../paths.ts";
 import { below, requireKeyLength } from "./keys.ts";
-import { digestOf, type ParsedName, parseName } from "./names.ts";
+import { digestOf, nameOf, objectNameOf, type ParsedName, parseName } from "./names.ts";
 import { type ObjectStore, pageLimit } from "./store.ts";
 
 export interface KeyLocation {
@@ -35,6 +35,18 @@ export async function locateKey(
   }
   requireKeyLength(key, operation);
   return { key, isObject };
+}
+
+/** Returns the path under which listings show the object at `key`. */
+export async function pathOfKey(
+  store: ObjectStore,
+  key: string,
+  operation: string,
+): Promise<string> {
+  const parts = key.slice(below(store.root).length).split("/");
+  const names = parts.map((part) => nameOf(part, store.unsafeNames));
+  if (await store.hasBelow(key, operation)) names[names.length - 1] = objectNameOf(parts.at(-1)!);
+  return names.join("/");
 }
 
 /** Finds the full key component for an abbreviated name, by its prefix and digest. */

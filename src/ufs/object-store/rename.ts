@@ -3,8 +3,10 @@
  * finished copies (rename-checkpoint.ts). If a copy has a new ETag, the old one stays valid (previous-fingerprints.ts).
  *
  * Readers use the source directory until its rename completes, so nothing is deleted before
- * everything is copied. Objects that are added to the source meanwhile are moved too.
+ * everything is copied. Objects that are added to the source meanwhile are moved too. An object
+ * that cannot be copied may stay, together with the markers that hold its directories' rights.
  */
+import { Readable } from "node:stream";
 import { isDeepStrictEqual } from "node:util";
 import pMap from "p-map";
 import { batchesOf } from "../../lib/collections/batches.ts";
@@ -14,6 +16,7 @@ import { requirePermit } from "../errors.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import type { Conditional, Move, OperationControl } from "../types.ts";
 import { below, compareKeys, noteKey, replacedKey } from "./keys.ts";
+import { pathOfKey } from "./locations.ts";
 import { noteFormer, previousFingerprints, retainHiddenCopy } from "./previous-fingerprints.ts";
 import { hasHeadersAndTags, haveSameProperties, propertiesAfterRename } from "./properties.ts";
 import { objectsPerCheckpoint, RenameCheckpoint } from "./rename-checkpoint.ts";
@@ -102,7 +105,7 @@ export async function renameObject(
 export async function renameBelow(
   store: ObjectStore,
   renameKeys: RenameKeys,
-  control: Conditional,
+  control: Conditional & Pick<Move, "onDenied">,
   operation: string,
 ): Promise<boolean> {
   const checkpoint = new RenameCheckpoint(store, renameKeys, operation);
@@ -120,9 +123,10 @@ export async function renameBelow(
     operation,
   );
   await move.pass({ deletes: false, checkpoint });
-  do await move.pass({ deletes: true });
-  while (await store.hasBelow(renameKeys.source, operation));
-  if (hasNotes) await store.deleteBelow(notes, control, operation);
+  let hasMoved: boolean;
+  do hasMoved = await move.pass({ deletes: true });
+  while (move.isPartial ? hasMoved : await store.hasBelow(renameKeys.source, operation));
+  if (hasNotes && !move.isPartial) await store.deleteBelow(notes, control, operation);
   await checkpoint.remove();
   return true;
 }
@@ -140,7 +144,7 @@ interface DirectoryRenameKeys extends RenameKeys {
 class DirectoryRename {
   readonly #store: ObjectStore;
   readonly #renameKeys: DirectoryRenameKeys;
-  readonly #control: Conditional;
+  readonly #control: Conditional & Pick<Move, "onDenied">;
   readonly #operation: string;
   /**
    * Objects that were already copied but cannot be matched to their copy by ETag. Maps the source
@@ -152,11 +156,13 @@ class DirectoryRename {
    * be copied again, this shows that the existing target is ours and safe to overwrite.
    */
   readonly #copies = new Map<string, string | undefined>();
+  /** Keys of the objects that could not be copied, and of the markers above them. */
+  readonly #staying = new Set<string>();
 
   constructor(
     store: ObjectStore,
     renameKeys: DirectoryRenameKeys,
-    control: Conditional,
+    control: Conditional & Pick<Move, "onDenied">,
     operation: string,
   ) {
     this.#store = store;
@@ -165,9 +171,14 @@ class DirectoryRename {
     this.#operation = operation;
   }
 
+  get isPartial(): boolean {
+    return this.#staying.size > 0;
+  }
+
   /**
    * Makes one pass over the source directory, copying the objects that the target lacks. With
-   * `deletes`, also deletes the source objects that an earlier pass copied.
+   * `deletes`, also deletes the source objects that an earlier pass copied. Returns whether there
+   * was any object to move.
    */
   async pass({
     deletes,
@@ -175,12 +186,15 @@ class DirectoryRename {
   }: {
     readonly deletes: boolean;
     readonly checkpoint?: RenameCheckpoint;
-  }): Promise<void> {
+  }): Promise<boolean> {
     const [store, control, operation] = [this.#store, this.#control, this.#operation];
     const { source, target, copiedThrough } = this.#renameKeys;
     let startAfter: string | undefined;
     let movedCount = 0;
-    for await (const page of store.pagesBelow(source, operation)) {
+    let hasObjects = false;
+    for await (const listed of store.pagesBelow(source, operation)) {
+      const page = deletes ? listed.filter(({ key }) => !this.#staying.has(key)) : listed;
+      hasObjects ||= page.length > 0;
       requirePermit(control, operation);
       const range = { prefix: below(target), startAfter, limit: pageLimit };
       const { keys, token } = await store.list(range, operation);
@@ -202,7 +216,9 @@ class DirectoryRename {
       const others = page.filter((each) => !isCopied(each));
       const move = ({ key }: ListedObject) => {
         const mayBeThere = token !== undefined || present.has(this.#targetOf(key));
-        return this.#move(key, { mayBeThere, deletes });
+        const moved = this.#move(key, { mayBeThere, deletes });
+        // Once deleting has begun, the markers above the object may be gone.
+        return deletes ? moved : moved.catch((thrown: unknown) => this.#leave(key, thrown));
       };
       for (const batch of batchesOf(others, objectsPerCheckpoint)) {
         await pMap(batch, move, requestConcurrency);
@@ -214,8 +230,19 @@ class DirectoryRename {
             : compareKeys(last, copiedThrough) > 0;
         if (isProgress) await checkpoint?.write(last, control);
       }
-      startAfter = this.#targetOf(page.at(-1)!.key);
+      startAfter = this.#targetOf(listed.at(-1)!.key);
     }
+    return hasObjects;
+  }
+
+  /** Leaves an object in place if its copy was denied and the caller allows that. Throws if not. */
+  async #leave(key: string, thrown: unknown): Promise<void> {
+    const { onDenied } = this.#control;
+    if (onDenied === undefined || !hasCode(thrown, "PermissionDenied") || key.endsWith("/"))
+      throw thrown;
+    onDenied(await pathOfKey(this.#store, key, this.#operation), thrown);
+    this.#staying.add(key);
+    for (const { index } of key.matchAll(/\//g)) this.#staying.add(key.slice(0, index + 1));
   }
 
   /** Deletes copied source objects, except those that have changed since they were listed. */
@@ -280,10 +307,7 @@ class DirectoryRename {
     }
     requirePermit(control, operation);
     try {
-      const now = await store.copy(key, target, head, operation, undefined, {
-        ...control,
-        expected,
-      });
+      const now = await this.#copy({ key, head }, target, { ...control, expected });
       this.#copies.set(key, now);
       await note(now);
       if (now !== print || !isUsableEtag(head.ETag)) this.#changed.set(key, print);
@@ -291,6 +315,20 @@ class DirectoryRename {
     } catch (thrown) {
       // The object was replaced or deleted after the HEAD. The next pass handles it.
       if (!hasCode(thrown, "Stale", "NotFound")) throw thrown;
+    }
+  }
+
+  async #copy(source: ObjectHead, target: string, control: Conditional) {
+    const [store, operation] = [this.#store, this.#operation];
+    const { key, head } = source;
+    try {
+      return await store.copy(key, target, head, operation, undefined, control);
+    } catch (thrown) {
+      // An archived marker cannot be copied, but it has no content that would have to be read.
+      if (!hasCode(thrown, "PermissionDenied") || head.ContentLength !== 0) throw thrown;
+      const own = await store.properties.of(source, operation);
+      const properties = { ...own, Metadata: withMtime(head, own.Metadata) };
+      return store.put(target, Readable.from([]), { ...control, size: 0, properties }, operation);
     }
   }
 

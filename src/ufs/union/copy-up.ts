@@ -5,8 +5,9 @@
  * Invariant: each file stays visible at its path and readable by its old fingerprint, because
  * readers use the source path until the rename completes.
  */
+import { hasCode } from "../../lib/errors.ts";
 import { rightsOf } from "../permissions.ts";
-import type { OperationControl, UnderFileSystem } from "../types.ts";
+import type { Move, OperationControl, UnderFileSystem } from "../types.ts";
 import { type VisibleEntry, parseUnionFingerprint, type UnionLayers } from "./layers.ts";
 
 /**
@@ -20,17 +21,21 @@ interface CopyUpContext {
   readonly layers: UnionLayers;
   readonly control: OperationControl;
   readonly operation: string;
+  readonly onDenied: Move["onDenied"];
 }
 
-/** Moves a tree into the write layer and out of the other writable layers. Idempotent. */
+/**
+ * Moves a tree into the write layer and out of the other writable layers. Idempotent. Returns false
+ * if a file could not be copied, and was passed to `onDenied`.
+ */
 export async function copyUpTree(
   context: CopyUpContext,
   path: string,
   found: VisibleEntry,
-): Promise<void> {
-  const { layers, control } = context;
+): Promise<boolean> {
+  const { layers, control, onDenied } = context;
   const { write } = layers;
-  if ((await layers.having(layers.others, path)).length === 0) return;
+  if ((await layers.having(layers.others, path)).length === 0) return true;
   const { kind } = found.stat;
   if (kind === "directory") {
     if (found.layer !== write) {
@@ -43,12 +48,22 @@ export async function copyUpTree(
     }
     if (found.contributing.some((layer) => layer !== write)) {
       // Repeat to pick up files that were added concurrently.
-      let isAgain = false;
-      while (await copyUpEntries(context, path, { isAgain })) isAgain = true;
+      let pass = await copyUpEntries(context, path, { isAgain: false });
+      while (pass === "copied") pass = await copyUpEntries(context, path, { isAgain: true });
+      // The steps below would hide the file that is still in another layer.
+      if (pass === "denied") return false;
     }
     await layers.show(path, control);
   } else if (found.layer === write) await layers.repairProvenance(path, write, found.stat, control);
-  else await layers.copyUp(path, found, control);
+  else {
+    try {
+      await layers.copyUp(path, found, control);
+    } catch (thrown) {
+      if (onDenied === undefined || !hasCode(thrown, "PermissionDenied")) throw thrown;
+      onDenied(path, thrown);
+      return false;
+    }
+  }
   await layers.dropHidden(
     path,
     kind === "directory" ? "emptyDirectory" : "file",
@@ -58,6 +73,7 @@ export async function copyUpTree(
   // Remove the path's whiteout if it no longer hides anything. Otherwise it would be renamed with
   // the tree and never be cleaned up.
   if (layers.all[0] !== write) await layers.dropUnusedWhiteout(path, control);
+  return true;
 }
 
 /**
@@ -68,9 +84,10 @@ async function copyUpEntries(
   context: CopyUpContext,
   directory: string,
   { isAgain }: { readonly isAgain: boolean },
-): Promise<boolean> {
+): Promise<"copied" | "unchanged" | "denied"> {
   const { union, layers, control, operation } = context;
   let hasCopied = false;
+  let isDenied = false;
   for (let after: string | undefined; ; ) {
     const page = await union.list(directory, { after, limit: movedAtOnce, signal: control.signal });
     for (const { name, fingerprint } of page.entries) {
@@ -79,9 +96,9 @@ async function copyUpEntries(
       const found = await layers.find(path, operation);
       if (found === undefined) continue;
       hasCopied ||= found.layer !== layers.write;
-      await copyUpTree(context, path, found);
+      if (!(await copyUpTree(context, path, found))) isDenied = true;
     }
-    if (page.last) return hasCopied;
+    if (page.last) return isDenied ? "denied" : hasCopied ? "copied" : "unchanged";
     after = page.after;
   }
 }

@@ -13,7 +13,7 @@
  *    unreachable layers have the same path.
  */
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
-import { WeirError } from "../../lib/errors.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { deleteEach } from "../batch-delete.ts";
 import {
@@ -625,17 +625,19 @@ export class UnionFileSystem implements UnderFileSystem {
     const layers = this.#layers;
     const control = controlOf(options);
     const operation = cannotRename(this, from, to);
-    await copyUpTree({ union: this, layers, control, operation }, from, found);
-    await layers.hideOthers(from, control);
-    if (await this.#clearTarget(to, control)) {
-      await layers.write.ufs.rename(from, to, {
-        of: "directory",
-        expected: options.expected,
-        ...control,
-      });
-    } else {
-      await this.#mergeTree(found, from, to, control);
+    const { expected, onDenied } = options;
+    const context = { union: this, layers, control, operation, onDenied };
+    const isCopiedUp = await copyUpTree(context, from, found);
+    if (isCopiedUp) await layers.hideOthers(from, control);
+    const isClear = await this.#clearTarget(to, control);
+    const { ufs } = layers.write;
+    if (isClear && isCopiedUp) {
+      await ufs.rename(from, to, { of: "directory", expected, onDenied, ...control });
+      return;
     }
+    const { stat } = found;
+    if (isClear) await ufs.mkdir(to, { ...rightsOf(stat), hasMarker: stat.hasMarker }, control);
+    await this.#mergeTree(found, from, to, options);
   }
 
   /**
@@ -646,16 +648,30 @@ export class UnionFileSystem implements UnderFileSystem {
     found: VisibleEntry,
     from: string,
     to: string,
-    control: OperationControl,
+    options: Move & OperationControl,
   ): Promise<void> {
+    const control = controlOf(options);
     await this.#layers.write.ufs.setAttributes(to, rightsOf(found.stat), control);
+    const staying = new Set<string>();
     for (;;) {
       // Always list the first page, since moved entries disappear from the listing.
       const { entries } = await this.list(from, { limit: movedAtOnce });
-      if (entries.length === 0) break;
-      for (const { name, kind } of entries) {
+      const left = entries.filter(({ name }) => !staying.has(name));
+      if (left.length === 0) break;
+      for (const { name, kind } of left) {
         const of = kind === "directory" ? "directory" : "file";
-        await this.rename(`${from}/${name}`, `${to}/${name}`, { of, ...control });
+        const onDenied: Move["onDenied"] =
+          options.onDenied &&
+          ((path, error) => {
+            options.onDenied!(path, error);
+            staying.add(name);
+          });
+        try {
+          await this.rename(`${from}/${name}`, `${to}/${name}`, { of, onDenied, ...control });
+        } catch (thrown) {
+          if (!onDenied || of !== "file" || !hasCode(thrown, "PermissionDenied")) throw thrown;
+          onDenied(`${from}/${name}`, thrown);
+        }
       }
     }
     await this.#deleteEmpty(from, control);

@@ -35,6 +35,7 @@ import { afterChange, hasWorkersOwner, outsideRights } from "./rights-checks.ts"
 import { pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { conflictError } from "../../ufs/conditions.ts";
+import { moveDirectory, moveRemaining } from "./denied-files.ts";
 import { restoreParents } from "./parents.ts";
 import { isReplaced } from "./replaced-directories.ts";
 import { uploadOnce } from "./finished-uploads.ts";
@@ -103,6 +104,8 @@ export class WritebackExecutor {
           const refused = await this.#checks.refusedPath(action.to);
           if (refused !== undefined) return { obstacle: { reason: "refused", path: refused } };
         }
+        // Moving the directory aside in Weir would separate it from the files that have arrived.
+        if (action.kind === "rename" && action.remaining !== undefined) throw thrown;
         const path = await this.#blockedPath(action, thrown);
         if (path === undefined) throw thrown;
         return occupied(path);
@@ -494,7 +497,9 @@ export class WritebackExecutor {
   }
 
   /** Renames a directory, including any files that were created in it outside Weir. */
-  async #renameDirectory({ from, to, directory }: ActionOf<"rename">): Promise<Outcome> {
+  async #renameDirectory({ from, to, directory, remaining }: ActionOf<"rename">): Promise<Outcome> {
+    if (remaining !== undefined)
+      return { obstacle: await moveRemaining(this.#ufs, { from, to, remaining }, this.#attempt) };
     const checks = this.#checks;
     const [source, target] = await Promise.all([checks.look(from), checks.look(to)]);
     if ((source ?? target)?.kind !== "directory") return skipped;
@@ -502,7 +507,8 @@ export class WritebackExecutor {
     if (isReplaced(directory, source))
       return target?.directoryId === directory?.base.directoryId ? {} : skipped;
     if (source && target && (await checks.wouldOverwrite(source, target))) return occupied(to);
-    await this.#ufs.rename(from, to, { of: "directory", expected: null, ...this.#attempt });
+    const obstacle = await moveDirectory(this.#ufs, { from, to }, this.#attempt);
+    if (obstacle !== undefined) return { obstacle };
     // An earlier attempt may have made copies, and could not report their times.
     const hasNewTimes = target !== undefined && (await this.#ufs.mayRetimeCopies?.(to)) === true;
     return hasNewTimes ? { hasNewTimes } : {};

@@ -61,6 +61,30 @@ describe("DirectoryLoader", () => {
     assert(names.every((name) => fixture.machine.exists(`/${name}`)));
   });
 
+  it("waits out a short outage of a bucket for a first listing, but not a long one", async () => {
+    const { machine, clock } = fixture;
+    let failures = 0;
+    const asked = lister(({ taskId }) =>
+      failures-- > 0
+        ? { kind: "failed", taskId, code: "Unavailable", message: "connection refused" }
+        : { kind: "listed", taskId, entries: [], last: true },
+    );
+    await loader.load(rootInodeId, never);
+    const loadBucket = async (name: string) => {
+      const bucket = { uri: `s3://${name}`, readOnly: false, options: {} };
+      const { status } = machine.done({ kind: "mount", parent: rootInodeId, name, ...bucket });
+      const ticking = setInterval(() => clock.advance(500), 1);
+      await loader.load(status!.inode, never).finally(() => clearInterval(ticking));
+    };
+    failures = 2;
+    await loadBucket("short");
+    failures = Infinity;
+    await assert.rejects(loadBucket("long"), { code: "Unavailable" });
+    asked.length = 0;
+    await assert.rejects(loader.load(machine.at("/long").id, never), { code: "Unavailable" });
+    assert.equal(asked.length, 1);
+  });
+
   it("prefetches subdirectories within its budget", async () => {
     let directories = 0;
     fixture.worker("lister", (task) => {

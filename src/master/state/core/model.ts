@@ -703,6 +703,11 @@ export const writebackOpAction = union({
     maySubstitute: appended(boolean),
     /** Stands for the properties of the object at `to`, which the moved object may inherit. */
     replacedProperties: appended(clientProperties),
+    /**
+     * The directory has been moved, except for these files, which the UFS refuses to copy. Paths
+     * are relative to it. Everything else below `to` is in place, and need not wait for the rename.
+     */
+    remaining: appended(list(name)),
   },
   mkdir: {
     path: name,

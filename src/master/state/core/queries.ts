@@ -673,7 +673,16 @@ export function touchesPath(op: WritebackOp, path: string): boolean {
 
 /** Returns whether `op` moves or removes the directory at `path` or one of its ancestors. */
 export function movesPath(op: WritebackOp, path: string): boolean {
-  return op.moves && pathsOf(op).some((each) => path === each || path.startsWith(`${each}/`));
+  const { action } = op;
+  const isAtTarget = action.kind === "rename" && action.remaining !== undefined;
+  const paths = isAtTarget ? [action.from] : pathsOf(op);
+  return op.moves && paths.some((each) => path === each || path.startsWith(`${each}/`));
+}
+
+/** Returns the new paths of the files that a directory rename could not move with the others. */
+export function remainingPathsOf({ action }: WritebackOp): string[] | undefined {
+  if (action.kind !== "rename") return undefined;
+  return action.remaining?.map((path) => `${action.to}/${path}`);
 }
 
 /** Maps a namespace path to its current UFS path by undoing the `pending` renames. */
@@ -682,9 +691,9 @@ export function pathInUfs(path: string, pending: readonly WritebackOp[]): string
   for (let i = pending.length - 1; i >= 0; i--) {
     const { action } = pending[i]!;
     if (action.kind !== "rename") continue;
-    if (at === action.to || at.startsWith(`${action.to}/`)) {
-      at = action.from + at.slice(action.to.length);
-    }
+    if (at !== action.to && !at.startsWith(`${action.to}/`)) continue;
+    if (remainingPathsOf(pending[i]!)?.some((each) => overlap(each, at)) === false) continue;
+    at = action.from + at.slice(action.to.length);
   }
   return at;
 }

@@ -119,7 +119,13 @@ export class NameTracker {
 /** Resolves a conflict that a worker reported. Fails with `Stale` if it is already resolved. */
 export function ufsConflict(context: Context, command: CommandOf<"ufsConflict">): CommandResult {
   const op = writebackOpOf(context.state, command.op);
-  const { reason, path, rights } = command.obstacle;
+  const { reason, path, rights, denied } = command.obstacle;
+  if (reason === "denied") {
+    if (op?.action.kind !== "rename" || op.action.from !== path || denied === undefined)
+      refuse("Stale", `write-back operation ${command.op} does not rename "${path}"`);
+    putOp(context, { ...op, action: { ...op.action, remaining: denied.remaining } });
+    return { ok: true };
+  }
   if (op !== undefined && rights !== undefined && takeRights(context, op, rights))
     return { ok: true };
   if (op === undefined || path === "" || !isWithin(targetPathOf(op), path)) {

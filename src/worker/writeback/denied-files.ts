@@ -1,0 +1,93 @@
+/**
+ * Renames a directory although the UFS refuses to copy some of its files, such as archived objects.
+ * The rename then stays queued for these files alone, and the rest of the directory can be changed.
+ *
+ * Invariant: a file that stays keeps the directories above it, and so their protection.
+ */
+import { hasCode, WeirError } from "../../lib/errors.ts";
+import { markPrefix, temporaryPrefix } from "../../lib/reserved-names.ts";
+import type { UfsObstacle } from "../../rpc/protocol/conflicts.ts";
+import { conflictError } from "../../ufs/conditions.ts";
+import { cannotRename, quoteUfsPath } from "../../ufs/paths.ts";
+import type { OperationControl, UnderFileSystem } from "../../ufs/types.ts";
+import { prefixesOf } from "../../ufs/union/layers.ts";
+import { BaseChecks } from "./base-checks.ts";
+
+/** Their paths are part of the queued operation. With more, the rename fails as a whole. */
+const maxDeniedFiles = 256;
+
+interface Rename {
+  readonly from: string;
+  readonly to: string;
+}
+
+/** Moves a directory. Returns an obstacle if some files had to stay. */
+export async function moveDirectory(
+  ufs: UnderFileSystem,
+  { from, to }: Rename,
+  control: OperationControl,
+): Promise<UfsObstacle | undefined> {
+  const denied = new Map<string, WeirError>();
+  const onDenied = (path: string, error: WeirError) => {
+    denied.set(path.slice(from.length + 1), error);
+    // Nobody writes below a hidden name, and the masters know of no hidden files.
+    const isHidden = [temporaryPrefix, markPrefix].some((each) => `${to}/${path}`.includes(each));
+    if (isHidden || denied.size > maxDeniedFiles) throw deniedError(path, error);
+  };
+  await ufs.rename(from, to, { of: "directory", expected: null, onDenied, ...control });
+  return obstacleOf(from, denied);
+}
+
+/**
+ * Moves the files that had to stay. Anything else in the source was written there by another program
+ * after the rename, and is left alone.
+ */
+export async function moveRemaining(
+  ufs: UnderFileSystem,
+  { from, to, remaining }: Rename & { readonly remaining: readonly string[] },
+  control: OperationControl,
+): Promise<UfsObstacle | undefined> {
+  const denied = new Map<string, WeirError>();
+  for (const path of remaining) {
+    try {
+      await moveFile(ufs, { from: `${from}/${path}`, to: `${to}/${path}` }, control);
+    } catch (thrown) {
+      if (!hasCode(thrown, "PermissionDenied", "Conflict")) throw thrown;
+      denied.set(path, thrown);
+      continue;
+    }
+    const above = prefixesOf(`${from}/${path}`).filter((each) => each.length >= from.length);
+    for (const directory of above.slice(0, -1).reverse())
+      await ufs.delete(directory, { of: "emptyDirectory", ...control });
+  }
+  return obstacleOf(from, denied);
+}
+
+async function moveFile(
+  ufs: UnderFileSystem,
+  { from, to }: Rename,
+  control: OperationControl,
+): Promise<void> {
+  const checks = new BaseChecks(ufs, control);
+  const source = await checks.look(from);
+  if (source === undefined || source.kind === "directory") return;
+  const target = await checks.look(to);
+  if (target !== undefined && !(await checks.isCopy(target, source)))
+    throw conflictError(cannotRename(ufs, from, to));
+  const conditions = { source: source.fingerprint, expected: target?.fingerprint ?? null };
+  await ufs.rename(from, to, { of: "file", ...conditions, ...control });
+}
+
+function obstacleOf(from: string, denied: ReadonlyMap<string, WeirError>): UfsObstacle | undefined {
+  const remaining = [...denied.keys()].sort();
+  const [first] = remaining;
+  if (first === undefined) return undefined;
+  const { message } = deniedError(`${from}/${first}`, denied.get(first)!);
+  const others = remaining.length > 1 ? ` (and ${remaining.length - 1} more files)` : "";
+  return { reason: "denied", path: from, denied: { remaining, message: message + others } };
+}
+
+function deniedError(path: string, cause: WeirError): WeirError {
+  const message = `Cannot move ${quoteUfsPath(path)}: ${cause.message}`;
+  return new WeirError("PermissionDenied", message, { cause });
+}

@@ -7,12 +7,17 @@ export const temporaryPrefix = ".weir-tmp-";
 /** Directory in a mount's root for objects that are unlinked but may still be open. */
 export const unlinkedDirectory = `${temporaryPrefix}unlinked`;
 
-/** Returns the UFS path of an unlinked file's object. */
-export function unlinkedPath(inode: InodeId): string {
-  return `${unlinkedDirectory}/${inode}`;
+/** Returns the UFS path of an unlinked file's object. Clusters may share a UFS and inode ids. */
+export function unlinkedPath(inode: InodeId, clusterId: string): string {
+  return `${unlinkedDirectory}/${inode}.${clusterId}`;
 }
 
-const unlinked = new RegExp(`^${unlinkedDirectory.replaceAll(".", "\\.")}/[1-9][0-9]{0,15}$`);
+/** Matches the end of a hidden name, which says whose file it is. */
+const owner = "(\\.[\\w-]+)?$";
+
+const unlinked = new RegExp(
+  `^${unlinkedDirectory.replaceAll(".", "\\.")}/[1-9][0-9]{0,15}${owner}`,
+);
 
 /** Returns whether a mount-relative UFS path is where an unlinked but open file is kept. */
 export function isUnlinkedPath(path: string): boolean {
@@ -40,16 +45,25 @@ export function isExchangePath(path: string): boolean {
 export const stagingDirectory = `${temporaryPrefix}staging`;
 
 /** Returns the UFS path of a staging object, which holds dirty data moved out of a full tier. */
-export function stagingPath(uuid: string): string {
-  return `${stagingDirectory}/${uuid}`;
+export function stagingPath(uuid: string, clusterId: string): string {
+  return `${stagingDirectory}/${uuid}.${clusterId}`;
 }
 
-const staged = new RegExp(`^${stagingDirectory.replaceAll(".", "\\.")}/[0-9a-f-]{36}$`);
+/** Stands for the cluster id in the name of a staging object that only tests the UFS. */
+export const probeOwner = "probe";
+
+const staged = new RegExp(`^${stagingDirectory.replaceAll(".", "\\.")}/[0-9a-f-]{36}${owner}`);
 
 /** Returns whether a mount-relative UFS path names an object in `stagingDirectory`. */
 export function isStagingPath(path: string): boolean {
   return staged.test(path);
 }
+
+/** Directory in a bucket's root for the checkpoints of directory renames. */
+export const renamesDirectory = `${temporaryPrefix}renames`;
+
+/** Directory in a bucket's root for the records of objects' previous fingerprints. */
+export const notesDirectory = `${temporaryPrefix}former`;
 
 export const longestExchangeName = exchangePath("", Number.MAX_SAFE_INTEGER as WritebackOpId);
 

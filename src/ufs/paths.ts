@@ -11,6 +11,8 @@ import {
   isExchangePath,
   isStagingPath,
   isUnlinkedPath,
+  notesDirectory,
+  renamesDirectory,
   stagingDirectory,
   temporaryPrefix,
   unlinkedDirectory,
@@ -52,11 +54,11 @@ export function componentsOf(path: string, operation: string): readonly string[]
 }
 
 /**
- * Like `componentsOf`, but also accepts Weir's hidden directories for dirty data spilled from full
- * tiers and for files that were deleted while open.
+ * Like `componentsOf`, but also accepts Weir's hidden directories, and the files that were deleted
+ * while open.
  */
 export function internalComponentsOf(path: string, operation: string): readonly string[] {
-  if (path === stagingDirectory) return [path];
+  if ([stagingDirectory, notesDirectory, renamesDirectory].includes(path)) return [path];
   if (path === unlinkedDirectory || isUnlinkedPath(path)) return path.split("/");
   return componentsOf(path, operation);
 }

@@ -307,6 +307,25 @@ export interface FoundProperties {
 
 export type PropertyTarget = Pick<Move, "of"> & OperationControl;
 
+/** One step of a search for hidden files that Weir has left behind; see sweep.ts. */
+export interface SweepOptions extends OperationControl {
+  /** Only files that have not changed for this long are considered. */
+  readonly ageMs: number;
+  /** The cursor that the previous step returned. */
+  readonly after?: string | undefined;
+  /** Candidates that an earlier call with the same cursor returned, and that are to be deleted. */
+  readonly unused?: readonly string[] | undefined;
+  /** Files of the directory whose previous versions must stay, even if they are in `unused`. */
+  readonly busy?: readonly string[] | undefined;
+}
+
+export interface SweepPage {
+  /** Names of old hidden files of which only the masters know whether they are in use. */
+  readonly candidates: readonly string[];
+  /** The cursor for the next step, if there is more to examine. */
+  readonly after?: string | undefined;
+}
+
 /** An inode number and, if known, a birth time in nanoseconds since the epoch, both in decimal. */
 export interface DirectoryIdentity {
   readonly inode: string;
@@ -382,6 +401,11 @@ export interface UnderFileSystem {
   createFiles?(files: readonly NewFile[], options: CreateOptions): Promise<(string | undefined)[]>;
   /** Deletes the old version that `WriteOptions.keeps` preserved, if it has this fingerprint. */
   forgetReplaced(path: string, fingerprint: string): Promise<void>;
+  /**
+   * Deletes Weir's abandoned hidden files in a directory, which may be one of Weir's own or missing.
+   * A read-only UFS lacks this method or does nothing.
+   */
+  sweep?(directory: string, options: SweepOptions): Promise<SweepPage>;
   /** Deletes a file or an empty directory. A missing path counts as success. */
   delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult>;
   /**

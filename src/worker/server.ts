@@ -208,7 +208,9 @@ export async function startWorker(
     localInFlight: threadsPerDevice,
     observe: metrics && ufsObserver(metrics),
   });
-  const loader = new BlockLoader({ blockStore, mounts, logger });
+  /** Set at registration, before any task or read arrives. */
+  let joinedCluster = "";
+  const loader = new BlockLoader({ blockStore, mounts, logger, clusterId: () => joinedCluster });
   const writers = new BlockFileWriters(blockStore);
   const service = new WorkerBlockService(blockStore, loader, writers, async (blockFile, signal) => {
     const options = { deadlineMs: stagedObjectDeadlineMs, idempotent: true, signal };
@@ -268,7 +270,7 @@ export async function startWorker(
     scratchDir,
     sweeper,
     masters,
-    stageOutput: outputStager(masters, mounts),
+    stageOutput: outputStager(masters, mounts, () => joinedCluster),
     readFile: (layout, signal, lost) => readWholeFile(layout, sources, signal, lost),
     existsInNamespace: (path, owner) => existsInNamespace(masters, path, owner),
     holeBytesOf: (layout, signal) => holeBytesOf(layout, sources.ask, signal),
@@ -361,6 +363,7 @@ export async function startWorker(
   const stopping = new AbortController();
   const begin = async (): Promise<WorkerId> => {
     const { worker, clusterId, blockSizeBytes } = await heartbeat.register();
+    joinedCluster = clusterId;
     if (blockSizeBytes !== undefined && blockSizeBytes !== own.blockSizeBytes) {
       throw new WeirError(
         "ConfigInvalid",

@@ -59,7 +59,7 @@ async function ufsRecords() {
     link: [link, keys.linkBytes, String(keys.linkContent(link)).trimEnd()],
     hiddenCopy: hiddenCopyMetadata(head),
     hiddenKeys: [keys.replacedKey("root/a"), keys.noteKey("root", "root/a")],
-    hiddenPaths: [unlinkedPath(inode), stagingPath("uuid")],
+    hiddenPaths: [unlinkedPath(inode, "cluster"), stagingPath("uuid", "cluster")],
     escapedNames: [nameOf(""), nameOf(".."), nameOf("a".repeat(300)), objectNameOf("a")],
     nonUtf8Name: parseName("a\xff", "write"),
     objectFingerprints: [objectFingerprint({ ETag: '"abc-2"' }), objectFingerprint(head)],

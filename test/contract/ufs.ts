@@ -430,7 +430,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     for (const name of ["0", "2", "2 \u{1f5ff}", "z"]) await put(ufs, `d/${bytes(name)}`, "other");
     const unknown = { path: "d/unknown" };
     await put(ufs, unknown.path, "1");
-    const aside = { path: unlinkedPath(9 as InodeId), must: true };
+    const aside = { path: unlinkedPath(9 as InodeId, "cluster"), must: true };
     const read = { ...(await known("d/read")), aside };
     const wanted = [changed, read, { path: "d/e" }, { path: "d/missing" }, { path: "d/../f" }];
     const ends = await ufs.deleteFiles([...wanted, unknown, ...files], {});
@@ -451,7 +451,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
   });
 
   it("retains a removed object if required, hidden but readable by fingerprint until deleted [slow]", async () => {
-    const aside = { path: unlinkedPath(7 as InodeId), must: true };
+    const aside = { path: unlinkedPath(7 as InodeId, "cluster"), must: true };
     const fingerprint = await put(ufs, "d/f", "still read");
     for (let attempt = 0; attempt < 2; attempt++) {
       const removal = { of: "file" as const, fingerprint, aside };
@@ -469,7 +469,7 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
   });
 
   it("retains the object that a rename replaces if required, and the target always exists", async () => {
-    const aside = { path: unlinkedPath(8 as InodeId), must: true };
+    const aside = { path: unlinkedPath(8 as InodeId, "cluster"), must: true };
     const old = await put(ufs, "to", "replaced");
     const fingerprint = await put(ufs, "from", "content");
     const how = { of: "file" as const, aside };

@@ -57,7 +57,12 @@ describe("a worker's control server", () => {
     serveControl(server, {
       blockStore,
       writers,
-      loader: new BlockLoader({ blockStore, mounts, logger: silentLogger }),
+      loader: new BlockLoader({
+        clusterId: () => "cluster",
+        blockStore,
+        mounts,
+        logger: silentLogger,
+      }),
       leases,
       client: { read: () => assert.fail("no other worker is there") },
       uuid: "u",

@@ -144,6 +144,11 @@ export const configSchema = z
         /** Maximum wait for a UFS metadata refresh before cached metadata is used. */
         syncWaitMs: z.number().int().min(0).max(3_600_000).default(5000),
         /**
+         * Age at which Weir deletes unused hidden files in a UFS. It must exceed the longest pause
+         * in the write-back of any other cluster that writes there.
+         */
+        leftoverAgeMs: z.number().int().min(1000).max(3_000_000_000).default(604_800_000),
+        /**
          * Delays write-back of a file that keeps changing until it has been idle this long, but by
          * at most six times this value. 0 writes every change back at once.
          */

@@ -1,7 +1,6 @@
 /** Builds file layouts by joining extents with the replica locations that workers reported. */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
-import { unlinkedPath } from "../../lib/reserved-names.ts";
 import {
   type Extent,
   type FileLayout,
@@ -26,7 +25,7 @@ import {
   workerOf,
   treeOf,
 } from "../state/core/queries.ts";
-import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
+import { asidePathOf, ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { extentsOf } from "./listings.ts";
 import type { Locations } from "../workers/locations.ts";
@@ -315,7 +314,7 @@ export class Layouts {
   }
 
   #locationInUfs(file: Inode): string | undefined {
-    if (file.aside === true) return unlinkedPath(file.id);
+    if (file.aside === true) return asidePathOf(this.#reader, file.id);
     const pending = this.#pendingRenames(file);
     const path = ufsPathOf(this.#reader, file);
     if (path !== undefined || file.removeOp === undefined) {

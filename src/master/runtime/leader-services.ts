@@ -37,6 +37,7 @@ import { withRedactedError } from "../lineage/visibility.ts";
 import { Releases } from "../workers/releases.ts";
 import { Revalidation } from "../ufs-sync/revalidation.ts";
 import { Spiller } from "../writeback/spiller.ts";
+import { LeftoverSweeper } from "../gc/leftover-sweeper.ts";
 import { StagingObjects } from "../writeback/staging-objects.ts";
 import { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { TtlExpiry } from "../gc/ttl-expiry.ts";
@@ -365,6 +366,11 @@ export class LeaderServices {
     const spilling = { ...shared, shortOfSpace };
     this.staging = new StagingObjects({ ...shared, packedLayoutOf });
     this.spiller = new Spiller({ ...spilling, staging: this.staging, writeback: this.writeback });
+    void new LeftoverSweeper({
+      ...shared,
+      moveOf: (mount, path) => moves.moveOf(mount, path),
+      leftoverAgeMs: config.master.leftoverAgeMs,
+    }).start();
     this.ufsChecks = new UfsChecks(shared);
     this.ufsFreeSpace = new UfsFreeSpace(shared);
     void reclaimEarly({

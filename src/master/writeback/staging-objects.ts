@@ -97,12 +97,12 @@ export class StagingObjects {
   /** Has a worker upload the block file. Returns the worker's error message if that fails. */
   async #upload({ inode, writeId }: BlockFileName): Promise<string | undefined> {
     const { reader, run, packedLayoutOf, leaderTerm, clock } = this.#options;
-    const object = { inode, writeId, path: stagingPath(randomUUID()) };
+    const { clusterId, blockSizeBytes } = clusterOf(reader)!;
+    const object = { inode, writeId, path: stagingPath(randomUUID(), clusterId) };
     const started = await this.#decide({ kind: "startStaging", ...object });
     const blockFile = blockFileOf(reader, inode, writeId);
     if (!started.ok || blockFile === undefined) return undefined;
     const { mount, path } = stagingOf(reader, object)!;
-    const { blockSizeBytes } = clusterOf(reader)!;
     const extents = wholeBlocks({ writeId, size: blockFile.size, blockSizeBytes });
     const task = { kind: "stage", mount, path, layout: packedLayoutOf(inode, extents) } as const;
     const result = await run(task, { prefer: blockFile.holders, urgent: false }, leaderTerm.signal);

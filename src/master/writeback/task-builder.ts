@@ -5,7 +5,7 @@ import { expectedBase } from "./object-times.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { BaseVersion, KnownDirectory } from "../../rpc/protocol/conflicts.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
-import { isExchangePath, isUnlinkedPath, unlinkedPath } from "../../lib/reserved-names.ts";
+import { isExchangePath, isUnlinkedPath } from "../../lib/reserved-names.ts";
 import { maxSingleUploadBytes } from "../../lib/s3-limits.ts";
 import type { FileLayout, Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";
@@ -20,7 +20,7 @@ import { currentLinkObjects } from "../state/writeback/hard-links.ts";
 import type { Inode, WritebackOp } from "../state/core/model.ts";
 import { takesLaterVersion } from "../state/writeback/superseded.ts";
 import { clusterOf, inodeOf } from "../state/core/queries.ts";
-import { ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
+import { asidePathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { unwrittenProperties } from "../state/writeback/properties.ts";
 import {
@@ -342,12 +342,12 @@ function anywhere(action: UfsAction): WritebackWork {
  * can do so cheaply.
  */
 function asideOf(
-  { isNeeded }: TaskContext,
+  { reader, isNeeded }: TaskContext,
   file: Inode | undefined,
 ): { path: string; must: boolean } | undefined {
   if (file === undefined) return undefined;
   const isRead = file.readers !== undefined && isNeeded(file.id);
-  return { path: unlinkedPath(file.id), must: file.holds > 0 || isRead };
+  return { path: asidePathOf(reader, file.id), must: file.holds > 0 || isRead };
 }
 
 /** Returns where a conditional upload must keep the file that it replaces, if a job needs it. */
@@ -356,7 +356,7 @@ function retainedInputOf({ reader, isNeeded }: TaskContext, op: WritebackOp): st
   const id = conditionalWritesOf(reader).find((write) => write.op === op.id)?.old;
   const old = id && inodeOf(reader, id);
   if (old?.readers === undefined || old.source === undefined || old.nlink > 1) return undefined;
-  return isNeeded(old.id) ? unlinkedPath(old.id) : undefined;
+  return isNeeded(old.id) ? asidePathOf(reader, old.id) : undefined;
 }
 
 /** Workers that have bytes of the file, in the layout's order of preference. */

@@ -329,6 +329,16 @@ export const task = union({
     taskId: unsigned(),
     objects: list(struct({ inode: inodeId, size: unsigned(), ufs: ufsObject })),
   },
+  /** Deletes abandoned hidden files in a UFS directory. See `SweepOptions` in ufs/types.ts. */
+  sweep: {
+    taskId: unsigned(),
+    mount: mountTarget,
+    path: name,
+    ageMs: unsigned(),
+    after: optional(name),
+    unused: list(name),
+    busy: list(name),
+  },
 });
 export type Task = Infer<typeof task>;
 export type RunJobTask = Extract<Task, { kind: "runJob" }>;
@@ -450,6 +460,7 @@ export const taskResult = union({
   },
   /** One outcome per object of `loadObjects`; absent if the task did not load that object. */
   objectsLoaded: { taskId: unsigned(), objects: list(optional(loadedObject)) },
+  swept: { taskId: unsigned(), candidates: list(name), after: optional(name) },
 });
 export type TaskResult = Infer<typeof taskResult>;
 

@@ -71,7 +71,7 @@ export async function* readOpened(
   }
 }
 
-/** Returns a temporary file name. Listings hide such files and delete old ones. */
+/** Returns a temporary file name. Listings hide such files, and sweeps delete old ones. */
 export function temporaryName(): string {
   return `${temporaryPrefix}${randomBytes(8).toString("hex")}`;
 }

@@ -10,12 +10,11 @@
  *
  * Listing a million names takes five scans, plus one for each concurrent change.
  */
-import { lstat, unlink } from "node:fs/promises";
+import { lstat } from "node:fs/promises";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
-import { isExchangePath, temporaryPrefix } from "../../lib/reserved-names.ts";
+import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { type Anchor, namesIn } from "./anchor.ts";
 import { refuseIfAborted } from "../errors.ts";
-import { isReplaced } from "./replaced.ts";
 import type { ListOptions } from "../types.ts";
 
 /** Maximum number of names that one directory scan keeps in memory (about 10 MB). */
@@ -30,8 +29,6 @@ const readLength = 1024;
  * are not cached, because a further change might leave its timestamps the same.
  */
 const timeStepMs = 1000;
-/** A temporary file this old is assumed to belong to a crashed process. */
-const abandonedAfterMs = 24 * 3600 * 1000;
 
 /** A consecutive part of a directory's names, in sorted order. */
 interface Names {
@@ -127,11 +124,7 @@ async function scan(anchor: Anchor, search: Search, limit: number): Promise<Name
       refuseIfAborted(signal, operation);
       onProgress?.();
     }
-    if (name.startsWith(temporaryPrefix)) {
-      // Remove abandoned temporary files only on the first page, so that it happens once per
-      // listing.
-      if (after === "" && !isExchangePath(name)) await removeAbandoned(anchor.child(name));
-    } else if (name > after) first.add(name);
+    if (name > after && !name.startsWith(temporaryPrefix)) first.add(name);
   }
   return first.end();
 }
@@ -171,16 +164,5 @@ class FirstNames {
     }
     this.#sorted = merged;
     this.#run = [];
-  }
-}
-
-async function removeAbandoned(path: Buffer): Promise<void> {
-  try {
-    const { mtimeMs, ctimeMs } = await lstat(path);
-    // The backup kept of an overwritten file has the original's mtime, so use ctime for its age.
-    const sinceMs = isReplaced(path) ? ctimeMs : mtimeMs;
-    if (Date.now() - sinceMs > abandonedAfterMs) await unlink(path);
-  } catch {
-    // Another listing deleted the file, or permission is missing. It stays hidden either way.
   }
 }

@@ -32,6 +32,7 @@ import { createFiles } from "./batch-create.ts";
 import { removeFiles } from "./batch-delete.ts";
 import { readIntendedOwner, readProperties } from "./xattrs.ts";
 import { LocalListing } from "./listing.ts";
+import { sweepDirectory } from "./sweep.ts";
 import { entryOf, fingerprintOf } from "./stat.ts";
 import { dropReplaced, moveReplaced, openVersion } from "./replaced.ts";
 import { isPresent, retainRenameTarget, removeEmpty, removeFile } from "./removal.ts";
@@ -60,6 +61,8 @@ import type {
   PortableProperties,
   ReadOptions,
   Removal,
+  SweepOptions,
+  SweepPage,
   UfsAttributes,
   UfsListEntry,
   UfsPage,
@@ -266,6 +269,10 @@ export class LocalFileSystem implements UnderFileSystem {
     await this.#directories.changing(parent, operation, (anchor) =>
       dropReplaced(anchor, name, fingerprint),
     );
+  }
+
+  sweep(path: string, options: SweepOptions): Promise<SweepPage> {
+    return sweepDirectory(this.#directories, path, options, cannot(this, "clean up", path));
   }
 
   async delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult> {

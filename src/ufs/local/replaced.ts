@@ -6,7 +6,7 @@
  * Invariants
  * 1. At most one previous version is kept per name.
  * 2. The hidden link is renamed and deleted with its file. One left by a crash is deleted by the
- *    next write to that name, or once it is old.
+ *    next write to that name, or by a sweep (../sweep.ts).
  *
  * If the file cannot be hard-linked, the write proceeds anyway. A retry after a lost response then
  * keeps failing with `Stale`.
@@ -14,16 +14,11 @@
 import { type FileHandle, link, lstat, rename, unlink } from "node:fs/promises";
 import type { Anchor } from "./anchor.ts";
 import { statMatchesFingerprint } from "./stat.ts";
-import { replacedName, replacedPrefix } from "../paths.ts";
+import { replacedName } from "../paths.ts";
 import { ignoring } from "../../lib/os/file-io.ts";
 
 /** Errors of link(2) which mean that the file cannot be hard-linked. */
 const noLink = ["EPERM", "EACCES", "EMLINK", "ENOTSUP", "EOPNOTSUPP", "ENOSYS", "EXDEV"];
-
-/** Returns whether a host path names a retained previous version. */
-export function isReplaced(path: Buffer): boolean {
-  return path.subarray(path.lastIndexOf("/") + 1).includes(replacedPrefix);
-}
 
 /**
  * Hard-links the file to a hidden name before it is overwritten, if it has fingerprint `expected`.

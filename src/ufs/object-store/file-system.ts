@@ -41,6 +41,8 @@ import {
   type ReadOptions,
   type Removal,
   type RetainOptions,
+  type SweepOptions,
+  type SweepPage,
   type UfsAttributes,
   type UfsPage,
   type UfsStat,
@@ -68,6 +70,7 @@ import { removeEmpty, removeMarker, removeObject } from "./removal.ts";
 import { renameBelow, renameObject } from "./rename.ts";
 import { objectFingerprint, statOf } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
+import { sweepPrefix } from "./sweep.ts";
 import { readClientProperties, withChange, writeClientProperties } from "./client-properties.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import { contentTypeOf } from "../../lib/content-types.ts";
@@ -340,6 +343,10 @@ export class ObjectFileSystem implements UnderFileSystem {
     const key = replacedKey((await this.#target(path, operation)).key);
     const retained = await findKnown(this.#store, key, fingerprint, operation);
     if (retained !== undefined) await this.#store.delete(retained.key, operation);
+  }
+
+  sweep(path: string, options: SweepOptions): Promise<SweepPage> {
+    return sweepPrefix(this.#store, path, options, cannot(this, "clean up", path));
   }
 
   async delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult> {

@@ -7,7 +7,7 @@
  * `weir-mtime`. Listings omit metadata, so their entries are marked `attributesPending`.
  */
 import { WeirError } from "../../lib/errors.ts";
-import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { notesDirectory } from "../../lib/reserved-names.ts";
 import { encodeTarget, maxKeyBytes, maxTargetBytes } from "../../lib/s3-limits.ts";
 import { latin1Of, percentDecoded, replacedName } from "../paths.ts";
 import { plainModeOf } from "../permissions.ts";
@@ -41,7 +41,7 @@ export function replacedKey(key: string): string | undefined {
  * or if the key would be too long.
  */
 export function noteKey(root: string, key: string): string | undefined {
-  const note = `${below(root)}${temporaryPrefix}former/${key.slice(below(root).length)}`;
+  const note = `${below(root)}${notesDirectory}/${key.slice(below(root).length)}`;
   return key.endsWith("/") || Buffer.byteLength(note) >= maxKeyBytes ? undefined : note;
 }
 

@@ -4,7 +4,7 @@
  * because a copy must also have its source's ETag in a listing.
  */
 import { createHash } from "node:crypto";
-import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { renamesDirectory } from "../../lib/reserved-names.ts";
 import { requirePermit } from "../errors.ts";
 import type { OperationControl } from "../types.ts";
 import { below } from "./keys.ts";
@@ -31,7 +31,7 @@ export class RenameCheckpoint {
       .digest("hex");
     this.#store = store;
     this.#source = source;
-    this.#key = `${below(store.root)}${temporaryPrefix}renames/${name}`;
+    this.#key = `${below(store.root)}${renamesDirectory}/${name}`;
     this.#operation = operation;
   }
 

@@ -32,6 +32,8 @@ import type {
   PortableProperties,
   ReadOptions,
   Removal,
+  SweepOptions,
+  SweepPage,
   UfsAttributes,
   UfsPage,
   UfsStat,
@@ -277,6 +279,15 @@ export class GuardedUfs implements UnderFileSystem {
   forgetReplaced(path: string, fingerprint: string): Promise<void> {
     return this.#change(cannot(this, "delete the previous version of", path), {}, (ufs) =>
       ufs.forgetReplaced(path, fingerprint),
+    );
+  }
+
+  sweep(path: string, options: SweepOptions): Promise<SweepPage> {
+    return this.#longChange(
+      cannot(this, "clean up", path),
+      options,
+      async (ufs, signal) =>
+        (await ufs.sweep?.(path, { ...options, signal })) ?? { candidates: [] },
     );
   }
 

@@ -39,6 +39,8 @@ import type {
   PropertyTarget,
   ReadOptions,
   Removal,
+  SweepOptions,
+  SweepPage,
   UfsPage,
   UfsStat,
   UnderFileSystem,
@@ -263,6 +265,16 @@ export class UnionFileSystem implements UnderFileSystem {
     this.#requireTarget(path, cannot(this, "delete the previous version of", path));
     const own = await this.#layers.fingerprintInWriteLayer(path, fingerprint);
     if (own !== undefined) await this.#layers.write.ufs.forgetReplaced(path, own);
+  }
+
+  async sweep(path: string, options: SweepOptions): Promise<SweepPage> {
+    const pages: SweepPage[] = [];
+    for (const { ufs } of this.#layers.all) {
+      if (!ufs.readOnly) pages.push((await ufs.sweep?.(path, options)) ?? { candidates: [] });
+    }
+    // Continue where the slowest layer has stopped. The others then repeat some of their work.
+    const [after] = pages.flatMap((page) => page.after ?? []).sort();
+    return { candidates: [...new Set(pages.flatMap((page) => page.candidates))], after };
   }
 
   async delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult> {

@@ -4,7 +4,7 @@
  * Invariants
  * 1. A fingerprint is the unique file id, mtime and size. Reads check it before and after opening
  *    the file, so they never mix two versions.
- * 2. An interrupted write leaves a hidden file, which listings delete after a day.
+ * 2. An interrupted write leaves a hidden file, which a sweep deletes later (../sweep.ts).
  *
  * HDFS has no hard links, so a replaced file is retained by renaming it, and its name is briefly
  * missing. Symbolic links are rejected because all HDFS releases disable them.
@@ -58,6 +58,8 @@ import type {
   Move,
   ReadOptions,
   Removal,
+  SweepOptions,
+  SweepPage,
   UfsAttributes,
   UfsPage,
   UfsStat,
@@ -67,17 +69,16 @@ import type {
 import { type FileStatus, WebHdfs } from "./client.ts";
 import { entriesAfter } from "./listing.ts";
 import { nameOf, partOf } from "./names.ts";
+import { sweepDirectory } from "./sweep.ts";
 
 const writePrefix = `${temporaryPrefix}write-`;
-/** Age at which a temporary file counts as abandoned. */
-const abandonedMs = 24 * 3_600_000;
 const readAttempts = 4;
 
 /** Opens the UFS without contacting it. @throws WeirError `InvalidArgument` for bad options */
 export async function openWebHdfs(
   uri: string,
   { origin, path }: { readonly origin: string; readonly path: string },
-  { options, readOnly }: { options: Readonly<Record<string, string>>; readOnly: boolean },
+  { options }: { options: Readonly<Record<string, string>> },
 ): Promise<UnderFileSystem> {
   const { user, delegation, caFile } = options;
   const refuse = mountRefusal(uri);
@@ -91,7 +92,7 @@ export async function openWebHdfs(
     delegation === undefined ? { "user.name": user ?? ownUserName(refuse) } : { delegation };
   const hdfs = new WebHdfs(http, origin, caller);
   return new WebHdfsFileSystem({
-    ...{ uri, root: path, hdfs, users: await HostUsers.read(), readOnly },
+    ...{ uri, root: path, hdfs, users: await HostUsers.read() },
     maxHoleBytes: maxHoleBytes(options, refuse),
   });
 }
@@ -103,7 +104,6 @@ class WebHdfsFileSystem implements UnderFileSystem {
   /** The mount's absolute HDFS path without a trailing slash; "" for the HDFS root. */
   readonly #root: string;
   readonly #users: HostUsers;
-  readonly #sweeps: boolean;
   readonly #maxHoleBytes: number;
   #ownUser: string | undefined;
 
@@ -112,14 +112,12 @@ class WebHdfsFileSystem implements UnderFileSystem {
     readonly root: string;
     readonly hdfs: WebHdfs;
     readonly users: HostUsers;
-    readonly readOnly: boolean;
     readonly maxHoleBytes: number;
   }) {
     this.uri = options.uri;
     this.#root = options.root;
     this.#hdfs = options.hdfs;
     this.#users = options.users;
-    this.#sweeps = !options.readOnly;
     this.#maxHoleBytes = options.maxHoleBytes;
   }
 
@@ -138,7 +136,6 @@ class WebHdfsFileSystem implements UnderFileSystem {
       const batch = await this.#hdfs.list(place, from, operation, signal);
       // An empty name means that the path is a file: WebHDFS then lists the file itself.
       if (batch.statuses[0]?.pathSuffix === "") throw missing();
-      for (const status of batch.statuses) this.#sweep(place, status, operation);
       onProgress?.();
       return batch;
     };
@@ -226,6 +223,11 @@ class WebHdfsFileSystem implements UnderFileSystem {
         await this.#putAside(place, options.retainAt, options, operation);
       } else if (present !== undefined && fingerprintOf(present) === keeps) {
         requirePermit(options, operation);
+        // A rename keeps the times, and a sweep would take the file for an old one.
+        await this.#hdfs
+          .change(place, { op: "SETTIMES", accesstime: Date.now() }, operation)
+          .catch(() => undefined);
+        requirePermit(options, operation);
         await this.#hdfs.rename(place, replacedPath(place), operation);
       }
       requirePermit(options, operation);
@@ -244,6 +246,12 @@ class WebHdfsFileSystem implements UnderFileSystem {
     if (retained !== undefined && fingerprintOf(retained) === fingerprint) {
       await this.#hdfs.remove(replaced, operation);
     }
+  }
+
+  async sweep(path: string, options: SweepOptions): Promise<SweepPage> {
+    const operation = cannot(this, "clean up", path);
+    const place = this.#hdfsPathOf(path, operation);
+    return sweepDirectory(this.#hdfs, { path, place }, options, operation);
   }
 
   async delete(path: string, options: Removal & OperationControl): Promise<FileDeleteResult> {
@@ -509,15 +517,6 @@ class WebHdfsFileSystem implements UnderFileSystem {
     requirePermit(control, operation);
     // Leave the directory in place if another client has just created an entry in it.
     await this.#hdfs.remove(place, operation).catch(ignoreCodes("NotEmpty"));
-  }
-
-  #sweep(directory: string, status: FileStatus, operation: string): void {
-    const { pathSuffix, modificationTime, accessTime = 0 } = status;
-    // Check the atime too, which HDFS sets on creation. The mtime is not enough, because a running
-    // write may already have backdated it to that of the Weir file.
-    const isOld = Date.now() - Math.max(modificationTime, accessTime) > abandonedMs;
-    if (!this.#sweeps || !isOld || !pathSuffix.startsWith(writePrefix)) return;
-    this.#hdfs.remove(`${directory}/${pathSuffix}`, operation).catch(() => undefined);
   }
 
   #statOf(status: FileStatus): UfsStat {

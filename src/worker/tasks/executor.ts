@@ -115,6 +115,12 @@ export class TaskExecutor {
         return stage(task, this.#options, attempt);
       case "deleteStaging":
         return deleteStaging(task, this.#options, attempt);
+      case "sweep": {
+        const { mount, path, ageMs, after, unused, busy } = task;
+        const options = { ageMs, after, unused, busy, ...attempt };
+        const page = await this.#options.mounts.use(mount).sweep?.(path, options);
+        return { kind: "swept", taskId, candidates: page?.candidates ?? [], after: page?.after };
+      }
       case "freeSpace":
         return { kind: "freeSpace", taskId, bytes: await freeBytesOf(task.uri) };
       case "runJob":

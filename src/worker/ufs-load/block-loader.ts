@@ -24,6 +24,7 @@ import { isDiskError } from "../integrity/disk-errors.ts";
 export interface BlockLoaderOptions {
   readonly blockStore: BlockStore;
   readonly mounts: { get(id: MountId): Promise<UnderFileSystem> };
+  readonly clusterId: () => string;
   readonly logger: Logger;
 }
 
@@ -417,7 +418,7 @@ export class BlockLoader {
     try {
       yield* readAt(source.path);
     } catch (thrown) {
-      const aside = unlinkedPath(inode);
+      const aside = unlinkedPath(inode, this.#options.clusterId());
       if (got > 0 || source.path === aside || !hasCode(thrown, "NotFound", "Stale")) throw thrown;
       try {
         yield* readAt(aside);

@@ -3,7 +3,7 @@ import { randomUUID } from "node:crypto";
 import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
-import { stagingPath } from "../../lib/reserved-names.ts";
+import { probeOwner, stagingPath } from "../../lib/reserved-names.ts";
 import {
   type BaseVersion,
   substitutePrefix,
@@ -141,7 +141,7 @@ export class BaseChecks {
 
   /** Returns the owner that the UFS gives to a file of `uid`. Only trying it out can tell. */
   async #storedOwner(uid: number): Promise<number | undefined> {
-    const [ufs, path] = [this.#ufs, stagingPath(randomUUID())];
+    const [ufs, path] = [this.#ufs, stagingPath(randomUUID(), probeOwner)];
     const attributes = { mode: 0o600, uid };
     const fingerprint = await ufs.write(path, Readable.from([]), {
       size: 0,

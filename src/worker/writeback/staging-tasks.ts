@@ -24,9 +24,10 @@ interface StagingOptions extends Pick<FileSources, "readFile"> {
 export function outputStager(
   masters: MasterConnection,
   mounts: StagingOptions["mounts"],
+  clusterId: () => string,
 ): StageOutput {
   return async (output, source, { size, signal }) => {
-    const path = stagingPath(randomUUID());
+    const path = stagingPath(randomUUID(), clusterId());
     const limits = { deadlineMs: masterDeadlineMs, idempotent: true, signal };
     const { mount } = await masters.call(masterApi.stageOutput, { ...output, path }, limits);
     return mounts.use(mount).write(path, source, { size, attributes, signal });

@@ -57,7 +57,12 @@ describe("a short-circuit write", () => {
     serveControl(server, {
       ...{ blockStore, writers, leases, uuid: "u", worker: () => here, counters: () => [] },
       logger: silentLogger,
-      loader: new BlockLoader({ blockStore, mounts, logger: silentLogger }),
+      loader: new BlockLoader({
+        clusterId: () => "cluster",
+        blockStore,
+        mounts,
+        logger: silentLogger,
+      }),
       client: { read: () => assert.fail("no other worker is there") },
     });
   };

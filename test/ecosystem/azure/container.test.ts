@@ -7,6 +7,7 @@ import { mayListOutOfOrder, unsafeInAzure } from "../../../src/lib/escaped-names
 import { openUfs } from "../../../src/ufs/open.ts";
 import { latin1Of } from "../../../src/ufs/paths.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
+import { describeSweepContract } from "../../contract/sweep.ts";
 import { describeMountContract } from "../../contract/mounted-ufs.ts";
 import { describeControlKeys } from "../../contract/control-keys.ts";
 import { chunksOf, describeUfsContract, put, readWhole } from "../../contract/ufs.ts";
@@ -56,6 +57,8 @@ describe("An Azure container as UFS", function () {
     const open = () => openUfs({ ...target(), readOnly: false });
     describeUfsContract({ open, encodedNames: unsafeInAzure });
   });
+  describe("sweep contract", () =>
+    describeSweepContract(() => openUfs({ ...target(), readOnly: false })));
 
   describeMountContract(target);
   describeControlKeys(

@@ -13,8 +13,8 @@ import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { BaseChecks } from "../../../src/worker/writeback/base-checks.ts";
 import { describeMountContract } from "../../contract/mounted-ufs.ts";
+import { describeSweepContract } from "../../contract/sweep.ts";
 import { chunksOf, describeUfsContract, put, readWhole } from "../../contract/ufs.ts";
-import { eventually } from "../../support/eventually.ts";
 import type { AnnouncingServer } from "../../support/servers/announcing-server.ts";
 import { startHdfs } from "./mini-hdfs.ts";
 
@@ -138,7 +138,7 @@ describe("An HDFS directory as UFS [needs: maven]", function () {
       const aside = { path: `${unlinkedDirectory}/1`, must: true };
       assert.deepEqual(await mounted.delete("f", { of: "file", aside }), { aside: false });
       assert.equal(await mounted.stat("f"), undefined);
-      await assert.rejects(put(mounted, stagingPath(randomUUID()), "secret"), {
+      await assert.rejects(put(mounted, stagingPath(randomUUID(), "cluster"), "secret"), {
         code: "PermissionDenied",
       });
       for (const name of [unlinkedDirectory, stagingDirectory])
@@ -226,23 +226,21 @@ describe("An HDFS directory as UFS [needs: maven]", function () {
     }
   });
 
-  it("removes a killed writer's files after a day, unless read-only", async () => {
-    const old = Date.now() - 25 * 3_600_000;
-    for (const name of ["fresh", "left"]) {
-      await put(ufs, name, "part");
-      await call("PUT", name, `RENAME&destination=/${root}/.weir-tmp-write-${name}`);
+  describe("sweep contract", () => describeSweepContract(open));
+
+  it("sweeps a killed writer's file once it is old", async () => {
+    const old = Date.now() - 2 * 3_600_000;
+    const [fresh, left] = [1, 2].map(() => `.weir-tmp-write-${randomUUID()}`);
+    for (const name of [fresh!, left!]) {
+      await put(ufs, "f", "part");
+      await call("PUT", "f", `RENAME&destination=/${root}/${name}`);
       // A running write also sets its file's mtime, which may be long ago.
-      await call("PUT", `.weir-tmp-write-${name}`, `SETTIMES&modificationtime=${old}`);
+      await call("PUT", name, `SETTIMES&modificationtime=${old}`);
     }
-    await call("PUT", ".weir-tmp-write-left", `SETTIMES&accesstime=${old}`);
-    const urls: string[] = [];
-    const reader = await open({ address: await proxy((url) => urls.push(url)), readOnly: true });
-    for (const each of [reader, ufs]) {
-      assert.deepEqual((await each.list("", { limit: 9 })).entries, []);
-    }
-    const listing = () => call("GET", "", "LISTSTATUS");
-    await eventually("the old one is gone", async () => !(await listing()).includes("write-left"));
-    assert.match(await listing(), /write-fresh/);
-    assert.equal(urls.length, 1);
+    await call("PUT", left!, `SETTIMES&accesstime=${old}`);
+    assert.deepEqual((await ufs.list("", { limit: 9 })).entries, []);
+    await ufs.sweep!("", { ageMs: 3_600_000 });
+    const listing = await call("GET", "", "LISTSTATUS");
+    assert.deepEqual([listing.includes(fresh!), listing.includes(left!)], [true, false]);
   });
 });

@@ -146,6 +146,8 @@ export function obey(task: Task): TaskResult {
       return { kind: "copied", taskId };
     case "readProperties":
       return { kind: "properties", taskId, found: undefined };
+    case "sweep":
+      return { kind: "swept", taskId, candidates: [], after: undefined };
     case "freeSpace":
     case "loadObjects":
     case "compact":

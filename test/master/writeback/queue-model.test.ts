@@ -466,7 +466,7 @@ function needReadable(world: World, read: ReadonlySet<InodeId>): void {
   for (const [key] of machine.state.entries(retainedRange(session).from)) {
     const inode = machine.inode(inodeAtEnd(key));
     if (!read.has(inode.id) || inode.form !== "source") continue;
-    const aside = ufs.nodes.get(unlinkedPath(inode.id))?.content.toString();
+    const aside = ufs.nodes.get(unlinkedPath(inode.id, "cluster"))?.content.toString();
     assert.equal(aside, world.contentOf(inode.id), "an open file is lost");
   }
 }

@@ -19,13 +19,13 @@ describe("A hidden directory that a recursive chmod has opened to a group", () =
       const ufs = await openUfs({ uri: `file://${root}`, readOnly: false, options: {} });
       await mkdir(join(root, stagingDirectory));
       await chmod(join(root, stagingDirectory), 0o770);
-      await put(ufs, stagingPath(crypto.randomUUID()), "private");
+      await put(ufs, stagingPath(crypto.randomUUID(), "cluster"), "private");
       assert.equal((await stat(join(root, stagingDirectory))).mode & 0o777, 0o700);
     }));
 });
 
 describe("A hidden directory that a user has put in a local UFS [needs: root]", () => {
-  const aside = { path: unlinkedPath(7 as InodeId), must: false };
+  const aside = { path: unlinkedPath(7 as InodeId, "cluster"), must: false };
   const plantings: Record<string, (path: string) => Promise<void>> = {
     "of that user": (path) => mkdir(path, 0o700).then(() => chown(path, 21_002, 21_002)),
     // Whoever may write to the root can rename such a directory.
@@ -46,7 +46,7 @@ describe("A hidden directory that a user has put in a local UFS [needs: root]", 
 
     it(`receives no deleted files: one ${title}`, () =>
       withPlanted(unlinkedDirectory, async (ufs) => {
-        const other = { path: unlinkedPath(8 as InodeId), must: false };
+        const other = { path: unlinkedPath(8 as InodeId, "cluster"), must: false };
         for (const name of ["a", "b", "c", "d"]) await put(ufs, name, "private");
         await ufs.delete("a", { of: "file", aside: other });
         await ufs.rename("b", "c", { of: "file", aside: other });
@@ -57,7 +57,7 @@ describe("A hidden directory that a user has put in a local UFS [needs: root]", 
 
     it(`receives no spilled data: one ${title}`, () =>
       withPlanted(stagingDirectory, (ufs) =>
-        assert.rejects(put(ufs, stagingPath(crypto.randomUUID()), "private"), {
+        assert.rejects(put(ufs, stagingPath(crypto.randomUUID(), "cluster"), "private"), {
           code: "PermissionDenied",
         }),
       ));

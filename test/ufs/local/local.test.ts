@@ -159,16 +159,11 @@ describe("a local directory as UFS", () => {
     );
   });
 
-  it("hides writes in progress, and removes those that a dead process left long ago", async () => {
+  it("hides writes in progress", async () => {
     const directory = await freshDirectory();
-    const fresh = join(directory, ".weir-tmp-fresh");
-    const old = join(directory, ".weir-tmp-old");
-    await writeFile(fresh, "x");
-    await writeFile(old, "x");
-    await utimes(old, 1, 1);
+    await writeFile(join(directory, ".weir-tmp-1"), "x");
     const ufs = await openAt(directory);
     assert.deepEqual(await ufs.list("", { limit: 9 }), { entries: [], last: true });
-    assert.deepEqual(await readdir(directory), [".weir-tmp-fresh"]);
     await assert.rejects(put(ufs, ".weir-tmp-x", "y"), (e) => hasCode(e, "InvalidArgument"));
   });
 
@@ -406,7 +401,7 @@ describe("a local directory as UFS", () => {
     const permit = () => {
       if (++asked > 1) throw new WeirError("Cancelled", "Cannot go on: time is up");
     };
-    const aside = { path: unlinkedPath(7 as InodeId), must: false };
+    const aside = { path: unlinkedPath(7 as InodeId, "cluster"), must: false };
     for (const how of [{ aside }, {}]) {
       asked = 0;
       const removed = ufs.delete("f", { of: "file", permit, ...how });

@@ -323,7 +323,7 @@ describe("a bucket as UFS [needs: s3]", function () {
 
   describe("an object whose copy has another etag", () => {
     const size = 17 * mebibyte;
-    const aside = { path: unlinkedPath(7 as InodeId), must: true };
+    const aside = { path: unlinkedPath(7 as InodeId, "cluster"), must: true };
     let ufs: UnderFileSystem;
     let top: string;
     let fingerprint: string;

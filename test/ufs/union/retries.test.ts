@@ -10,7 +10,7 @@ const files = {
   cold: ["cold", "all", "lower", "d/lower", "d/sub/cold"],
   archive: ["archive", "all", "lower", "d/lower", "emptied/gone"],
 };
-const aside = { path: unlinkedPath(7 as InodeId), must: true };
+const aside = { path: unlinkedPath(7 as InodeId, "cluster"), must: true };
 const between = exchangePath("d", 5 as WritebackOpId);
 
 /** Fingerprints of files before the change, by their paths. */

@@ -79,6 +79,7 @@ describe("an uncached file read through a co-located worker", () => {
       },
     });
     loader = new BlockLoader({
+      clusterId: () => "cluster",
       blockStore,
       mounts: { get: () => Promise.resolve(held) },
       logger: silentLogger,

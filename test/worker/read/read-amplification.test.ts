@@ -40,6 +40,7 @@ describe("reading a large uncached file", () => {
     const opened = await openStore(twoTiers(root.path, [4 * blockBytes, MiB]), 1, blockBytes);
     blockStore = opened.blockStore;
     loader = new BlockLoader({
+      clusterId: () => "cluster",
       blockStore,
       mounts: { get: () => Promise.resolve(ufs) },
       logger: silentLogger,

@@ -60,7 +60,12 @@ describe("a replication task", () => {
   const start = async (quotas: [number, number] = [10 * MiB, 10 * MiB]) => {
     ({ blockStore, writers } = await openStore(twoTiers(root.path, quotas)));
     const mounts = { get: () => Promise.resolve(ufs) };
-    loader = new BlockLoader({ blockStore, mounts, logger: silentLogger });
+    loader = new BlockLoader({
+      clusterId: () => "cluster",
+      blockStore,
+      mounts,
+      logger: silentLogger,
+    });
   };
   beforeEach(async () => {
     root = await temporaryDirectory();

@@ -53,6 +53,7 @@ describe("the block loader", () => {
       },
     });
     loader = new BlockLoader({
+      clusterId: () => "cluster",
       blockStore,
       mounts: { get: () => Promise.resolve(counted) },
       logger: silentLogger,

@@ -1,7 +1,9 @@
 /** Translates a position in the namespace to a path in the UFS of its mount. */
+import type { InodeId } from "../../../lib/ids.ts";
+import { unlinkedPath } from "../../../lib/reserved-names.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Inode, type Link, trashInodeId } from "../core/model.ts";
-import { inodeOf, isReachable, mountOf, primaryLinkOf } from "../core/queries.ts";
+import { clusterOf, inodeOf, isReachable, mountOf, primaryLinkOf } from "../core/queries.ts";
 
 /** Returns a link's path relative to its mount root, or undefined if removed or unmounted. */
 export function ufsPathOfLink(reader: PointReader, link: Link): string | undefined {
@@ -31,4 +33,9 @@ export function ufsPathOf(reader: PointReader, inode: Inode): string | undefined
   if (inode.mountPoint) return isReachable(reader, inode.id) ? "" : undefined;
   const link = primaryLinkOf(reader, inode.id);
   return link === undefined ? undefined : ufsPathOfLink(reader, link);
+}
+
+/** Returns the hidden path at which the UFS keeps a file that is unlinked but still needed. */
+export function asidePathOf(reader: PointReader, inode: InodeId): string {
+  return unlinkedPath(inode, clusterOf(reader)!.clusterId);
 }

@@ -15,7 +15,7 @@
  *    hidden path (`aside`), where it stays until the inode is deleted.
  */
 import type { InodeId, MountId, WritebackOpId } from "../../../lib/ids.ts";
-import { exchangePath, unlinkedPath } from "../../../lib/reserved-names.ts";
+import { exchangePath } from "../../../lib/reserved-names.ts";
 import { releaseName, sourceNameOf } from "./base-versions.ts";
 import {
   type Context,
@@ -46,7 +46,7 @@ import {
   persistOpOf,
   primaryLinkOf,
 } from "../core/queries.ts";
-import { ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
+import { asidePathOf, ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import type { ClientProperties } from "../../../lib/object-properties.ts";
 import { isObjectStore, storesRightsInMarkers, wouldTakePrefix } from "../mounts/object-stores.ts";
 import type { KnownDirectory } from "../../../rpc/protocol/conflicts.ts";
@@ -183,7 +183,7 @@ export function queueForgetAside(context: Context, mountId: MountId, inode: Inod
   if (!isWritable(context, mountId)) return;
   queue(context, {
     mountId,
-    action: { kind: "delete", path: unlinkedPath(inode), of: "file" },
+    action: { kind: "delete", path: asidePathOf(context.state, inode), of: "file" },
     directories: [],
   });
 }

@@ -78,7 +78,7 @@ describe("the write lease", () => {
         extents: extentsOver(writeId, 0, size),
         holders: [worker],
       });
-    const object = { inode, writeId, path: stagingPath(randomUUID()) };
+    const object = { inode, writeId, path: stagingPath(randomUUID(), "cluster") };
     machine.refused("Busy", { kind: "startStaging", ...object });
     assert.equal(machine.done({ ...commit(5), sealOnly: true }, session).status!.size, 0);
     machine.done({ kind: "startStaging", ...object });

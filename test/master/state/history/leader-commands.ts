@@ -370,6 +370,6 @@ function stagingAmong(present: Present, table: "kept/" | "staging/") {
   const [id = { inode: 1 as InodeId, writeId: 1 as WriteId }] = present
     .some(present.keys(table), 5)
     .map(blockFileOfKey);
-  const fresh = stagingPath(String(present.machine.index).padStart(36, "0"));
+  const fresh = stagingPath(String(present.machine.index).padStart(36, "0"), "cluster");
   return { ...id, path: stagingOf(present.machine.state, id)?.path ?? fresh };
 }

@@ -986,7 +986,7 @@ describe("an unlinked file's UFS object", () => {
     machine.done({ kind: "release", inode }, session);
     const garbage = machine.state.entries("garbage/").map(([key]) => key);
     machine.done({ kind: "reapGarbage", keys: garbage });
-    assert.deepEqual(writeback(machine), [`delete .weir-tmp-unlinked/${String(inode)}`]);
+    assert.deepEqual(writeback(machine), [`delete .weir-tmp-unlinked/${String(inode)}.cluster`]);
   });
 
   it("is removed by the replacing rename, even if the file was already reaped", () => {
@@ -1001,7 +1001,7 @@ describe("an unlinked file's UFS object", () => {
     machine.done({ kind: "reapGarbage", keys: garbage });
     const done = { kind: "ufsDone" as const, op: rename.id, fingerprint: undefined };
     machine.done({ ...done, error: undefined, aside: true });
-    assert.deepEqual(writeback(machine), [`delete .weir-tmp-unlinked/${String(replaced)}`]);
+    assert.deepEqual(writeback(machine), [`delete .weir-tmp-unlinked/${String(replaced)}.cluster`]);
   });
 
   it("does not leak if the response was lost and the file was reaped", () => {
@@ -1014,7 +1014,7 @@ describe("an unlinked file's UFS object", () => {
     machine.done({ kind: "reapGarbage", keys: garbage });
     // The retry is not asked to move the object aside, and finds nothing to remove.
     machine.ufsDone(removal!.id);
-    assert.deepEqual(writeback(machine), [`delete .weir-tmp-unlinked/${String(inode)}`]);
+    assert.deepEqual(writeback(machine), [`delete .weir-tmp-unlinked/${String(inode)}.cluster`]);
     machine.settle();
     assert.deepEqual(writeback(machine), []);
   });

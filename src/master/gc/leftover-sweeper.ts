@@ -1,0 +1,207 @@
+/**
+ * Removes the hidden files that crashes, elections and unmounts leave in a UFS (ufs/sweep.ts). The
+ * leader slowly visits every directory that it knows, and Weir's own directories in each mount. Weir
+ * writes nowhere else, so the rest of a bucket is never listed.
+ *
+ * Invariants
+ * 1. A staging object or an unlinked file is deleted only if its name has this cluster's id, and the
+ *    metastore no longer refers to it. Rows precede their objects, so the check cannot be too early.
+ * 2. A file's previous version stays while the file has changes that are not written back.
+ */
+import { sleepOn } from "../../lib/clock.ts";
+import { decode } from "../../lib/codec/schema.ts";
+import type { InodeId, MountId } from "../../lib/ids.ts";
+import {
+  notesDirectory,
+  renamesDirectory,
+  stagingDirectory,
+  unlinkedDirectory,
+} from "../../lib/reserved-names.ts";
+import { prefixRange } from "../metastore/types.ts";
+import { keysOf } from "../reads/listings.ts";
+import { type LeaderContext, repeatWhileLeading } from "../runtime/leader-loop.ts";
+import { allStagingRange, baseKey, inodeKey } from "../state/core/keys.ts";
+import {
+  type Inode,
+  inode as inodeSchema,
+  staging,
+  type WritebackOp,
+} from "../state/core/model.ts";
+import {
+  clusterOf,
+  edgeOf,
+  inodeOf,
+  mountOf,
+  mountsOf,
+  mountTargetOf,
+  nextId,
+} from "../state/core/queries.ts";
+import { isRefreshable } from "../state/mounts/load-commands.ts";
+import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
+import { hasPendingWriteback } from "../state/writeback/conditional-writes.ts";
+import { failureOf } from "../ufs-sync/ufs-lister.ts";
+import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+
+/** The first pass of a leader term begins no later than this. */
+const firstPassMs = 600_000;
+/** Pause after each task and each page of inodes, which bounds the cost in requests and CPU. */
+const stepPauseMs = 250;
+const inodesPerPage = 500;
+/** A directory with more files that await write-back is left to the next pass. */
+const maxBusyFiles = 1000;
+
+export interface LeftoverSweeperOptions extends LeaderContext {
+  readonly run: TaskDispatcher["run"];
+  readonly moveOf: (mount: MountId, path: string) => WritebackOp | undefined;
+  readonly leftoverAgeMs: number;
+}
+
+/** The fields of a sweep task that say which candidates to delete. */
+type Verdict = { readonly unused: readonly string[]; readonly busy: readonly string[] };
+type Judge = (candidates: readonly string[]) => Promise<Verdict> | Verdict;
+
+const keepAll: Verdict = { unused: [], busy: [] };
+
+export class LeftoverSweeper {
+  readonly #options: LeftoverSweeperOptions;
+
+  constructor(options: LeftoverSweeperOptions) {
+    this.#options = options;
+  }
+
+  /** Repeats passes until the leader term ends. */
+  async start(): Promise<void> {
+    const { clock, leaderTerm, leftoverAgeMs } = this.#options;
+    await sleepOn(clock, Math.min(firstPassMs, leftoverAgeMs), leaderTerm.signal);
+    await repeatWhileLeading(this.#options, {
+      operation: "Cannot look for abandoned hidden files",
+      pauseMs: leftoverAgeMs / 2,
+      beginsAtOnce: true,
+      step: () => this.pass(),
+    });
+  }
+
+  async pass(): Promise<void> {
+    const { reader } = this.#options;
+    for (const { id } of mountsOf(reader)) {
+      await this.#sweep(id, stagingDirectory, (names) => this.#judgeStaging(names));
+      await this.#sweep(id, unlinkedDirectory, (names) => this.#judgeUnlinked(names));
+      await this.#sweep(id, renamesDirectory, () => keepAll);
+    }
+    // Begin at a random inode, so that all get their turn even if no leader lasts for a whole pass.
+    const end = nextId(reader, "Inode");
+    const first = Math.floor(Math.random() * end);
+    await this.#sweepInodes(first, end);
+    await this.#sweepInodes(0, first);
+    for (const { id } of mountsOf(reader)) await this.#sweep(id, notesDirectory, () => keepAll);
+  }
+
+  /** Visits the directories among the inodes [from, to). */
+  async #sweepInodes(from: number, to: number): Promise<void> {
+    const { reader } = this.#options;
+    const range = { from: inodeKey(from as InodeId), to: inodeKey(to as InodeId) };
+    for (;;) {
+      const page = await reader.iterate({ ...range }, inodesPerPage);
+      for (const [key, value] of page) {
+        const { id, kind } = decode(inodeSchema, value, key);
+        if (kind === "directory") await this.#sweepDirectory(id);
+      }
+      if (page.length < inodesPerPage) return;
+      range.from = `${page.at(-1)![0]}\0`;
+      await this.#pause();
+    }
+  }
+
+  async #sweepDirectory(id: InodeId): Promise<void> {
+    const { reader, moveOf } = this.#options;
+    const directory = inodeOf(reader, id);
+    if (directory === undefined || !isVisited(directory)) return;
+    const { mountId } = directory;
+    const steadyPath = () => {
+      const now = inodeOf(reader, id);
+      const path = now && ufsPathOf(reader, now);
+      return path === undefined || moveOf(mountId, path) !== undefined ? undefined : path;
+    };
+    const path = steadyPath();
+    if (path === undefined) return;
+    await this.#sweep(mountId, path, async (candidates) => {
+      const busy = await this.#busyFilesIn(id);
+      const isSure = busy.length <= maxBusyFiles && steadyPath() === path;
+      return isSure ? { unused: candidates, busy } : keepAll;
+    });
+  }
+
+  /** Returns the names whose UFS object may have been replaced by an unconfirmed upload. */
+  async #busyFilesIn(parent: InodeId): Promise<string[]> {
+    const { reader } = this.#options;
+    const prefix = baseKey(parent, "");
+    const busy: string[] = [];
+    for await (const [key] of keysOf(reader, prefixRange(prefix))) {
+      const name = key.slice(prefix.length);
+      const edge = edgeOf(reader, parent, name);
+      const isDirty = edge?.kind === "file" && !isRefreshable(inodeOf(reader, edge.child)!);
+      if (!isDirty && !hasPendingWriteback(reader, { parent, name })) continue;
+      if (busy.push(name) > maxBusyFiles) break;
+    }
+    return busy;
+  }
+
+  async #judgeStaging(candidates: readonly string[]): Promise<Verdict> {
+    const unused = new Set(this.#ownOf(candidates));
+    if (unused.size === 0) return keepAll;
+    for await (const [key, value] of keysOf(this.#options.reader, allStagingRange)) {
+      unused.delete(decode(staging, value, key).path.slice(stagingDirectory.length + 1));
+    }
+    return { unused: [...unused], busy: [] };
+  }
+
+  #judgeUnlinked(candidates: readonly string[]): Verdict {
+    const unused = this.#ownOf(candidates).filter((name) => {
+      const file = inodeOf(this.#options.reader, Number.parseInt(name, 10) as InodeId);
+      return file === undefined || (file.isHollow === true && file.source === undefined);
+    });
+    return { unused, busy: [] };
+  }
+
+  #ownOf(names: readonly string[]): string[] {
+    const { clusterId } = clusterOf(this.#options.reader)!;
+    return names.filter((name) => name.endsWith(`.${clusterId}`));
+  }
+
+  /** Sweeps one UFS directory. After a failure, leaves it to the next pass. */
+  async #sweep(mountId: MountId, path: string, judge: Judge): Promise<void> {
+    const { reader, run, leaderTerm, logger, leftoverAgeMs: ageMs } = this.#options;
+    let after: string | undefined;
+    const step = async (verdict: Verdict) => {
+      const mount = mountOf(reader, mountId);
+      if (mount?.readOnly !== false) return { candidates: [], after: undefined };
+      const task = { kind: "sweep", mount: mountTargetOf(mount), path, ageMs, after } as const;
+      const result = await run({ ...task, ...verdict }, { urgent: false }, leaderTerm.signal);
+      await this.#pause();
+      if (result.kind !== "swept") throw failureOf(result, "Cannot sweep a directory");
+      return result;
+    };
+    try {
+      do {
+        const page = await step(keepAll);
+        const verdict = page.candidates.length === 0 ? keepAll : await judge(page.candidates);
+        if (verdict.unused.length > 0) await step(verdict);
+        after = page.after;
+      } while (after !== undefined);
+    } catch (thrown) {
+      if (leaderTerm.signal.aborted) throw thrown;
+      logger.debug({ mountId, path, error: String(thrown) }, "cannot sweep a UFS directory");
+    }
+  }
+
+  async #pause(): Promise<void> {
+    const { clock, leaderTerm } = this.#options;
+    await sleepOn(clock, stepPauseMs, leaderTerm.signal);
+    leaderTerm.signal.throwIfAborted();
+  }
+}
+
+/** Returns whether Weir has been inside a directory, rather than only seen it in its parent. */
+function isVisited({ mountPoint, loaded, childCount, removedIndex }: Inode): boolean {
+  return mountPoint || loaded || childCount > 0 || removedIndex > 0;
+}

@@ -1,0 +1,69 @@
+/**
+ * Decides which hidden files a sweep deletes, for every backend.
+ *
+ * Invariants
+ * 1. Only names of a form that Weir generates for temporary use are deleted. The names of an
+ *    exchange never are, because they hold users' files.
+ * 2. A file that has changed within `ageMs` stays. That protects running work of any cluster.
+ * 3. A file that may be needed for longer is deleted only if the masters have found it unused.
+ */
+import {
+  isStagingPath,
+  isUnlinkedPath,
+  probeOwner,
+  temporaryPrefix,
+} from "../lib/reserved-names.ts";
+import { ignoreCodes } from "./errors.ts";
+import { joinPath, replacedName, replacedPrefix } from "./paths.ts";
+import type { SweepOptions, SweepPage } from "./types.ts";
+
+/** Maximum number of hidden files that one step examines. */
+export const sweepPageLength = 200;
+
+/** Ends of the names of local writes and batches of them, HDFS writes, and Azure's test write. */
+const scratchName = /^([0-9a-f]{16}\d*|write-[0-9a-f-]{36}|probe)$/;
+
+export interface HiddenFiles {
+  /** One page of the directory's names. Those that are not Weir's are ignored. */
+  readonly names: readonly string[];
+  /** Returns when a file was last written or given its name; undefined if it is no file. */
+  readonly changedMsOf: (name: string) => Promise<number | undefined> | number | undefined;
+  readonly remove: (name: string) => Promise<void>;
+  /** Returns the name of a file's previous version, if the backend escapes file names. */
+  readonly replacedNameOf?: (name: string) => Promise<string | undefined> | string;
+}
+
+/** Returns "scratch" for a file that only its writer needs, and "tracked" for invariant 3. */
+export function hiddenKindOf(directory: string, name: string): "scratch" | "tracked" | undefined {
+  const path = joinPath(directory, name);
+  if (isStagingPath(path) && name.endsWith(`.${probeOwner}`)) return "scratch";
+  if (isStagingPath(path) || isUnlinkedPath(path)) return "tracked";
+  if (name.startsWith(replacedPrefix))
+    return /^[0-9a-f]{32}$/.test(name.slice(replacedPrefix.length)) ? "tracked" : undefined;
+  const isScratch =
+    name.startsWith(temporaryPrefix) && scratchName.test(name.slice(temporaryPrefix.length));
+  return isScratch ? "scratch" : undefined;
+}
+
+/** Deletes the abandoned files of one page, and returns the candidates that are left. */
+export async function sweepFiles(
+  directory: string,
+  { names, changedMsOf, remove, replacedNameOf = replacedName }: HiddenFiles,
+  options: SweepOptions,
+): Promise<SweepPage["candidates"]> {
+  const unused = new Set<string | undefined>(options.unused);
+  for (const name of options.busy ?? []) unused.delete(await replacedNameOf(name));
+  const candidates: string[] = [];
+  for (const name of names) {
+    const kind = hiddenKindOf(directory, name);
+    if (kind === undefined || !isAbandoned(await changedMsOf(name), options)) continue;
+    if (kind === "tracked" && !unused.has(name)) candidates.push(name);
+    // One file that cannot be deleted must not keep the others.
+    else await remove(name).catch(ignoreCodes("NotFound", "PermissionDenied", "NotPermitted"));
+  }
+  return candidates;
+}
+
+export function isAbandoned(changedMs: number | undefined, { ageMs }: SweepOptions): boolean {
+  return changedMs !== undefined && Date.now() - changedMs > ageMs;
+}

@@ -1,0 +1,45 @@
+/** Deletes abandoned hidden files in an HDFS directory (../sweep.ts). */
+import { stagingDirectory, temporaryPrefix, unlinkedDirectory } from "../../lib/reserved-names.ts";
+import { ignoreCodes, requirePermit } from "../errors.ts";
+import { latin1Of, replacedName, textOf } from "../paths.ts";
+import { sweepFiles } from "../sweep.ts";
+import type { SweepOptions, SweepPage } from "../types.ts";
+import type { WebHdfs } from "./client.ts";
+import { partOf } from "./names.ts";
+
+/** `place` is the HDFS path of the directory `path`. */
+export async function sweepDirectory(
+  hdfs: WebHdfs,
+  { path, place }: { readonly path: string; readonly place: string },
+  options: SweepOptions,
+  operation: string,
+): Promise<SweepPage> {
+  const prefix = path === stagingDirectory || path === unlinkedDirectory ? "" : temporaryPrefix;
+  const batch = await hdfs
+    .list(place, textOf(options.after ?? prefix), operation, options.signal)
+    .catch(ignoreCodes("NotFound"));
+  if (batch === undefined) return { candidates: [] };
+  // HDFS sets the atime on creation. The mtime is not enough, because a running write may already
+  // have backdated it to that of the Weir file.
+  const times = new Map(
+    batch.statuses.map(({ pathSuffix, modificationTime, accessTime = 0 }) => [
+      latin1Of(pathSuffix),
+      Math.max(modificationTime, accessTime),
+    ]),
+  );
+  const names = [...times.keys()];
+  const files = {
+    names,
+    changedMsOf: (name: string) => times.get(name),
+    replacedNameOf: (name: string) => replacedName(latin1Of(partOf(name))),
+    remove: async (name: string) => {
+      requirePermit(options, operation);
+      await hdfs.remove(`${place}/${name}`, operation).catch(ignoreCodes("NotEmpty"));
+    },
+  };
+  const hasMore = batch.left > 0 && names.at(-1)?.startsWith(prefix) === true;
+  return {
+    candidates: await sweepFiles(path, files, options),
+    after: hasMore ? names.at(-1) : undefined,
+  };
+}

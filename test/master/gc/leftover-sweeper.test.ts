@@ -1,0 +1,110 @@
+/** Sweeps a real directory, with the real write-back queue and workers. */
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { mkdtemp, readdir, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { seededRandom } from "../../../src/lib/clock.ts";
+import type { InodeId } from "../../../src/lib/ids.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { stagingPath, unlinkedPath } from "../../../src/lib/reserved-names.ts";
+import { LeftoverSweeper } from "../../../src/master/gc/leftover-sweeper.ts";
+import { openUfs } from "../../../src/ufs/open.ts";
+import { replacedName } from "../../../src/ufs/paths.ts";
+import { anyAge } from "../../contract/sweep.ts";
+import { put } from "../../contract/ufs.ts";
+import { blockFileRange, writeIdOfBlockFile } from "../../../src/master/state/core/keys.ts";
+import { createCommand } from "../state/machine-fixture.ts";
+import { World } from "../support/writeback-world.ts";
+
+describe("LeftoverSweeper", function () {
+  this.timeout(60_000);
+  let root: string;
+  let world: World;
+  /** Whether the results of uploads are lost. */
+  let isLosing: boolean;
+  let uploads: number;
+
+  beforeEach(async () => {
+    root = await mkdtemp(join(tmpdir(), "weir-leftovers-"));
+    const real = await openUfs({ uri: `file://${root}`, readOnly: false, options: {} });
+    world = new World(seededRandom(1), { real });
+    [isLosing, uploads] = [false, 0];
+    world.execute = async (task, run) => {
+      const lost = { kind: "failed", taskId: task.taskId, code: "Busy", message: "lost" } as const;
+      const action = task.kind === "writebackOp" ? task.action.kind : undefined;
+      // As if the leader died right after each commit.
+      if (action === "forgetReplaced") return lost;
+      const work = run();
+      world.realWork = Promise.all([world.realWork, work]);
+      const result = await work;
+      if (action === "persist") uploads++;
+      return action === "persist" && isLosing ? lost : result;
+    };
+  });
+  afterEach(async () => {
+    world.end();
+    await world.realWork;
+    await rm(root, { recursive: true });
+  });
+
+  /** Runs one pass, and returns the hidden files that are left. */
+  async function sweep(): Promise<string[]> {
+    const { leader, clock, machine, moves } = world;
+    const sweeper = new LeftoverSweeper({
+      ...{ reader: machine.state, clock, logger: silentLogger, leftoverAgeMs: anyAge.ageMs },
+      leaderTerm: { term: leader.term, signal: AbortSignal.any([]), sinceMs: 0 },
+      propose: (commands) => world.propose(leader, commands),
+      run: leader.dispatcher.run.bind(leader.dispatcher),
+      moveOf: (mount, path) => moves.moveOf(mount, path),
+    });
+    let isOver = false;
+    await Promise.all([
+      sweeper.pass().finally(() => (isOver = true)),
+      world.runUntil(() => isOver),
+    ]);
+    const entries = await readdir(root, { recursive: true, withFileTypes: true });
+    return entries
+      .filter((entry) => entry.isFile())
+      .map(({ parentPath, name }) => join(parentPath, name).slice(root.length + 1))
+      .filter((path) => path.includes(".weir-tmp-"))
+      .sort();
+  }
+
+  it("deletes a previous version only after its upload is committed", async () => {
+    const made = createCommand(world.top, "d", { fileKind: "directory", mode: 0o755 });
+    const directory = world.machine.done(made).status!.inode;
+    world.write(directory, "f");
+    await world.settle();
+    const file = world.machine.child(directory, "f")!;
+    isLosing = true;
+    world.writeEnd(file, { from: 24, to: 30, release: true });
+    await world.runUntil(() => uploads > 1);
+    assert.deepEqual(await sweep(), [`d/${replacedName("f")}`]);
+    isLosing = false;
+    await world.settle();
+    assert.deepEqual(await sweep(), []);
+    assert.equal(await world.read(file), world.contentOf(file));
+  });
+
+  it("keeps the staged and unlinked files that are in use, or another cluster's", async () => {
+    const { machine, mounted } = world;
+    world.write(world.top, "f");
+    const inode = machine.child(world.top, "f")!;
+    const [[key]] = machine.state.entries(blockFileRange(inode).from) as [[string, Uint8Array]];
+    const staged = stagingPath(randomUUID(), "cluster");
+    machine.done({ kind: "startStaging", inode, writeId: writeIdOfBlockFile(key), path: staged });
+    const objects = [staged, ...["other", "cluster"].map((id) => stagingPath(randomUUID(), id))];
+    for (const path of objects) await put(mounted, path, "x");
+    const gone = 999 as InodeId;
+    const unlinked = [
+      unlinkedPath(inode, "cluster"),
+      ...["other", "cluster"].map((id) => unlinkedPath(gone, id)),
+    ];
+    for (const path of unlinked) {
+      await put(mounted, "g", "x");
+      await mounted.delete("g", { of: "file", aside: { path, must: true } });
+    }
+    assert.deepEqual(await sweep(), [...objects.slice(0, 2), ...unlinked.slice(0, 2)].sort());
+  });
+});

@@ -143,7 +143,7 @@ const edgePrefix = idKeys((parent) => `edge/${id(parent)}/`);
  * The most recently built directory entry key. It is cached because a command usually needs the
  * same key several times.
  */
-const lastEdge = { parent: 0 as InodeId, name: "", key: "" };
+const lastEdge = { parent: 0 as InodeId, name: "", key: edgePrefix(0) };
 export function edgeKey(parent: InodeId, name: string): string {
   if (lastEdge.parent !== parent || lastEdge.name !== name) {
     lastEdge.parent = parent;

@@ -33,6 +33,7 @@ import type { MasterParts } from "./handlers/context.ts";
 import { PauseMonitor } from "./runtime/pause-monitor.ts";
 import { PendingMoves } from "./reads/pending-moves.ts";
 import { MasterChecks } from "./problems/master-checks.ts";
+import { fairCalls } from "./runtime/fair-calls.ts";
 import { Proposer } from "./runtime/proposer.ts";
 import { serveBackup } from "./handlers/backup.ts";
 import { serveFlush } from "./handlers/flush.ts";
@@ -304,6 +305,7 @@ async function start(
     logger,
     credentials,
     authorize: (method, request, call) => authorize(identities, call.principal, method, request),
+    scheduler: fairCalls(() => proposer.commandsInFlight),
     intercept: (request, call, run) => ifVisible(parts, request, call, run),
     onOutcome: (call) => {
       observeCall?.(call);

@@ -45,6 +45,12 @@ const rpc = {
   weir_rpc_errors_total: counter("Calls that failed, by Weir error code.", "code"),
 };
 
+const servers = {
+  weir_refused_requests_total: counter(
+    "Requests that were pushed back because their user or client had too many open.",
+  ),
+};
+
 const master = {
   weir_raft_is_leader: gauge("1 if this master is the leader."),
   weir_raft_has_leader: gauge("1 if this master knows of a leader."),
@@ -131,6 +137,7 @@ const gateway = {
 export const metricGroups: Readonly<Record<string, Readonly<Record<string, MetricDefinition>>>> = {
   "All processes": common,
   "Masters and workers": rpc,
+  "Masters, workers and gateways": servers,
   Masters: master,
   "The leader": leader,
   "Cluster traffic (sum over all masters)": traffic,
@@ -142,6 +149,7 @@ export const metricGroups: Readonly<Record<string, Readonly<Record<string, Metri
 export const catalog = {
   ...common,
   ...rpc,
+  ...servers,
   ...master,
   ...leader,
   ...traffic,

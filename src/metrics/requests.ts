@@ -1,5 +1,6 @@
 /** Records the latency and errors of RPC calls and HTTP requests. */
 import { WeirError } from "../lib/errors.ts";
+import { Overloaded } from "../lib/fair-queue.ts";
 import type { Metrics } from "./registry.ts";
 
 interface Call {
@@ -12,14 +13,20 @@ interface Call {
   readonly result: unknown;
 }
 
-/** Returns a function for the `onOutcome` hook of an RPC server. */
-export function rpcObserver(metrics: Metrics): (call: Call) => void {
+/**
+ * Returns a function for the `onOutcome` hook of an RPC server. `otherRefusals` counts the requests
+ * that the process has pushed back elsewhere.
+ */
+export function rpcObserver(metrics: Metrics, otherRefusals = () => 0): (call: Call) => void {
+  let refusals = 0;
+  metrics.collect("weir_refused_requests_total", () => refusals + otherRefusals());
   const durations = metrics.histogram("weir_rpc_duration_seconds");
   // Export these counters as 0 from the start, or Prometheus's rate() would miss the first error.
   const errors: Record<string, number> = { Internal: 0, Unauthenticated: 0 };
   metrics.collect("weir_rpc_errors_total", () => errors);
   return ({ method, receivedMs, result }) => {
     if (receivedMs !== undefined) durations.observe(performance.now() - receivedMs, method);
+    if (result instanceof Overloaded) refusals++;
     if (result instanceof WeirError) errors[result.code] = (errors[result.code] ?? 0) + 1;
   };
 }

@@ -48,7 +48,7 @@ const claimFields = {
    * ids.
    */
   mode: word("read", "write", "rewrite", "create"),
-  /** The party that may renew the token. */
+  /** `CLUSTER/UID`, `CLUSTER/ROLE` or `CLUSTER/ROLE:UID`: who may renew it. Empty for a worker. */
   owner: text,
   grants: list(grant),
   /** Times are in milliseconds since the Unix epoch. */

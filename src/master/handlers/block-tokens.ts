@@ -4,9 +4,10 @@
  * request gets a new one.
  */
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
-import type { SessionId, WriteId } from "../../lib/ids.ts";
+import type { WriteId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import type { Request } from "../../rpc/protocol/commands.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Caller, FileLayout, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { CallContext, RpcServer } from "../../rpc/tcp/server.ts";
@@ -46,7 +47,7 @@ export function serveBlockTokens(server: RpcServer, parts: MasterParts): void {
     }
     if (
       blockTokens?.isAuthentic(token) !== true ||
-      token.owner !== ownerOf(parts, call.principal)
+      token.owner.split(":")[0] !== ownerOf(parts, call.principal)
     ) {
       throw new WeirError("Unauthenticated", `${operation}: it was not issued to this client`);
     }
@@ -54,7 +55,7 @@ export function serveBlockTokens(server: RpcServer, parts: MasterParts): void {
     // chmod and unlink. It covers only immutable bytes that its owner was allowed to read.
     if (token.mode === "read") return { token: blockTokens.issue(token) };
     const renewed =
-      token.mode === "create" ? undefined : writeToken(parts, token.grants[0]!, call.principal);
+      token.mode === "create" ? undefined : writeToken(parts, token.grants[0]!, token.owner);
     if (renewed === undefined)
       throw new WeirError("LeaseLost", `${operation}: the write lease has ended`);
     return { token: renewed };
@@ -106,10 +107,11 @@ export function withReadTokens(
   parts: MasterParts,
   layout: FileLayout,
   principal: Principal,
+  caller: Caller | undefined,
 ): FileLayout {
   // A worker needs no tokens in the layout, because it can sign its own.
   if (parts.blockTokens === undefined || principal.role === "worker") return layout;
-  const owner = ownerOf(parts, principal);
+  const owner = ownerOf(parts, principal, caller);
   const tokens: BlockToken[] = [];
   for (const left = grantsOf(layout); left.length > 0; ) {
     tokens.push(
@@ -127,6 +129,7 @@ export async function shortLayout(
   parts: MasterParts,
   { kind, inode, version }: FileStatus,
   principal: Principal,
+  caller: Caller | undefined,
 ): Promise<FileLayout | undefined> {
   const layouts = parts.leading()?.layouts;
   if (kind !== "file" || layouts === undefined) return undefined;
@@ -134,7 +137,7 @@ export async function shortLayout(
     .layoutOf(inode, 0, undefined, extentsPerListedFile)
     .catch(undefinedOn("NotFound"));
   if (layout?.status.version !== version || layout.end !== undefined) return undefined;
-  return layouts.isLost(layout) ? undefined : withReadTokens(parts, layout, principal);
+  return layouts.isLost(layout) ? undefined : withReadTokens(parts, layout, principal, caller);
 }
 
 /**
@@ -165,7 +168,7 @@ export async function listedLayouts(
   }
   return {
     layouts,
-    token: blockTokens?.issue({ mode: "read", owner: ownerOf(parts, principal), grants }),
+    token: blockTokens?.issue({ mode: "read", owner: ownerOf(parts, principal, caller), grants }),
   };
 }
 
@@ -176,7 +179,7 @@ export async function listedLayouts(
 export function writeTokensOf(
   parts: MasterParts,
   results: readonly CommandResult[],
-  session: SessionId,
+  { session, caller }: Pick<Request, "session" | "caller">,
   principal: Principal,
 ): (BlockToken | undefined)[] | undefined {
   if (parts.blockTokens === undefined) return undefined;
@@ -185,7 +188,7 @@ export function writeTokensOf(
     if (!result.ok || result.status === undefined || result.writeId === undefined) return undefined;
     const { inode } = result.status;
     if (inodeOf(parts.metastore, inode)?.lease?.session !== session) return undefined;
-    return writeToken(parts, { inode, writeId: result.writeId }, principal);
+    return writeToken(parts, { inode, writeId: result.writeId }, ownerOf(parts, principal, caller));
   });
 }
 
@@ -193,12 +196,12 @@ export function writeTokensOf(
 function writeToken(
   parts: MasterParts,
   { inode, writeId }: BlockFileName,
-  principal: Principal,
+  owner: string,
 ): BlockToken | undefined {
   const { isLeased, committedBytes } = writeStateOf(parts, { inode, writeId });
   if (!isLeased) return undefined;
   const grants = [{ inode, writeId, size: committedBytes, ufs: undefined }];
-  return parts.blockTokens?.issue({ mode: "write", owner: ownerOf(parts, principal), grants });
+  return parts.blockTokens?.issue({ mode: "write", owner, grants });
 }
 
 function writeStateOf({ metastore }: MasterParts, { inode, writeId }: BlockFileName) {
@@ -233,8 +236,11 @@ function grantsOf({ status, segments, ufs, blockSizeBytes }: FileLayout): Grant[
 /**
  * Returns the owner to record in a block token: the client's uid or role, which does not change
  * when credentials are rotated. The cluster id is included because a new cluster with the same
- * secret would reuse inode numbers.
+ * secret would reuse inode numbers. A role is followed by the uid that the client acts for, if any,
+ * so that workers can tell the users of a mount apart.
  */
-function ownerOf({ metastore }: MasterParts, principal: Principal): string {
-  return `${clusterOf(metastore)!.clusterId}/${principal.kind === "token" ? principal.uid : principal.role}`;
+function ownerOf({ metastore }: MasterParts, principal: Principal, caller?: Caller): string {
+  const { clusterId } = clusterOf(metastore)!;
+  if (principal.kind === "token") return `${clusterId}/${principal.uid}`;
+  return `${clusterId}/${principal.role}${caller === undefined ? "" : `:${caller.uid}`}`;
 }

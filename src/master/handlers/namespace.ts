@@ -153,7 +153,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     if (forReading !== true || request.withLayout !== true) return resolved;
     return Promise.resolve(resolved).then(async (response) => ({
       ...response,
-      layout: await shortLayout(parts, response.status, call.principal),
+      layout: await shortLayout(parts, response.status, call.principal, caller),
     }));
   });
 
@@ -342,7 +342,10 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       // A sync may have brought other rights along with new content.
       requireReadable(metastore, caller, inode, opened ?? false);
       if (!leader.layouts.isLost(layout)) {
-        return { appliedIndex: readAtIndex, layout: withReadTokens(parts, layout, principal) };
+        return {
+          appliedIndex: readAtIndex,
+          layout: withReadTokens(parts, layout, principal, caller),
+        };
       }
       if (
         layout.status.draft !== undefined &&

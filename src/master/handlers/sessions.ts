@@ -19,6 +19,7 @@ import { isDecided, sequenceWindow } from "../state/sessions/session-table.ts";
 import { postOpAttributesOf } from "../reads/post-op-attributes.ts";
 import { checkUfs, ufsToCheck } from "../ufs-sync/mount-check.ts";
 import { isFresh, type MasterParts, readBarrier } from "./context.ts";
+import { costOfRows } from "../runtime/fair-calls.ts";
 import type { Outcome } from "../runtime/proposer.ts";
 import { inheritedChanges, preservePrefixRights } from "./prefix-rights.ts";
 import {
@@ -115,7 +116,8 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
     const outcome = isReady
       ? proposer.enqueue(request, call)
       : mutateWhenReady(parts, request, call);
-    return outcome.then(async ({ position, results }) => {
+    return outcome.then(async ({ position, results, rows }) => {
+      call.charge(costOfRows(rows));
       const waitMs = parts.leading()?.recentObjects.waitMs(position, results.length) ?? 0;
       if (waitMs > 0) await sleepOn(parts.clock, waitMs, call.signal);
       const postOpAttributes = postOpAttributesOf(metastore, request.commands, results);
@@ -130,7 +132,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
         results,
         postOpAttributes: isCacheable === true ? postOpAttributes : undefined,
         leases: grantsOfRequest(parts, request, position, results),
-        writeTokens: writeTokensOf(parts, results, request.session, call.principal),
+        writeTokens: writeTokensOf(parts, results, request, call.principal),
       };
     });
   });

@@ -42,6 +42,8 @@ export interface Outcome {
   /** Log position of the request's first command. A retry gets the position of the original. */
   readonly position: Position;
   readonly results: readonly CommandResult[];
+  /** The part of its row budget that the request used. */
+  readonly rows: number;
 }
 
 /** A proposed entry whose outcome is not known yet. */
@@ -103,6 +105,15 @@ export class Proposer {
   /** Number of client requests accepted since startup. */
   get requestsTaken(): number {
     return this.#requestsTaken;
+  }
+
+  /** Number of commands in log entries whose outcome is not known yet. */
+  get commandsInFlight(): number {
+    let count = 0;
+    for (const { requests } of this.#undecided.values()) {
+      for (const { request } of requests) count += request.commands.length;
+    }
+    return count;
   }
 
   /**
@@ -193,8 +204,9 @@ export class Proposer {
     this.#options.onCommitted?.(this.#clock.monotonicMs() - entry.proposedMs);
     entry.requests.forEach((waiting, i) => {
       const recalls = applied.blockedBy?.[i];
+      const { positions, results, rows } = applied;
       if (recalls !== undefined) void this.#repeatAfter(recalls, waiting, term);
-      else waiting.resolve({ position: applied.positions[i]!, results: applied.results[i]! });
+      else waiting.resolve({ position: positions[i]!, results: results[i]!, rows: rows[i]! });
     });
   }
 

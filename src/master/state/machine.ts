@@ -146,6 +146,8 @@ export interface AppliedEntry {
    * before it is retried. Undefined for the other requests.
    */
   readonly blockedBy?: readonly (readonly LeaseRecall[] | undefined)[];
+  /** Per request, the part of its row budget that it used. */
+  readonly rows: readonly number[];
   /** The inodes and directory entries that changed, to be published on the change feed. */
   readonly changes: Changes;
   readonly events: readonly StateEvent[];
@@ -165,9 +167,12 @@ export function applyEntry(
   const usage = new UsageLedger(state);
   const depths = new Depths(state);
   const outcomes: Outcome[] = [];
+  const rows: number[] = [];
   let place = 0;
   for (const request of entry.requests) {
-    outcomes.push(serve({ state, index, clock, notes, usage, depths, place }, request));
+    const meter: RequestScope["meter"] = { budget: undefined };
+    outcomes.push(serve({ state, index, clock, notes, usage, depths, place, meter }, request));
+    rows.push(meter.budget?.spent ?? 0);
     place += request.commands.length;
   }
   usage.write();
@@ -176,6 +181,7 @@ export function applyEntry(
     positions: outcomes.map((outcome) => outcome.position),
     replayed: outcomes.map((outcome) => outcome.replayed),
     blockedBy: outcomes.map((outcome) => outcome.blockedBy),
+    rows,
     changes: notes.changes,
     events: notes.events,
   };
@@ -208,6 +214,8 @@ interface RequestScope {
   readonly depths: Depths;
   /** Index of the request's first command within the entry. */
   readonly place: number;
+  /** Receives the request's budget, if it is executed with one. */
+  readonly meter: { budget: RowBudget | undefined };
 }
 
 /** Executes a request, replays its cached response or rejects it. */
@@ -283,6 +291,7 @@ function executeUnlessLeased(
 
 function executeAll(scope: RequestScope, request: Request): CommandResult[] {
   const budget = isCleanup(request) ? undefined : new RowBudget(scope.state);
+  scope.meter.budget = budget;
   if (request.atomic) return executeAtomic(scope, request, budget);
   if (budget === undefined) return executeEach(scope, request, undefined);
   const savepoint = scope.state.savepoint();

@@ -6,7 +6,7 @@
  *    connection, and an oversized response fails only its own call.
  * 2. A call gets at most one response. On timeout, cancellation or disconnect its signal aborts and
  *    the handler's result is dropped; a timeout responds with `DeadlineExceeded`.
- * 3. Running handlers are limited per connection. Excess calls get `Busy`.
+ * 3. Waiting and running calls are limited per connection. Excess calls get `Busy`.
  * 4. Connections without a complete first frame are limited in number, memory and time. The oldest
  *    is closed first.
  * 5. An unauthenticated peer may send a few small frames and one token. `Listener` limits its time.
@@ -19,6 +19,7 @@ import { untrustedFrameBytes } from "../../lib/codec/framing.ts";
 import { rateLimited } from "../../lib/rate-limited-logger.ts";
 import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { type Leave, Overloaded } from "../../lib/fair-queue.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { FrameConnection } from "./connection.ts";
 import { authenticate, type Method, type StreamMethod } from "./method.ts";
@@ -53,6 +54,8 @@ export interface CallContext {
   readonly peer: string;
   /** The authenticated client. */
   readonly principal: Principal;
+  /** Reports the cost of the call, which is charged to its user's fair share. */
+  charge(cost: number): void;
   /**
    * Identifies the connection, for handlers that keep per-connection state. `isByPeer` is false if
    * this server closed it, or it timed out.
@@ -63,8 +66,23 @@ export interface CallContext {
   };
 }
 
-/** Maximum number of running handlers per connection. */
+/** Decides when calls start. Costs are in the units of lib/fair-queue.ts. */
+export interface CallScheduler {
+  /** Returns whether a method must stay available to a client that has too many calls running. */
+  isControl(method: string): boolean;
+  /** Waits for an authorized call's turn. Returns undefined for a call that needs none. */
+  enter(
+    method: string,
+    request: object,
+    call: CallContext,
+    sizeCost: number,
+  ): Leave | Promise<Leave> | undefined;
+}
+
+/** Maximum number of running handlers per connection. Control calls may double it. */
 const maxInFlight = 1024;
+/** A request or response costs at least one unit for each this many bytes. */
+const bytesPerUnit = 1024;
 /** Limits on the number and total memory of connections without a complete first frame. */
 const maxNewConnections = 256;
 const maxFirstFrameBytes = 4 * maxMessageBytes;
@@ -88,6 +106,8 @@ export interface RpcServerOptions {
   readonly verifyToken?: (token: string, signal: AbortSignal) => Promise<Principal>;
   /** Checks a verified token again, before each call and once a second. */
   readonly isRevoked?: (principal: TokenPrincipal) => boolean;
+  /** Without a scheduler, calls start as they arrive. Streams always do. */
+  readonly scheduler?: CallScheduler;
   /** Wraps the handler of each authorized call that is not a stream. */
   readonly intercept?: (request: object, call: CallContext, run: () => unknown) => unknown;
   /** Runs before each handler. Throws to deny the call, or returns the request to execute. */
@@ -118,6 +138,7 @@ export interface CallOutcome {
 type Handler =
   | {
       readonly kind: "call";
+      readonly isControl?: boolean | undefined;
       run(body: Body, context: ServedCall): unknown;
       encode(response: unknown): Body;
     }
@@ -125,6 +146,7 @@ type Handler =
 
 export class RpcServer {
   #port = 0;
+  readonly #scheduler: CallScheduler | undefined;
   readonly #server: Listener;
   readonly #logger: Logger;
   readonly #intercept: NonNullable<RpcServerOptions["intercept"]>;
@@ -169,7 +191,9 @@ export class RpcServer {
     authorize,
     intercept,
     onOutcome,
+    scheduler,
   }: RpcServerOptions) {
+    this.#scheduler = scheduler;
     this.#logger = rateLimited(logger);
     this.#intercept = intercept ?? ((_request, _call, run) => run());
     this.#authorize = authorize ?? ((_method, request) => request);
@@ -270,9 +294,17 @@ export class RpcServer {
   ): void {
     this.#handlers.set(method.name, {
       kind: "call",
+      isControl: this.#scheduler?.isControl(method.name),
       run: (body, context) => {
         const request = this.#authorize(method.name, context.decode(method, body), context);
-        return this.#intercept(request as object, context, () => handler(request, context));
+        const start = (leave: Leave | undefined) => {
+          context.leave = leave;
+          if (context.aborted) context.signal.throwIfAborted();
+          return this.#intercept(request as object, context, () => handler(request, context));
+        };
+        const sizeCost = body.length / bytesPerUnit;
+        const entered = this.#scheduler?.enter(method.name, request as object, context, sizeCost);
+        return entered instanceof Promise ? entered.then(start) : start(entered);
       },
       encode: (response) => encodeBody(method.response, response as S),
     });
@@ -312,6 +344,9 @@ class ServedCall implements CallContext {
   credit = streamWindow;
   /** The bytes reserved for this call in its user's memory limit, until the handler ends. */
   reservedBytes = 0;
+  /** Ends the call's turn. Undefined while it waits, or if it needs none. */
+  leave: Leave | undefined;
+  cost = 0;
   receivedMs: number | undefined;
   request: unknown;
   wake: (() => void) | undefined;
@@ -354,6 +389,10 @@ class ServedCall implements CallContext {
 
   decode<Q>(method: Pick<Method<Q, object>, "name" | "request">, body: Body): Q {
     return (this.request = decodeBody(method.request, body, method.name));
+  }
+
+  charge(cost: number): void {
+    this.cost = Math.max(this.cost, cost);
   }
 
   abort(reason: WeirError): void {
@@ -576,9 +615,12 @@ class ServedConnection {
       this.#refuse(id, new WeirError("NotSupported", reason));
       return;
     }
-    if (this.#running >= maxInFlight) {
+    const isControl = handler.kind === "call" && handler.isControl === true;
+    if (this.#running >= (isControl ? 2 : 1) * maxInFlight) {
       const reason = `Cannot call "${method}": ${String(maxInFlight)} calls of this connection are in flight`;
-      this.#refuse(id, new WeirError("Busy", reason));
+      const error = new Overloaded(reason);
+      this.#report({ method }, error);
+      this.#refuse(id, error);
       return;
     }
     if (this.#calls.has(id)) {
@@ -598,7 +640,7 @@ class ServedConnection {
     this.#deadlines.watch(endMs);
     this.#running++;
     try {
-      call.reservedBytes = this.#budget?.reserve(method, frame.body) ?? 0;
+      call.reservedBytes = this.#budget?.reserve(method, frame.body, isControl) ?? 0;
       if (handler.kind === "stream") {
         void this.#stream(handler, frame.body, call);
         return;
@@ -625,7 +667,9 @@ class ServedConnection {
       return;
     }
     try {
-      this.#connection.send({ kind: "reply", id: call.id, body: handler.encode(value) });
+      const body = handler.encode(value);
+      call.charge(body.length / bytesPerUnit);
+      this.#connection.send({ kind: "reply", id: call.id, body });
     } catch (thrown) {
       this.#fail(call, thrown);
       return;
@@ -682,6 +726,7 @@ class ServedConnection {
 
   #release(call: ServedCall): void {
     this.#running--;
+    call.leave?.(call.cost);
     this.#budget?.release(call.reservedBytes);
   }
 

@@ -4,6 +4,7 @@
  */
 import { countValues } from "../../lib/codec/msgpack-limits.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { Overloaded } from "../../lib/fair-queue.ts";
 import type { FrameConnection } from "./connection.ts";
 import { type Body, maxUntrustedValues } from "./wire.ts";
 
@@ -14,6 +15,8 @@ const maxConnectionsOfAllUsers = 16_384;
  * and the buffers for partly received requests and unsent responses.
  */
 const maxBytes = 64 * 1024 * 1024;
+/** Extra memory for control calls, such as keep-alives, which must get through a user's own flood. */
+const controlBytes = 4 * 1024 * 1024;
 /** Estimated heap sizes of a running call and of one decoded value. */
 const callBytes = 2048;
 const valueBytes = 64;
@@ -63,15 +66,15 @@ export class UserBudget {
    * Reserves memory for a call before it is decoded, and returns the amount to `release`.
    * @throws WeirError `Busy`, `TooLarge` or `ProtocolError`
    */
-  reserve(method: string, body: Body): number {
+  reserve(method: string, body: Body, isControl = false): number {
     const values = valuesIn(method, body);
     if (values > maxUntrustedValues) {
       const reason = `the request has ${values} values, expected at most ${maxUntrustedValues}`;
       throw new WeirError("TooLarge", `Cannot call "${method}": ${reason}`);
     }
     const bytes = callBytes + body.length + values * valueBytes;
-    if (this.#runningBytes + bytes > maxBytes) {
-      throw new WeirError("Busy", `Cannot call "${method}": this user has too many calls running`);
+    if (this.#runningBytes + bytes > maxBytes + (isControl ? controlBytes : 0)) {
+      throw new Overloaded(`Cannot call "${method}": this user has too many calls running`);
     }
     this.#runningBytes += bytes;
     return bytes;

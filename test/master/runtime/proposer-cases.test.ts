@@ -33,6 +33,7 @@ describe("Proposer, cases", () => {
       results: [[{ ok: true as const, id: index }]],
       positions: [positionOf(index, 0)],
       replayed: [false],
+      rows: [0],
       changes: { size: 0, inodes: [], links: [] },
       events: [],
     };

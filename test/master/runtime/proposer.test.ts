@@ -51,6 +51,7 @@ describe("Proposer", () => {
         ),
         positions: payload.requests.map((_, i) => positionOf(index, i)),
         replayed: payload.requests.map(() => false),
+        rows: payload.requests.map(() => 0),
         changes: { size: 0, inodes: [], links: [] },
         events: [],
       },

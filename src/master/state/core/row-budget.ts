@@ -34,6 +34,10 @@ export class RowBudget implements StateWriter {
     return this.#left < 0;
   }
 
+  get spent(): number {
+    return requestBudget - this.#left;
+  }
+
   get(key: string): Uint8Array | undefined {
     this.spend(1);
     return this.#state.get(key);

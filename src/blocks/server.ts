@@ -4,6 +4,7 @@
  */
 import type { Msg } from "nats";
 import { toWeirError, WeirError } from "../lib/errors.ts";
+import { FairQueue, Overloaded, transferCost } from "../lib/fair-queue.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import { rateLimited } from "../lib/rate-limited-logger.ts";
@@ -25,7 +26,7 @@ import { batchReadServer } from "./read/read-batch.ts";
 import { serveRead } from "./read/serve-read.ts";
 import { serveWrite } from "./write/serve-write.ts";
 import { ServerStream } from "./server-stream.ts";
-import type { BlockService } from "./types.ts";
+import type { BlockService, BlockUser, Turn } from "./types.ts";
 import { UserStreams } from "./flow-control/user-streams.ts";
 import { PutServer } from "./write/put.ts";
 
@@ -34,8 +35,10 @@ export interface ServeBlocksOptions {
   readonly worker: WorkerId;
   readonly service: BlockService;
   readonly logger: Logger;
-  /** Returns the user whose per-user stream limits apply, or undefined if no limits apply. */
-  readonly userOf?: (token: BlockToken | undefined) => string | undefined;
+  /** Returns the user of a request, or undefined if it never waits and no limits apply. */
+  readonly userOf?: (token: BlockToken | undefined) => BlockUser | undefined;
+  /** Called when a request is refused because there are too many. */
+  readonly onRefused?: () => void;
   /** How long a replicated write waits for the next worker to respond. Default: 10 s. */
   readonly deadlineMs?: number | undefined;
   /** Timeout for one disk or UFS operation. Default: 5 min. */
@@ -61,7 +64,9 @@ export function serveBlocks(
   const { worker, service, deadlineMs, attemptTimeoutMs } = options;
   const logger = rateLimited(options.logger);
   const users = new UserStreams();
-  const puts = new PutServer(service);
+  // The NATS server, which all users share too, works longer on each chunk than the worker does.
+  const queue = new FairQueue({ pauseFactor: 4 });
+  const puts = new PutServer(service, options.onRefused);
   const serveBatch = batchReadServer(service);
   const root = workerSubject(options.clusterName, worker);
   const client = createBlockClient(connection, options);
@@ -69,7 +74,19 @@ export function serveBlocks(
 
   const fairBytes = () => 2 ** Math.floor(Math.log2(readBufferBytes / streams.size));
 
-  const write = async (header: OpenHeader, stream: ServerStream, slots?: CreditPool) => {
+  const turnOf = (user: BlockUser | undefined): Turn =>
+    user === undefined
+      ? () => () => undefined
+      : (bytes) => queue.enter(user.name, transferCost(bytes));
+  const limitedName = (user: BlockUser | undefined) =>
+    user?.isTrusted === false ? user.name : undefined;
+
+  const write = async (
+    header: OpenHeader,
+    stream: ServerStream,
+    turn: Turn,
+    slots?: CreditPool,
+  ) => {
     const behind = header.chain.length;
     if (behind > maxDownstream) {
       const reason = `expected at most ${maxDownstream + 1}`;
@@ -79,7 +96,7 @@ export function serveBlocks(
     const slot = await slots?.open(wait);
     try {
       const share = await connection.credit.open(wait);
-      await serveWrite({ worker, service, client }, header, stream, share);
+      await serveWrite({ worker, service, client, turn }, header, stream, share);
     } finally {
       slot?.close();
     }
@@ -89,16 +106,19 @@ export function serveBlocks(
     const key = streamOfInbox(inbox);
     if (streams.has(key)) return;
     const user = options.userOf?.(header.token);
+    const turn = turnOf(user);
     const stream = new ServerStream(connection, inbox, () => streams.delete(key), attemptTimeoutMs);
     // Register the stream first, so that follow-up messages find it.
     const entry = { stream, done: Promise.resolve() };
     streams.set(key, entry);
     const run = (slots?: CreditPool) => {
-      if (header.kind === "read") return serveRead(service, header, stream, fairBytes);
-      if (header.kind === "readBatch") return serveBatch(header, stream);
-      return write(header, stream, slots);
+      if (header.kind === "read") return serveRead(service, header, stream, { fairBytes, turn });
+      if (header.kind === "readBatch") return serveBatch(header, stream, turn);
+      return write(header, stream, turn, slots);
     };
-    entry.done = (user === undefined ? run() : users.run(user, run)).catch((error: unknown) => {
+    const name = limitedName(user);
+    entry.done = (name === undefined ? run() : users.run(name, run)).catch((error: unknown) => {
+      if (error instanceof Overloaded) options.onRefused?.();
       stream.fail(toWeirError(error, "Cannot serve a block stream"));
     });
   };
@@ -122,8 +142,9 @@ export function serveBlocks(
         );
       }
     } else if (reply !== undefined && header.kind === "put") {
+      const user = options.userOf?.(header.token);
       puts
-        .serve(header, message.payload, options.userOf?.(header.token))
+        .serve(header, message.payload, limitedName(user), turnOf(user))
         .then((response) => connection.send(reply, encodeMessage(response)))
         .catch((err: unknown) => logger.warn({ err }, "cannot answer a small write"));
     } else if (

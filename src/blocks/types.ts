@@ -3,6 +3,7 @@
  * each with an offset and a CRC, under credit-based flow control. Every call has a deadline or a
  * signal. A dead peer causes `Unavailable`; data received before that stays valid.
  */
+import type { Leave } from "../lib/fair-queue.ts";
 import type { InodeId, MountId, WorkerId, WriteId } from "../lib/ids.ts";
 import type { BlockToken } from "../security/block-tokens.ts";
 
@@ -72,6 +73,19 @@ export interface BlockPut {
   readonly files: readonly WholeBlockFile[];
   readonly token: BlockToken | undefined;
 }
+
+/** The user whose share of a worker a request uses. */
+export interface BlockUser {
+  readonly name: string;
+  /** Whether the request comes from a holder of a certificate, who has no limits on streams. */
+  readonly isTrusted: boolean;
+}
+
+/** Waits until a request may transfer `bytes`. Call the result when that is done. */
+export type Turn = (bytes: number) => Leave | Promise<Leave>;
+
+/** A file of a batch takes about as long as transferring this many more bytes. */
+export const fileCostBytes = 16 * 1024;
 
 /** The worker's storage operations, called by the block server. */
 export interface BlockService {

@@ -148,7 +148,8 @@ export async function startWorker(
     logger,
   );
   const metrics = monitor?.metrics;
-  const observeCall = metrics && rpcObserver(metrics);
+  let blockRefusals = 0;
+  const observeCall = metrics && rpcObserver(metrics, () => blockRefusals);
   let rpc: RpcServer;
   let ownRunner: OwnRunner | undefined;
   let connection: BlockConnection | undefined;
@@ -378,6 +379,7 @@ export async function startWorker(
       worker,
       service: guard ?? service,
       userOf: (token) => guard?.userOf(token),
+      onRefused: () => blockRefusals++,
       logger,
     });
     heartbeat.start();

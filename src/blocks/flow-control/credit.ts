@@ -9,7 +9,7 @@
  *    forward to another worker may use only half of the limit, those with two workers downstream a
  *    quarter, and so on. The rest stays available for streams nearer the end of a chain.
  */
-import { WeirError } from "../../lib/errors.ts";
+import { Overloaded } from "../../lib/fair-queue.ts";
 
 /**
  * A sender may pause until it has this much credit, so a receiver must grant more to any stream
@@ -175,8 +175,7 @@ export class CreditPool {
       };
       const timer = setTimeout(() => {
         leave(
-          new WeirError(
-            "Busy",
+          new Overloaded(
             `Cannot open a block stream: too many are open (${this.#openFrom(0)}); gave up after waiting ${options.waitMs} ms`,
           ),
         );

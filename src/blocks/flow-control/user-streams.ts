@@ -1,5 +1,5 @@
 /** Limits the streams that users have open on one worker, so that no user can starve the others. */
-import { WeirError } from "../../lib/errors.ts";
+import { Overloaded } from "../../lib/fair-queue.ts";
 import { CreditPool } from "./credit.ts";
 
 export const maxStreamsPerUser = 4096;
@@ -26,7 +26,7 @@ export class UserStreams {
     };
     if (own.count >= maxStreamsPerUser || this.#count >= maxStreamsOfAllUsers) {
       const reason = `too many streams are open on this worker (${own.count} by this user, ${this.#count} in total)`;
-      throw new WeirError("Busy", `Cannot open a block stream: ${reason}`);
+      throw new Overloaded(`Cannot open a block stream: ${reason}`);
     }
     this.#byUser.set(user, own);
     own.count++;

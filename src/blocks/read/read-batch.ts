@@ -4,10 +4,17 @@
  */
 import { crc32 } from "../../lib/codec/crc32.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { Overloaded } from "../../lib/fair-queue.ts";
 import { ClientStream, type StreamOptions } from "../client-stream.ts";
 import type { Message } from "../messages.ts";
 import type { ServerStream } from "../server-stream.ts";
-import type { BatchContents, BatchRead, BlockService } from "../types.ts";
+import {
+  type BatchContents,
+  type BatchRead,
+  type BlockService,
+  fileCostBytes,
+  type Turn,
+} from "../types.ts";
 
 /** Limits of one batch. The header of the response must fit in `headerReserveBytes`. */
 export const maxReadBatchFiles = 128;
@@ -45,17 +52,17 @@ export async function readBatch(
  */
 export function batchReadServer(service: BlockService) {
   let running = 0;
-  return async ({ files, token }: BatchRead, stream: ServerStream): Promise<void> => {
+  return async ({ files, token }: BatchRead, stream: ServerStream, turn: Turn): Promise<void> => {
     if (files.length > maxReadBatchFiles) {
       const reason = `it has ${files.length} files, expected at most ${maxReadBatchFiles}`;
       throw new WeirError("InvalidArgument", `${operation}: ${reason}`);
     }
-    if (running >= maxRunning)
-      throw new WeirError("Busy", `${operation}: the worker is overloaded`);
     let room = stream.maxChunkBytes;
     const fitting = files.filter(({ length }) => (room -= length) >= 0);
+    const leave = await turn(fitting.reduce((sum, { length }) => sum + length + fileCostBytes, 0));
     running++;
     try {
+      if (running > maxRunning) throw new Overloaded(`${operation}: the worker is overloaded`);
       stream.startIoTimeout();
       const contents = (await service.readBatch?.({ files: fitting, token }, stream.signal)) ?? [];
       const payload = Buffer.concat(contents.filter((each) => each !== undefined));
@@ -64,6 +71,7 @@ export function batchReadServer(service: BlockService) {
       stream.end();
     } finally {
       running--;
+      leave();
     }
   };
 }

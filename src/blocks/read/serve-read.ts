@@ -1,10 +1,14 @@
 /** Streams a block to a reader. The reader grants credit: the number of bytes it can accept. */
 import { toWeirError, WeirError } from "../../lib/errors.ts";
+import type { Leave } from "../../lib/fair-queue.ts";
 import { partOf, bufferChecksumOf } from "../../lib/codec/chunk-checksums.ts";
 import { SendWindow, smallestChunkBytes } from "../flow-control/credit.ts";
 import type { Message, ReadHeader } from "../messages.ts";
 import type { ServerStream } from "../server-stream.ts";
-import { type BlockService, blockFileName } from "../types.ts";
+import { type BlockService, blockFileName, type Turn } from "../types.ts";
+
+/** The largest piece that is read from storage in one turn. */
+const maxTurnBytes = 512 * 1024;
 
 /**
  * Streams the requested range until it is sent, fails or is cancelled. Never rejects. `fairBytes`
@@ -14,7 +18,7 @@ export async function serveRead(
   service: BlockService,
   request: ReadHeader,
   stream: ServerStream,
-  fairBytes: () => number,
+  { fairBytes, turn }: { readonly fairBytes: () => number; readonly turn: Turn },
 ): Promise<void> {
   const operation = `Cannot send block ${request.blockIndex} of "${blockFileName(request.blockFile)}"`;
   const window = new SendWindow(request.credit);
@@ -27,6 +31,8 @@ export async function serveRead(
   stream.signal.addEventListener("abort", onAbort, { once: true });
   const endOffset = request.offset + request.length;
   let offset = request.offset;
+  /** Ends the turn in which the current piece is read and sent. */
+  let leave: Leave | undefined;
   try {
     if (request.length === 0) {
       await stream.sendChunk({ kind: "chunk", offset, crc: 0, last: true }, new Uint8Array(0));
@@ -36,12 +42,17 @@ export async function serveRead(
     const demand = async (): Promise<number> => {
       stream.stopIoTimeout();
       await window.has(Math.min(endOffset - offset, smallestChunkBytes));
+      const fair = Math.max(smallestChunkBytes, fairBytes());
+      const bytes = Math.min(window.available, fair, maxTurnBytes);
+      leave ??= await turn(Math.min(bytes, endOffset - offset));
       stream.startIoTimeout();
-      return Math.min(window.available, Math.max(smallestChunkBytes, fairBytes()));
+      return bytes;
     };
     stream.startIoTimeout();
     for await (const piece of service.read(request, stream.signal, demand)) {
       stream.stopIoTimeout();
+      // A read that bypasses the cache does not call `demand`.
+      leave ??= await turn(piece.length);
       let at = 0;
       while (at < piece.length) {
         const max = Math.min(piece.length - at, stream.maxChunkBytes);
@@ -55,6 +66,8 @@ export async function serveRead(
         at += taken;
         offset += taken;
       }
+      leave();
+      leave = undefined;
       stream.startIoTimeout();
     }
     if (offset !== endOffset) {
@@ -63,6 +76,7 @@ export async function serveRead(
   } catch (error) {
     if (!stream.signal.aborted) stream.fail(toWeirError(error, operation));
   } finally {
+    leave?.();
     stream.signal.removeEventListener("abort", onAbort);
     stream.end();
   }

@@ -5,6 +5,7 @@
  */
 import { crc32 } from "../../lib/codec/crc32.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { Overloaded } from "../../lib/fair-queue.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { BlockConnection } from "../nats-connection/connection.ts";
 import {
@@ -15,7 +16,13 @@ import {
   streamOfInbox,
   workerSubject,
 } from "../messages.ts";
-import type { BlockPut, BlockService, WholeBlockFile } from "../types.ts";
+import {
+  type BlockPut,
+  type BlockService,
+  fileCostBytes,
+  type Turn,
+  type WholeBlockFile,
+} from "../types.ts";
 
 type PutHeader = Extract<Header, { kind: "put" }>;
 
@@ -71,24 +78,27 @@ export async function sendPut(
 /** The worker's side of `put`. */
 export class PutServer {
   readonly #service: BlockService;
+  readonly #onRefused: (() => void) | undefined;
   /**
    * Maps each running request to its user, or to undefined if the per-user limit does not apply.
    */
   readonly #running = new Map<Promise<void>, string | undefined>();
 
-  constructor(service: BlockService) {
+  constructor(service: BlockService, onRefused?: () => void) {
+    this.#onRefused = onRefused;
     this.#service = service;
   }
 
   /** Stores the request's block files and returns a `stored` or `error` response. Never rejects. */
-  async serve(header: PutHeader, payload: Uint8Array, user: string | undefined): Promise<Header> {
+  async serve(
+    header: PutHeader,
+    payload: Uint8Array,
+    user: string | undefined,
+    turn?: Turn,
+  ): Promise<Header> {
     try {
       this.#requireCapacity(user);
-      if (this.#service.putWhole === undefined) throw new WeirError("NotSupported", "use a stream");
-      const storing = this.#service.putWhole({
-        files: split(header, payload),
-        token: header.token,
-      });
+      const storing = this.#store(header, payload, turn);
       this.#running.set(storing, user);
       await storing.finally(() => this.#running.delete(storing));
       return { kind: "stored" };
@@ -103,11 +113,23 @@ export class PutServer {
     await Promise.allSettled(this.#running.keys());
   }
 
+  async #store(header: PutHeader, payload: Uint8Array, turn: Turn | undefined): Promise<void> {
+    if (this.#service.putWhole === undefined) throw new WeirError("NotSupported", "use a stream");
+    const files = split(header, payload);
+    const leave = turn && (await turn(payload.length + files.length * fileCostBytes));
+    try {
+      await this.#service.putWhole({ files, token: header.token });
+    } finally {
+      leave?.();
+    }
+  }
+
   #requireCapacity(user: string | undefined): void {
     const own =
       user === undefined ? [] : [...this.#running.values()].filter((each) => each === user);
     if (this.#running.size < maxRunning && own.length < maxRunningPerUser) return;
-    throw new WeirError("Busy", "too many small writes are in progress");
+    this.#onRefused?.();
+    throw new Overloaded("too many small writes are in progress");
   }
 }
 

@@ -20,6 +20,7 @@ import {
   type BlockFileSink,
   type BlockFileWriter,
   blockFileName,
+  type Turn,
 } from "../types.ts";
 
 export interface WriteServer {
@@ -27,6 +28,7 @@ export interface WriteServer {
   readonly service: BlockService;
   /** Forwards data to the downstream workers. */
   readonly client: BlockClient;
+  readonly turn: Turn;
 }
 
 /** Maximum bytes that one writer may have in flight. A larger window is no faster. */
@@ -80,8 +82,16 @@ export async function serveWrite(
     wake?.();
   };
   stream.signal.addEventListener("abort", onAbort, { once: true });
+  const inTurn = async (bytes: number, work: () => Promise<void>): Promise<void> => {
+    const leave = await server.turn(bytes);
+    try {
+      if (!stream.signal.aborted) await work();
+    } finally {
+      leave();
+    }
+  };
   try {
-    await write.open();
+    await inTurn(0, () => write.open());
     while (!write.closed && !stream.signal.aborted) {
       const message = queue.shift();
       if (message === undefined) {
@@ -91,7 +101,7 @@ export async function serveWrite(
         wake = undefined;
       } else {
         count(message, -1);
-        await write.handle(message);
+        await inTurn(message.payload.length, () => write.handle(message));
       }
     }
   } catch (error) {

@@ -18,6 +18,7 @@ import {
   type BlockFileSink,
   type BlockRead,
   type BlockService,
+  type BlockUser,
   type Demand,
   type BlockPut,
 } from "../../blocks/types.ts";
@@ -71,12 +72,16 @@ export class BlockGuard implements BlockService {
   }
 
   /**
-   * Returns the user to whom a token was issued, or undefined if it was issued to a service.
-   * Returns "unknown" for a missing or forged token.
+   * Returns the user for whom a token was issued, or undefined if a worker issued it to itself.
+   * All missing and forged tokens count as one user.
    */
-  userOf(token: BlockToken | undefined): string | undefined {
-    if (token === undefined || !this.#options.tokens.isAuthentic(token)) return "unknown";
-    return /\/\d+$/.test(token.owner) ? token.owner : undefined;
+  userOf(token: BlockToken | undefined): BlockUser | undefined {
+    if (token === undefined || !this.#options.tokens.isAuthentic(token)) {
+      return { name: "unknown", isTrusted: false };
+    }
+    if (token.owner === "") return undefined;
+    const [, separator, uid = "0"] = /([/:])(\d+)$/.exec(token.owner) ?? [];
+    return { name: uid, isTrusted: separator !== "/" };
   }
 
   async readBatch(request: BatchRead, signal: AbortSignal): Promise<BatchContents> {

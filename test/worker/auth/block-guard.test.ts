@@ -57,6 +57,25 @@ function setUp({ size = 0 } = {}) {
   return { world, open, tokens, guard, newGuard };
 }
 
+describe("The user of a block token", () => {
+  it("is the same through a token and through a mount, and cannot be forged", () => {
+    const { tokens, guard } = setUp();
+    const issue = (owner: string) => tokens.issue({ mode: "read", owner, grants: [] });
+    const forged = { ...issue("id/1000"), owner: "id/1001" };
+    const given = [...["id/1000", "id/mount:1000", "id/mount", ""].map(issue), forged];
+    assert.deepEqual(
+      given.map((token) => guard.userOf(token)),
+      [
+        { name: "1000", isTrusted: false },
+        { name: "1000", isTrusted: true },
+        { name: "0", isTrusted: true },
+        undefined,
+        { name: "unknown", isTrusted: false },
+      ],
+    );
+  });
+});
+
 describe("A write token", () => {
   it("needs no call to the masters for an ordinary write", async () => {
     const { world, open } = setUp();

@@ -4,6 +4,7 @@ import { type Query, withQuery } from "./router.ts";
 import { session, signOut } from "./session.ts";
 
 const readTimeoutMs = 20_000;
+const maxRetries = 5;
 
 export class ApiError extends Error {
   /** The HTTP status, or 0 if the gateway did not answer. */
@@ -47,7 +48,7 @@ export async function api<T = void>(path: string, request: ApiRequest = {}): Pro
 }
 
 /** Like `api`, but leaves the body of a successful response unread. */
-export async function send(path: string, request: ApiRequest): Promise<Response> {
+export async function send(path: string, request: ApiRequest, retries = 0): Promise<Response> {
   const { method = "GET", query, body, signal } = request;
   const { token } = session.value;
   const timeout = method === "GET" ? AbortSignal.timeout(readTimeoutMs) : undefined;
@@ -66,6 +67,11 @@ export async function send(path: string, request: ApiRequest): Promise<Response>
     );
   });
   if (response.ok) return response;
+  // The user has too many requests open, probably in other programs. This one was not started.
+  if (response.status === 429 && retries < maxRetries) {
+    await new Promise((resolve) => setTimeout(resolve, 250 * 2 ** retries));
+    return send(path, request, retries + 1);
+  }
 
   // A proxy's error page is not JSON.
   const problem = (await response.json().catch(() => ({}))) as Partial<ProblemDetails>;

@@ -3,7 +3,7 @@
  * the user who sent it.
  *
  * Invariants
- * 1. There are at most `maxClients` clients, each serving at most `maxRequestsPerToken` requests.
+ * 1. There are at most `maxClients` clients.
  * 2. A client that is serving a request is closed only when the whole pool is closed.
  */
 import type { WeirClient } from "../client/client.ts";
@@ -16,7 +16,6 @@ export const clientIdleMs = 60_000;
 export interface ClientPoolOptions<Client> {
   readonly connect: (token: string) => Promise<Client>;
   readonly maxClients: number;
-  readonly maxRequestsPerToken: number;
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly logger: Logger;
 }
@@ -42,18 +41,10 @@ export class ClientPool<Client extends { close(): Promise<void> } = WeirClient> 
 
   /**
    * Runs `work` with the client for `token`. The caller must have verified the token.
-   * @throws WeirError `Unavailable` if there are too many clients, or too many requests with this
-   *   token; any error from `work`
+   * @throws WeirError `Unavailable` if there are too many clients; any error from `work`
    */
   async use<T>(token: string, work: (client: Client) => Promise<T>): Promise<T> {
     const entry = this.#entries.get(token) ?? this.#add(token);
-    if (entry.borrowers >= this.#options.maxRequestsPerToken) {
-      throw new WeirError(
-        "Unavailable",
-        `Cannot serve the request: this token has ${entry.borrowers} requests running. ` +
-          "Hint: retry, or raise gateway.maxRequestsPerToken",
-      );
-    }
     entry.borrowers++;
     try {
       return await work(await entry.client);

@@ -4,6 +4,7 @@ import type { Logger } from "../lib/logger.ts";
 import type { Monitor } from "../metrics/monitor.ts";
 import type { HttpExchange } from "../metrics/requests.ts";
 import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
+import type { Admission } from "./admission.ts";
 import type { ClientPool } from "./client-pool.ts";
 import type { QuorumWatch } from "./quorum-watch.ts";
 import type { TokenVerifier } from "./token-verifier.ts";
@@ -21,5 +22,6 @@ export interface Gateway {
   readonly observe: ((exchange: HttpExchange) => void) | undefined;
   readonly quorum: QuorumWatch;
   readonly tokens: TokenVerifier;
+  readonly admission: Admission;
   readonly clients: ClientPool;
 }

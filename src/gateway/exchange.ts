@@ -1,6 +1,7 @@
 /** The handling of one HTTP request that the REST API and the S3 API share. */
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { WeirError } from "../lib/errors.ts";
+import { chunkTurn } from "./admission.ts";
 import type { QuorumWatch } from "./quorum-watch.ts";
 import { countGarbage } from "./young-garbage.ts";
 
@@ -10,7 +11,12 @@ export async function* bodyOf(request: IncomingMessage): AsyncGenerator<Buffer> 
     const chunks: AsyncIterable<Buffer> = request.iterator({ destroyOnReturn: false });
     for await (const chunk of chunks) {
       countGarbage(chunk.length);
-      yield chunk;
+      const leave = await chunkTurn(request, chunk.length);
+      try {
+        yield chunk;
+      } finally {
+        leave();
+      }
     }
   } catch (cause) {
     throw new WeirError("Cancelled", "Cannot read the body: the connection ended", { cause });

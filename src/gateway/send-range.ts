@@ -5,6 +5,7 @@
 import type { ServerResponse } from "node:http";
 import type { FileHandle, ReadRange } from "../client/file-system.ts";
 import { untilFree } from "../lib/os/guarded-file.ts";
+import { chunkTurn } from "./admission.ts";
 
 /** Chunks are large, because each read from a disk tier costs a round trip to the thread pool. */
 const largeChunkBytes = 2 * 1024 * 1024;
@@ -61,7 +62,8 @@ async function sendChunks(
     if (size === 0) return Buffer.alloc(0);
     const buffer = (buffers[index % 2] ??= allocate(size));
     const target = buffer.subarray(0, size);
-    const count = await file.readInto(target, offset + done);
+    const leave = await chunkTurn(response.req, size);
+    const count = await file.readInto(target, offset + done).finally(leave);
     // A disk read that timed out may still fill the buffer, so it must never hold other data.
     if (untilFree(buffer) !== undefined) buffers[index % 2] = allocate(size);
     return target.subarray(0, count);

@@ -13,6 +13,7 @@ import { Monitor } from "../metrics/monitor.ts";
 import { httpObserver } from "../metrics/requests.ts";
 import { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import { loadCredentials } from "../security/tls/credentials.ts";
+import { Admission } from "./admission.ts";
 import { ClientPool } from "./client-pool.ts";
 import { buildApp } from "./http/app.ts";
 import { registerProcess } from "../diagnostics/registration.ts";
@@ -66,12 +67,13 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
   const clients = new ClientPool({
     connect: (token) => connectWith(token, { config, logger, buffers, name: "gateway" }),
     maxClients: config.gateway.maxClients,
-    maxRequestsPerToken: config.gateway.maxRequestsPerToken,
     clock: systemClock,
     logger,
   });
+  const admission = new Admission(config.gateway.maxRequestsPerUser);
+  monitor.metrics?.collect("weir_refused_requests_total", () => admission.refusals);
   const observe = monitor.metrics && httpObserver(monitor.metrics);
-  const gateway = { config, logger, masters, monitor, observe, quorum, tokens, clients };
+  const gateway = { config, logger, masters, monitor, observe, quorum, tokens, admission, clients };
   const app = await buildApp(gateway, listener.server);
   new S3Server(gateway).attach(s3Listener.server);
   const { url, port } = await listener.listen(config.gateway.port, "--port");

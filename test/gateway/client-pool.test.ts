@@ -12,7 +12,6 @@ function poolOfTwo() {
       return { close: async () => void state.closed.push(token) };
     },
     maxClients: 2,
-    maxRequestsPerToken: 2,
     clock: { monotonicMs: () => state.nowMs++ },
     logger: silentLogger,
   });
@@ -42,15 +41,6 @@ describe("the gateway's client pool", () => {
     borrow("c");
     await assert.rejects(touch("d"), { code: "Unavailable" });
     assert.deepEqual(state.closed, ["b"]);
-  });
-
-  it("limits the running requests of each token separately", async () => {
-    const { touch, borrow } = poolOfTwo();
-    borrow("a");
-    await touch("a");
-    borrow("a");
-    await assert.rejects(touch("a"), { code: "Unavailable" });
-    await touch("b");
   });
 
   it("forgets a client that could not be created", async () => {

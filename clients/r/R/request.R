@@ -44,7 +44,7 @@ perform <- function(client, request, file = NULL) {
 
 is_transient <- function(response) {
   if (inherits(response, "httr2_response")) {
-    return(httr2::resp_status(response) %in% 502:504)
+    return(httr2::resp_status(response) %in% c(429, 502:504))
   }
   causes <- c("couldnt_connect", "got_nothing", "partial_file", "recv_error", "send_error")
   inherits(response$parent, paste0("curl_error_", causes))

@@ -9,7 +9,7 @@ import { refuseForeignPages } from "./browser-policy.ts";
 
 /** Requires authentication on all routes that are added to `api` after this call. */
 export function requireCaller(api: Api, gateway: Gateway): void {
-  const { clients, quorum } = gateway;
+  const { admission, clients, quorum } = gateway;
   api.decorateRequest("client");
   api.decorateRequest("user");
   api.decorateRequest("token", "");
@@ -29,10 +29,13 @@ export function requireCaller(api: Api, gateway: Gateway): void {
       if (tokenInForm) await admit(gateway, request, (request.body as { token?: string }).token);
       refuseIgnoredCondition(request);
       disconnectIfStalled(reply.raw);
-      const result = clients.use(request.token, async (client) => {
-        request.client = client;
-        return await handler.call(this, request, reply);
-      });
+      const { raw, user, token } = request;
+      const result = admission.run(raw, user.kind === "token" ? user.uid : 0, () =>
+        clients.use(token, async (client) => {
+          request.client = client;
+          return await handler.call(this, request, reply);
+        }),
+      );
       return health ? result : unlessQuorumLost(quorum, reply.raw, result);
     };
   });

@@ -3,6 +3,7 @@ import { STATUS_CODES } from "node:http";
 import type { FastifyError, FastifyReply } from "fastify";
 import { httpStatusOf, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { TooManyRequests } from "../admission.ts";
 import { securityHeaders } from "./browser-policy.ts";
 import { toApiMessage } from "./paths.ts";
 import type { ProblemDetails } from "./schemas/common.ts";
@@ -17,7 +18,7 @@ export function sendProblem(
   const title = STATUS_CODES[status] ?? code;
   const problem: ProblemDetails = { title, status, code, detail: toApiMessage(message), outcome };
   if (status === 401) reply.header("www-authenticate", 'Bearer realm="weir"');
-  if (status === 503) reply.header("retry-after", "1");
+  if (status === 429 || status === 503) reply.header("retry-after", "1");
   reply.code(status).headers(securityHeaders).type(problemType);
   reply.send(Buffer.from(JSON.stringify(problem)));
 }
@@ -40,5 +41,5 @@ export function sendThrown(reply: FastifyReply, thrown: unknown, logger: Logger)
     const { method, routeOptions } = reply.request;
     logger.error({ err: thrown, method, route: routeOptions.url }, "request failed");
   }
-  sendProblem(reply, error);
+  sendProblem(reply, error, error instanceof TooManyRequests ? 429 : undefined);
 }

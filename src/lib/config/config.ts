@@ -328,8 +328,11 @@ export const configSchema = z
          * connections and caches for each.
          */
         maxClients: z.int().min(1).max(4096).default(256),
-        /** Maximum number of concurrent requests per user token. This limits buffer memory. */
-        maxRequestsPerToken: z.int().min(1).default(128),
+        /**
+         * Maximum number of open requests per user. Further ones get 429 or `SlowDown`. This limits
+         * buffer memory.
+         */
+        maxRequestsPerUser: z.int().min(1).max(2048).default(512),
         /** Time without progress after which an upload or download is aborted. */
         idleTimeoutMs: milliseconds.default(300_000),
         /** How long a stopping gateway waits for running requests. */

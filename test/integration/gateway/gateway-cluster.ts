@@ -14,14 +14,17 @@ import { type GatewayRequest, startGateway, type TestGateway } from "../../suppo
 import { LocalCluster, type LocalClusterOptions } from "../../support/local-cluster.ts";
 
 /** Registers hooks. The fields are set before the first test. */
-export function useGatewayCluster(options: Partial<LocalClusterOptions> = {}) {
+export function useGatewayCluster(
+  options: Partial<LocalClusterOptions> = {},
+  environment: Record<string, string> = {},
+) {
   const parts = {} as { cluster: LocalCluster; gateway: TestGateway; admin: WeirClient };
   before(async () => {
     const directory = await mkdtemp(join(tmpdir(), "weir-test-"));
     parts.cluster = await LocalCluster.start({ directory, masters: 1, workers: 1, ...options });
     const { config } = parts.cluster;
     parts.admin = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
-    parts.gateway = await startGateway(parts.cluster);
+    parts.gateway = await startGateway(parts.cluster, { environment });
   });
   after(async () => {
     const { gateway, admin, cluster }: Partial<typeof parts> = parts;

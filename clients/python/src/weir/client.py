@@ -23,7 +23,7 @@ from weir.discovery import Settings, discover, environment_with
 from weir.errors import WeirError
 
 _CONNECT_TIMEOUT_S = 5
-_RETRIED_STATUSES = (502, 503, 504)
+_RETRIED_STATUSES = (429, 502, 503, 504)
 
 
 class Client:

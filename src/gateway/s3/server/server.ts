@@ -53,7 +53,7 @@ export class S3Server {
   }
 
   async #serve(raw: IncomingMessage, response: ServerResponse): Promise<void> {
-    const { clients, quorum, logger, observe } = this.#gateway;
+    const { admission, clients, quorum, logger, observe } = this.#gateway;
     const startMs = performance.now();
     const responder = new Responder(response);
     let name: string | undefined;
@@ -66,7 +66,9 @@ export class S3Server {
       const caller = await this.#authenticate(parsed, response);
       await quorum.require();
       const exchange = { parsed, operation, caller, response, responder };
-      const work = clients.use(caller.key.token, (client) => this.#run(exchange, client));
+      const work = admission.run(raw, caller.key.user.uid, () =>
+        clients.use(caller.key.token, (client) => this.#run(exchange, client)),
+      );
       await unlessQuorumLost(quorum, response, work);
       status = response.statusCode;
     } catch (thrown) {

@@ -1,0 +1,47 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { get, type IncomingMessage } from "node:http";
+import { ListBucketsCommand } from "@aws-sdk/client-s3";
+import { eventually } from "../../support/eventually.ts";
+import { assertS3Error, s3ClientOf, s3KeyOf } from "../../support/s3-api.ts";
+import { configOfUser } from "../../support/users.ts";
+import { useGatewayCluster } from "./gateway-cluster.ts";
+
+describe("a gateway's limit on open requests", () => {
+  const parts = useGatewayCluster({}, { WEIR_GATEWAY_MAX_REQUESTS_PER_USER: "1" });
+
+  it("pushes back on one user, whichever token or key is used, until a request ends", async () => {
+    const { cluster, gateway, admin } = parts;
+    const tokenOf = async (uid: number) => (await configOfUser(cluster, { uid })).security.token!;
+    const [first, second, other] = [
+      await tokenOf(15_001),
+      await tokenOf(15_001),
+      await tokenOf(15_002),
+    ];
+    const s3 = s3ClientOf(gateway, await s3KeyOf(cluster, { uid: 15_001 }));
+    // A file that is too large for the socket buffers keeps the download open.
+    await admin.writeFile("/large", new Uint8Array(2 ** 25));
+    await admin.setAttributes("/large", { mode: 0o644 });
+    const headers = { authorization: `Bearer ${first}` };
+    const download = get(`${gateway.url}/api/v1/files/content?path=/large`, { headers });
+    const [response] = (await once(download, "response")) as [IncomingMessage];
+    const whoami = (token: string) => gateway.fetch("/api/v1/whoami", { token });
+    try {
+      assert.equal(response.statusCode, 200);
+      const refused = await whoami(second);
+      assert.deepEqual([refused.status, refused.headers.get("retry-after")], [429, "1"]);
+      assert.equal(((await refused.json()) as { outcome: string }).outcome, "notApplied");
+      await assertS3Error(s3.send(new ListBucketsCommand()), 503, "SlowDown");
+      assert.equal((await whoami(other)).status, 200);
+      const metrics = await (await gateway.fetch("/metrics")).text();
+      assert.match(metrics, /^weir_refused_requests_total 2$/m);
+    } finally {
+      download.destroy();
+      s3.destroy();
+    }
+    await eventually("the download to end", async () => {
+      assert.equal((await whoami(second)).status, 200);
+      return true;
+    });
+  });
+});

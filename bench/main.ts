@@ -15,6 +15,7 @@ const benches: Readonly<
   metadata: () => import("./metadata.ts"),
   security: async () => ({ run: (await import("./metadata.ts")).runSecurity }),
   failover: () => import("./failover.ts"),
+  fairness: () => import("./fairness/fairness.ts"),
   scale: () => import("./scale/scale.ts"),
   stream: () => import("./stream.ts"),
   fuse: () => import("./fuse.ts"),
@@ -72,6 +73,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                   rename, delete
                 lineage: chain, fan, grid, write
                 gateway: get, memory, metrics, s3, s3-memory
+                fairness: stat, create, blocks, s3
                 dask: zstd, raw
                 everyday: mount, cold, scale (with --files, default: 300000)
                 fuse: native, kernel, passthrough

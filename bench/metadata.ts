@@ -284,7 +284,7 @@ const figureNames: Readonly<Record<string, string>> = {
   "stale-any": "stat-stale-any",
 };
 
-function create(parent: InodeId, name: string): Extract<ClientCommand, { kind: "create" }> {
+export function create(parent: InodeId, name: string): Extract<ClientCommand, { kind: "create" }> {
   return {
     kind: "create",
     parent,
@@ -330,7 +330,7 @@ async function load(
 }
 
 /** A minimal client: one session and its sequence numbers. */
-class Driver {
+export class Driver {
   readonly #connection: MasterConnection;
   readonly #session: SessionId;
   readonly #open = new Set<number>();

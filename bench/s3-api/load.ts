@@ -61,7 +61,7 @@ export async function sendAll(
 /** All connections receive into this buffer, and discard the bodies. */
 const buffer = Buffer.alloc(1024 * 1024);
 
-class Connection {
+export class Connection {
   readonly #socket: Socket;
   #receive?: (bytes: Buffer) => void;
   #fail?: (error: Error) => void;

@@ -57,9 +57,14 @@ export class TokenVerifier {
   /**
    * Returns the token's user.
    * @param asksLeader The request itself will present the token to the leader.
-   * @throws WeirError `Unauthenticated`; `Unavailable` if no master has answered since the start
+   * @param needsQuorum Waits for a running election, so that the revocation check is not skipped.
+   * @throws WeirError `Unauthenticated`; `Unavailable` if no master has answered since the start,
+   *   or if a needed quorum is lost
    */
-  async verify(token: string, { asksLeader = false } = {}): Promise<TokenPrincipal> {
+  async verify(
+    token: string,
+    { asksLeader = false, needsQuorum = false } = {},
+  ): Promise<TokenPrincipal> {
     let user = this.#accepted.get(token);
     const isRecent = user !== undefined;
     if (user === undefined) {
@@ -69,6 +74,7 @@ export class TokenVerifier {
     // Skip the revocation check only if the leader will see the token anyway, or has already
     // rejected it. A request served from the gateway's cache never reaches the masters.
     const needsCheck = !(asksLeader && isRecent) && !this.#revoked.has(token);
+    if (needsCheck && needsQuorum && this.#quorum.state !== "present") await this.#quorum.require();
     if (needsCheck && this.#quorum.state === "present") await this.#checkRevocation(token);
     const refusal = this.#revoked.get(token);
     if (refusal !== undefined) throw refusal;

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { EventEmitter } from "node:events";
+import { EventEmitter, once } from "node:events";
 import { setImmediate } from "node:timers/promises";
 import type { QuorumWatch } from "../../src/gateway/quorum-watch.ts";
 import { TokenVerifier } from "../../src/gateway/token-verifier.ts";
@@ -26,7 +26,7 @@ async function duringFirstCheck() {
   quorum.emit("contact", { call: () => Promise.resolve({ pem }) });
   const first = verifier.verify(token);
   while (answers.length === 0) await setImmediate();
-  return { verifier, token, answers, first };
+  return { verifier, token, answers, first, quorum };
 }
 
 describe("the gateway's token verifier", () => {
@@ -40,6 +40,21 @@ describe("the gateway's token verifier", () => {
     assert.deepEqual({ admitted, checks: answers.length }, { admitted: 0, checks: 2 });
     answers[1]!();
     await Promise.all(later);
+  });
+
+  it("checks a request that has waited for an election", async () => {
+    const { verifier, token, answers, first, quorum } = await duringFirstCheck();
+    answers[0]!();
+    await first;
+    Object.assign(quorum, { state: "electing", require: () => once(quorum, "change") });
+    const second = verifier.verify(token, { needsQuorum: true });
+    await setImmediate();
+    quorum.state = "present";
+    quorum.emit("change");
+    await setImmediate();
+    assert.equal(answers.length, 2);
+    answers[1]!();
+    await second;
   });
 
   it("leaves the check to a request that asks the leader itself", async () => {

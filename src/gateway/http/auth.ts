@@ -60,6 +60,7 @@ async function admit(
   request: FastifyRequest,
   token: string | undefined,
 ): Promise<void> {
+  const needsQuorum = request.routeOptions.config.health !== true;
   if (config.security.insecure) {
     refuseForeignPages(request, config.gateway);
     request.user = insecurePrincipal;
@@ -75,10 +76,12 @@ async function admit(
     // not have applied the revocation yet.
     const asksLeader =
       request.routeOptions.config.asksMasters === true && config.client.reads === "leader";
-    request.user = await tokens.verify(token, { asksLeader }).catch((error: unknown) => {
-      if (hasCode(error, "Unauthenticated")) clients.evict(token);
-      throw error;
-    });
+    request.user = await tokens
+      .verify(token, { asksLeader, needsQuorum })
+      .catch((error: unknown) => {
+        if (hasCode(error, "Unauthenticated")) clients.evict(token);
+        throw error;
+      });
   }
-  if (request.routeOptions.config.health !== true) await quorum.require();
+  if (needsQuorum) await quorum.require();
 }

@@ -396,6 +396,8 @@ export class InodeClient implements FileSystem {
     this.#shared.prefetcher?.close();
     this.#shared.partitions.close();
     await this.#files.close();
+    // The data is committed, and the rest is not worth waiting out an outage for.
+    this.#options.masters.endOutageWaits();
     // Send buffered access times only if a session is open. They are not worth opening one for.
     if (this.#options.session.current !== undefined) await atimes.flush();
     atimes.close();

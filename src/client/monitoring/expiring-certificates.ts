@@ -30,8 +30,9 @@ export async function findExpiringCertificates(
 ): Promise<Problem[]> {
   const { credentials } = masters;
   if (credentials === undefined) return [];
+  const limits = { deadlineMs, idempotent: true, failsFast: true };
   const { workers } = await masters
-    .call(masterApi.workers, { consistency: "stale" }, { deadlineMs, idempotent: true })
+    .call(masterApi.workers, { consistency: "stale" }, limits)
     .catch(() => ({ workers: [] }));
   const servers: Server[] = [
     ...masters.each.map(({ address }) => ({ role: "master", address }) as const),

@@ -54,7 +54,7 @@ async function askLeader(
   { deadlineMs, thorough }: { deadlineMs: number; thorough: boolean },
 ): Promise<Problem[]> {
   try {
-    const options = { deadlineMs, idempotent: true };
+    const options = { deadlineMs, idempotent: true, failsFast: true };
     const { problems } = await masters.call(masterApi.problems, { thorough }, options);
     return problems.map((problem) => ({
       ...problem,

@@ -45,7 +45,7 @@ export async function clusterStats(
   options: { afterMs?: number | undefined; deadlineMs?: number; signal?: AbortSignal } = {},
 ): Promise<ClusterStats> {
   const { afterMs = 0, deadlineMs = 3000, signal } = options;
-  const limits = { deadlineMs, signal, idempotent: true };
+  const limits = { deadlineMs, signal, idempotent: true, failsFast: true };
   const history = await masters.call(masterApi.trafficHistory, { afterMs: 0 }, limits);
   const samples = ratesOf(history.samples);
   let [readBytes, hitBytes] = [0, 0];

@@ -40,7 +40,7 @@ export interface CallOptions {
    * consistency.
    */
   readonly from?: "leader" | "any" | undefined;
-  /** Keeps `deadlineMs` even during an outage. For calls on which no program is blocked. */
+  /** Keeps `deadlineMs` even during an outage. For cleanup, and for reports on that outage. */
   readonly failsFast?: boolean | undefined;
   /** The wait of the operation that this call is a part of. Default: a wait of its own. */
   readonly wait?: OutageWait | undefined;
@@ -304,8 +304,15 @@ export class MasterConnection {
     return index === undefined ? undefined : this.#known[index];
   }
 
+  /** Leaves all calls, including the running ones, only their ordinary deadline. */
+  endOutageWaits(): void {
+    if (this.outages !== undefined) this.outages.limitMs = 0;
+  }
+
   /** Ends all connections; calls in flight fail. */
   close(): void {
+    // A closed connection fails like a master that is down.
+    this.endOutageWaits();
     for (const client of this.#known) client.close();
   }
 

@@ -1,10 +1,14 @@
 import assert from "node:assert/strict";
+import { checkHealth } from "../../../src/client/monitoring/problems.ts";
+import { clusterStats } from "../../../src/client/monitoring/stats.ts";
+import { loadConfig } from "../../../src/lib/config/config.ts";
+import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { type Outages, OutageWait } from "../../../src/rpc/leader-discovery/outages.ts";
 import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { struct } from "../../../src/lib/codec/schema.ts";
-import { WeirError } from "../../../src/lib/errors.ts";
+import { undefinedOn, WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import { method } from "../../../src/rpc/tcp/method.ts";
@@ -114,4 +118,29 @@ describe("a call to the masters during an outage", () => {
     nowMs = 40_000;
     await assert.rejects(call, { code: "Unavailable" });
   });
+
+  it("keeps its deadline once the client is closed", async () => {
+    server.handle(ping, async () => ({}));
+    await connection.call(ping, {}, limits);
+    connection.close();
+    const call = connection.call(ping, {}, limits);
+    nowMs = 40_000;
+    await assert.rejects(call, { code: "Unavailable" });
+  });
+
+  for (const [what, asked, report] of [
+    ["problems", masterApi.problems, () => checkHealth(connection, loadConfig({}))],
+    ["statistics", masterApi.trafficHistory, () => clusterStats(connection)],
+  ] as const) {
+    it(`keeps its deadline if it asks for the ${what}`, async () => {
+      let calls = 0;
+      server.handle<object, object>(asked, async () => {
+        calls++;
+        nowMs += 10_000;
+        throw new WeirError("NotLeader", "there is no leader");
+      });
+      await report().catch(undefinedOn("Unavailable"));
+      assert.equal(calls, 1);
+    });
+  }
 });

@@ -145,6 +145,7 @@ describe("a gateway", () => {
     const checkOutage = async ({ fetch }: TestGateway) => {
       await assertProblem(fetch(root), 503, "Unavailable");
       assert.equal(whoami.parse(await (await fetch(me)).json()).hasQuorum, false);
+      assert.match(await (await fetch("/api/v1/problems")).text(), /"kind":"noQuorum"/);
       await assertProblem(fetch(me, { token: "junk" }), 401, "Unauthenticated");
     };
     await Promise.all([checkOutage(gateway), withAnother({}, checkOutage)]);

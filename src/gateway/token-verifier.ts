@@ -5,7 +5,7 @@
  */
 import { createPublicKey, type KeyObject } from "node:crypto";
 import { LRUCache } from "lru-cache";
-import { type Clock, systemClock } from "../lib/clock.ts";
+import { type Clock, systemClock, waitAtMost } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import { hasCode, undefinedOn, WeirError } from "../lib/errors.ts";
 import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
@@ -18,7 +18,9 @@ import type { QuorumWatch } from "./quorum-watch.ts";
 
 /** How long a successful signature check is cached. */
 const recheckMs = 1000;
-const masterTimeoutMs = 1000;
+/** How long a request for the cluster's health waits for the revocation check. */
+const healthCheckMs = 1000;
+const masterTimeoutMs = 10_000;
 const maxRemembered = 4096;
 
 export class TokenVerifier {
@@ -57,7 +59,8 @@ export class TokenVerifier {
   /**
    * Returns the token's user.
    * @param asksLeader The request itself will present the token to the leader.
-   * @param needsQuorum Waits for a running election, so that the revocation check is not skipped.
+   * @param needsQuorum Waits for a running election or a slow leader, so that the revocation check
+   *   is not skipped.
    * @throws WeirError `Unauthenticated`; `Unavailable` if no master has answered since the start,
    *   or if a needed quorum is lost
    */
@@ -74,8 +77,12 @@ export class TokenVerifier {
     // Skip the revocation check only if the leader will see the token anyway, or has already
     // rejected it. A request served from the gateway's cache never reaches the masters.
     const needsCheck = !(asksLeader && isRecent) && !this.#revoked.has(token);
-    if (needsCheck && needsQuorum && this.#quorum.state !== "present") await this.#quorum.require();
-    if (needsCheck && this.#quorum.state === "present") await this.#checkRevocation(token);
+    if (needsCheck && needsQuorum) {
+      if (this.#quorum.state !== "present") await this.#quorum.require();
+      await this.#checkRevocation(token);
+    } else if (needsCheck && this.#quorum.state === "present") {
+      await waitAtMost(healthCheckMs, this.#checkRevocation(token)).catch(() => undefined);
+    }
     const refusal = this.#revoked.get(token);
     if (refusal !== undefined) throw refusal;
     return user;
@@ -88,7 +95,8 @@ export class TokenVerifier {
   #checkRevocation(token: string): Promise<void> {
     const check = this.#checks.get(token);
     if (check !== undefined) {
-      return (check.next ??= check.running.then(() => this.#checkRevocation(token)));
+      const again = () => this.#checkRevocation(token);
+      return (check.next ??= check.running.then(again, again));
     }
     const running = this.#askMasters(token).finally(() => this.#checks.delete(token));
     this.#checks.set(token, { running });
@@ -97,8 +105,10 @@ export class TokenVerifier {
 
   async #askMasters(token: string): Promise<void> {
     const options = { deadlineMs: masterTimeoutMs, idempotent: true };
-    await this.#masters.call(masterApi.verifyToken, { token }, options).catch((error: unknown) => {
-      if (hasCode(error, "Unauthenticated") && isRemote(error)) this.#revoked.set(token, error);
+    const answer = this.#masters.call(masterApi.verifyToken, { token }, options);
+    await this.#quorum.unlessLost(answer).catch((error: unknown) => {
+      if (!hasCode(error, "Unauthenticated") || !isRemote(error)) throw error;
+      this.#revoked.set(token, error);
     });
   }
 
@@ -117,7 +127,7 @@ export class TokenVerifier {
 
   async #loadKey(master: RpcClient): Promise<void> {
     const response = await master
-      .call(masterApi.tokenKey, {}, { deadlineMs: 5 * masterTimeoutMs })
+      .call(masterApi.tokenKey, {}, { deadlineMs: masterTimeoutMs })
       .catch(() => undefined);
     this.#keyLoad = undefined;
     if (response === undefined) return;

@@ -100,7 +100,12 @@ export class StateMaster {
     };
     // There is no UFS here.
     const revalidation = { namesFor: () => [], checkOpened: () => Promise.resolve() };
-    const services = { layouts, revalidation, writebackDelay: { flush: () => [] } };
+    const services = {
+      layouts,
+      revalidation,
+      recentObjects: { waitMs: () => 0 },
+      writebackDelay: { flush: () => [] },
+    };
     const appliedIndex = () => machine.index;
     return {
       metastore: Object.defineProperty(machine.state, "appliedIndex", { get: appliedIndex }),

@@ -13,9 +13,13 @@ async function duringFirstCheck() {
   const keys = new TokenKeys("secret" as unknown as ClusterSecret, "test");
   const user = { name: "ann", role: "user", uid: 1, gid: 1, groups: [] } as const;
   const { token } = await keys.sign(user, Date.now() + 3_600_000);
-  const answers: (() => void)[] = [];
+  const answers: ((outcome?: Promise<void>) => void)[] = [];
   const masters = { call: () => new Promise<void>((resolve) => answers.push(resolve)) };
-  const quorum = Object.assign(new EventEmitter(), { state: "present", require: setImmediate });
+  const quorum = Object.assign(new EventEmitter(), {
+    state: "present",
+    require: setImmediate,
+    unlessLost: (call: Promise<unknown>) => call,
+  });
   const verifier = new TokenVerifier(
     masters as unknown as MasterConnection,
     quorum as unknown as QuorumWatch,
@@ -24,7 +28,7 @@ async function duringFirstCheck() {
   );
   const pem = keys.publicKey.export({ type: "spki", format: "pem" });
   quorum.emit("contact", { call: () => Promise.resolve({ pem }) });
-  const first = verifier.verify(token);
+  const first = verifier.verify(token, { needsQuorum: true });
   while (answers.length === 0) await setImmediate();
   return { verifier, token, answers, first, quorum };
 }
@@ -33,7 +37,9 @@ describe("the gateway's token verifier", () => {
   it("shares one new check among the requests that arrive during a check", async () => {
     const { verifier, token, answers, first } = await duringFirstCheck();
     let admitted = 0;
-    const later = [1, 2, 3].map(() => verifier.verify(token).then(() => admitted++));
+    const later = [1, 2, 3].map(() =>
+      verifier.verify(token, { needsQuorum: true }).then(() => admitted++),
+    );
     answers[0]!();
     await first;
     await setImmediate();
@@ -55,6 +61,12 @@ describe("the gateway's token verifier", () => {
     assert.equal(answers.length, 2);
     answers[1]!();
     await second;
+  });
+
+  it("refuses a request whose check gets no answer", async () => {
+    const { answers, first } = await duringFirstCheck();
+    answers[0]!(Promise.reject(new Error("no answer")));
+    await assert.rejects(first, /no answer/);
   });
 
   it("leaves the check to a request that asks the leader itself", async () => {

@@ -63,6 +63,7 @@ describe("a mount with an unreadable UFS", () => {
     const answered = await handlers.get("mutate")!(requestOf([mount], { session, sequence: 1 }), {
       signal,
       principal: insecurePrincipal,
+      charge: () => undefined,
     });
     assert(!machine.exists("/m"));
     return answered.results[0]!;

@@ -52,6 +52,8 @@ export interface UfsStat {
   readonly directoryId?: string | undefined;
   /** The object's stored mtime is later than its time of writing, so `utimes` has set it. */
   readonly isPostdated?: true;
+  /** Listings show the object under another name. Only queued changes may still use this one. */
+  readonly isUnlisted?: true;
 }
 
 /** The status of a directory for which the UFS stores no attributes. */

@@ -119,7 +119,12 @@ export class ObjectFileSystem implements UnderFileSystem {
   async stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined> {
     const operation = cannot(this, "stat", path);
     const { key, isObject } = await this.#locate(path, operation);
-    if (isObject) return this.#statObject(key, operation);
+    if (isObject) {
+      const object = await this.#statObject(key, operation);
+      if (object === undefined || key.endsWith("/")) return object;
+      const hasDirectory = await this.#store.hasBelow(key, operation);
+      return hasDirectory ? object : { ...object, isUnlisted: true };
+    }
     const listed = path === "" ? undefined : await this.#statAs(listedAs, key, operation);
     if (listed !== undefined) return listed;
     const [object, hasBelow] = await Promise.all([

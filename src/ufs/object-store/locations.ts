@@ -1,8 +1,9 @@
 /** Resolves UFS paths to object keys, and back. */
 import { WeirError } from "../../lib/errors.ts";
+import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { internalComponentsOf, joinPath } from "../paths.ts";
 import { below, requireKeyLength } from "./keys.ts";
-import { digestOf, nameOf, objectNameOf, type ParsedName, parseName } from "./names.ts";
+import { nameOf, objectNameOf, type ParsedName, parseName } from "./names.ts";
 import { type ObjectStore, pageLimit } from "./store.ts";
 
 export interface KeyLocation {
@@ -29,7 +30,10 @@ export async function locateKey(
       throw new WeirError("NotDirectory", `${operation}: a path component is not a directory`);
     const parsed = parseName(name, operation, store.unsafeNames);
     const part =
-      parsed.kind === "part" ? parsed.part : await longPart(store, key, parsed, operation);
+      parsed.kind === "part" ? parsed.part : await longPart(store, key, name, parsed, operation);
+    // The check for reserved names has seen only the escaped form.
+    if (part !== name && part.startsWith(temporaryPrefix))
+      throw new WeirError("InvalidArgument", `${operation}: the name denotes a reserved key`);
     key = joinPath(key, part);
     isObject = parsed.isObject;
   }
@@ -49,21 +53,24 @@ export async function pathOfKey(
   return names.join("/");
 }
 
-/** Finds the full key component for an abbreviated name, by its prefix and digest. */
+/** Finds the key component that a listing shows under the abbreviated `name`. */
 async function longPart(
   store: ObjectStore,
   directoryKey: string,
-  { head, digest }: Extract<ParsedName, { kind: "long" }>,
+  name: string,
+  { head, isObject }: Extract<ParsedName, { kind: "long" }>,
   operation: string,
 ): Promise<string> {
   const prefix = below(directoryKey);
+  // A matching digest is not enough, because anyone can compute that of any component.
+  const shown = (part: string) => (isObject ? objectNameOf(part) : nameOf(part, store.unsafeNames));
   let token: string | undefined;
   do {
     const range = { prefix: prefix + head, delimiter: "/", token, limit: pageLimit };
     const page = await store.list(range, operation);
     const keys = page.keys.map(({ key }) => key);
     const parts = [...keys, ...page.prefixes.map((each) => each.slice(0, -1))];
-    const found = parts.find((each) => digestOf(each.slice(prefix.length)) === digest);
+    const found = parts.find((each) => shown(each.slice(prefix.length)) === name);
     if (found !== undefined) return found.slice(prefix.length);
     token = page.token;
   } while (token !== undefined);

@@ -249,7 +249,9 @@ async function listIn(
     return { entries: [], last: false, hasMarker };
   }
   const stat = only === "" ? undefined : await ufs.stat(joinPath(path, only));
-  return { entries: stat === undefined ? [] : [{ name: only, ...stat }], last: false };
+  // A second name would become a second inode, without the rights that were set on the first.
+  const isListed = stat !== undefined && stat.isUnlisted !== true;
+  return { entries: isListed ? [{ name: only, ...stat }] : [], last: false };
 }
 
 /** Returns a UFS's free space in bytes, or `Number.MAX_SAFE_INTEGER` if it reports no limit. */

@@ -20,6 +20,7 @@ import { BaseChecks } from "../../../src/worker/writeback/base-checks.ts";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { unlinkedPath } from "../../../src/lib/reserved-names.ts";
+import { digestOf } from "../../../src/ufs/object-store/names.ts";
 import { openUfs, validateUri } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { putProvenance } from "../../../src/ufs/union/whiteouts.ts";
@@ -664,6 +665,20 @@ describe("a bucket as UFS [needs: s3]", function () {
           "%S3%%25S3%25mine",
         ],
       );
+    });
+
+    it("gives no escaped name to a hidden key, and no second name to any other", async () => {
+      for (const key of [".weir-tmp-uploads/record", ".weir-tmp-old-1"])
+        await direct.send(new PutObjectCommand({ Bucket: bucket, Key: `${prefix}/${key}` }));
+      const abbreviated = (part: string) => `%S3%%#${digestOf(part)}`;
+      const hidden = [abbreviated(".weir-tmp-uploads"), "%S3%.weir-tmp-old-1%"];
+      for (const name of [...hidden, abbreviated("a"), abbreviated(long)]) {
+        await assert.rejects(ufs.stat(name), { code: /NotFound|InvalidArgument/ }, name);
+        await assert.rejects(put(ufs, `${name}/planted`, "x"), WeirError, name);
+      }
+      assert.equal((await ufs.stat("%S3%a-b%"))?.isUnlisted, true);
+      for (const path of (await filesBelow(1000)).keys())
+        assert.equal((await ufs.stat(path))!.isUnlisted, undefined, path);
     });
 
     it("overwrites, moves and deletes exactly that key", async () => {

@@ -95,7 +95,7 @@ export async function renameObject(
     const former = [...noted, objectFingerprint(head)];
     await noteFormer(store, target, { former, now }, control, operation);
     const removal = { ...control, isExpectedTime: control.isSourceTime };
-    await store.deleteUnchanged(source, objectFingerprint(head), removal, operation);
+    await store.deleteUnchanged(source, head, removal, operation);
     if (noted.length > 0) await store.delete(noteKey(store.root, source)!, operation);
   }
   return { aside: await isRetained(), wasThere: head !== undefined };

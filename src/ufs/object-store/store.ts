@@ -105,13 +105,16 @@ export abstract class ObjectStore {
   /** Like `delete`, but checks the fingerprint first in case the server ignores conditions. */
   async deleteUnchanged(
     key: string,
-    fingerprint: string,
+    seen: Head,
     control: Conditional,
     operation: string,
   ): Promise<void> {
     const head = await this.head(key, operation);
     requirePermit(control, operation);
     if (head === undefined || !hasTime(head, control.isExpectedTime)) return;
+    // The same bytes have the same ETag, and the test must accept any time of Weir's own copies.
+    if (Number(head.LastModified ?? 0) !== Number(seen.LastModified ?? 0)) return;
+    const fingerprint = objectFingerprint(seen);
     if (objectFingerprint(head) === fingerprint) await this.delete(key, operation, fingerprint);
   }
 

@@ -9,7 +9,7 @@
  *    therefore send equal parts, and each checks its own permit before it completes the upload.
  */
 import { createHash, randomUUID } from "node:crypto";
-import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
+import type { CompletedPart, CompleteMultipartUploadCommand, S3Client } from "@aws-sdk/client-s3";
 import { hasCode } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import {
@@ -41,7 +41,7 @@ export interface OpenUpload {
   readonly stored: ReadonlyMap<number, string>;
   /** Whether KMS encrypts the parts, in which case their ETags are not checksums. */
   readonly usesKms: boolean;
-  /** True while a request to complete the upload has had no response. */
+  /** True if a failed request to complete the upload may still be executed. */
   isCompleting: boolean;
 }
 
@@ -229,9 +229,8 @@ export class MultipartUploads {
       requirePermit(options, operation);
       const request = { ...upload, MultipartUpload: { Parts: parts } };
       const { ETag } = await guard((condition) =>
-        completing(
-          open,
-          client.send(new sdk.CompleteMultipartUploadCommand({ ...request, ...condition })),
+        client.send(
+          completing(open, new sdk.CompleteMultipartUploadCommand({ ...request, ...condition })),
         ),
       );
       return ETag;
@@ -320,15 +319,22 @@ export class MultipartUploads {
   }
 }
 
-/** Awaits the request that completes an upload, and notes whether it may still be on its way. */
-export async function completing<T>(open: OpenUpload, request: Promise<T>): Promise<T> {
-  open.isCompleting = true;
-  try {
-    return await request;
-  } catch (thrown) {
-    open.isCompleting = httpStatusOf(thrown) === undefined;
-    throw thrown;
-  }
+/** Makes the command that completes an upload note each attempt whose outcome is unknown. */
+export function completing(
+  open: OpenUpload,
+  command: CompleteMultipartUploadCommand,
+): CompleteMultipartUploadCommand {
+  command.middlewareStack.add(
+    (next) => (input) =>
+      next(input).catch((thrown: unknown) => {
+        // S3 sends 200 before it has finished, and a proxy sends 502 or 504 without knowing.
+        open.isCompleting ||= [undefined, 200, 502, 504].includes(httpStatusOf(thrown));
+        throw thrown;
+      }),
+    // This is inside the SDK's retry loop, which would show only the last error.
+    { step: "finalizeRequest", priority: "low" },
+  );
+  return command;
 }
 
 /** Returns a name for everything that determines the new object. */

@@ -15,7 +15,7 @@ import type { ObjectProperties } from "../object-store/properties.ts";
 import { fingerprintOf } from "../object-store/responses.ts";
 import type { Condition, Fence } from "./fence.ts";
 import type { Sdk } from "./middleware.ts";
-import { completing, type MultipartUploads, type OpenUpload, type Part } from "./multipart.ts";
+import { completing, type MultipartUploads, type OpenUpload } from "./multipart.ts";
 
 /** Middleware at this step runs inside the SDK's retry loop. */
 const eachAttempt = { step: "deserialize" } as const;
@@ -69,7 +69,7 @@ function uploadParts(
       return sendPart(upload, { ...open.upload, PartNumber }, body);
     });
     return upload.fence.put({ ...upload, look: upload.check }, (condition) =>
-      untimed(upload, completing(open, complete(upload, open.upload, completed, condition))),
+      untimed(upload, complete(upload, open, completed, condition)),
     );
   });
 }
@@ -88,12 +88,12 @@ async function storedEtag(
 /** Completes the upload. After a lost response, recognizes success by the object's ETag. */
 async function complete(
   upload: Upload,
-  begun: Part,
+  open: OpenUpload,
   parts: CompletedPart[],
   condition: Condition,
 ): Promise<string | undefined> {
-  const all = { ...begun, MultipartUpload: { Parts: parts }, ...condition };
-  const command = new upload.sdk.CompleteMultipartUploadCommand(all);
+  const all = { ...open.upload, MultipartUpload: { Parts: parts }, ...condition };
+  const command = completing(open, new upload.sdk.CompleteMultipartUploadCommand(all));
   command.middlewareStack.add(unlessCancelled(upload), eachAttempt);
   try {
     return (await withGrace(upload.signal, (options) => upload.client.send(command, options))).ETag;

@@ -13,7 +13,7 @@ import { readWhole } from "../../contract/ufs.ts";
 import { eventually } from "../../support/eventually.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 import { type S3Server, s3Server } from "../../support/servers/s3-server.ts";
-import { S3Tap, type TappedRequest } from "../../support/servers/s3-tap.ts";
+import { S3Tap, slowDown, type TappedRequest } from "../../support/servers/s3-tap.ts";
 
 const size = smallestPartBytes + 1000;
 const lapse = new WeirError("Cancelled", "The lease has lapsed");
@@ -152,6 +152,32 @@ describe("an interrupted multipart upload [needs: s3]", function () {
     assert.deepEqual([await unfinished(), await keys()], [[], undefined]);
   });
 
+  it("is aborted if a proxy has given up on a request to complete it", async () => {
+    const ending = new AbortController();
+    tap.beforeCall = async ({ method, query }) => {
+      if (method !== "POST" || !query.includes("uploadId")) return true;
+      // Only the last answer reaches the caller.
+      if (tap.requests.filter((each) => each.method === "POST").length === 2)
+        return { status: 504, code: "GatewayTimeout" };
+      ending.abort(lapse);
+      return { status: 403, code: "AccessDenied" };
+    };
+    await assert.rejects(write(ufs, { signal: ending.signal }));
+    assert.deepEqual([await unfinished(), await keys()], [[], undefined]);
+  });
+
+  it("is kept if its completion was only throttled", async () => {
+    const ending = new AbortController();
+    tap.beforeCall = async ({ method, query }) => {
+      if (method !== "POST" || !query.includes("uploadId")) return true;
+      if (tap.requests.filter((each) => each.method === "POST").length === 2) return slowDown;
+      ending.abort(lapse);
+      return { status: 403, code: "AccessDenied" };
+    };
+    await assert.rejects(write(ufs, { signal: ending.signal }));
+    assert.equal((await unfinished()).length, 1);
+  });
+
   it("cannot be completed by a stale attempt after its successor", async () => {
     let wake: (() => void) | undefined;
     async function* stalling() {
@@ -191,6 +217,21 @@ describe("an interrupted multipart upload [needs: s3]", function () {
     assert.deepEqual(takeParts(), [2]);
     assert.ok(await isStored());
     assert.deepEqual(await unfinished(), []);
+  });
+
+  it("spares the source of a rename that is written again during the copy", async () => {
+    const source = { Bucket, Key: `${top}/f` };
+    const rewrite = async () => {
+      await direct.putObject({ ...source, Body: "same" });
+      return (await direct.headObject(source)).LastModified!.getTime();
+    };
+    const first = await rewrite();
+    tap.afterCall = async ({ copiedFrom }) => {
+      if (copiedFrom) await eventually("a later time", async () => (await rewrite()) > first);
+    };
+    // No time counts as later while Weir's own copies may have received it.
+    await ufs.rename("f", "g", { of: "file", isSourceTime: () => true });
+    assert.deepEqual(await keys(), ["f", "g"]);
   });
 
   it("does not copy the replaced object aside again", async () => {

@@ -5,7 +5,7 @@ import { indexOfPosition, type WorkerId } from "../../lib/ids.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
-import { writebackLeasePart } from "../../rpc/protocol/tasks.ts";
+import { writebackLeaseMsOf } from "../../rpc/protocol/tasks.ts";
 import { secretFingerprint } from "../../security/tls/credentials.ts";
 import { blockFileKey, inodeKey } from "../state/core/keys.ts";
 import {
@@ -90,7 +90,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     const register = leadership.leaderTerm !== undefined && (state !== "live" || isSuspect);
     const { leaderTerm } = leadership;
     const released = leaderTerm === undefined || isRead !== true ? [] : releasedOf(parts, beat);
-    const writebackLeaseMs = Math.floor(workerSuspectMs * writebackLeasePart);
+    const writebackLeaseMs = writebackLeaseMsOf(workerSuspectMs);
     const grantLease = prepareLeaseGrant(parts, writebackLeaseMs);
     // Limit the long poll to a third of the worker's write-back lease. The lease must last for two
     // polls: it starts with this poll and is renewed when the next one ends. If it expired in

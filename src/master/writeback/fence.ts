@@ -3,7 +3,7 @@
  * an earlier leader.
  *
  * A worker that learns of a new leader cancels its old tasks and reports those still running. A
- * worker that reaches no leader stops its tasks within `workerSuspectMs` (`writebackLeasePart`).
+ * worker that reaches no leader stops its tasks within `workerSuspectMs` (`writebackLeaseMsOf`).
  * After leading for that long, the new leader therefore knows of every running operation.
  *
  * A suspect worker may never report again. The operations in its last report are assumed to have ended

@@ -14,7 +14,7 @@ import { stagingPath } from "../../lib/reserved-names.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { Extent, FileLayout } from "../../rpc/protocol/namespace.ts";
-import { writebackLeasePart, type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
+import { writebackLeaseMsOf, type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
 import { wholeBlocks } from "../state/content/extents.ts";
 import { allStagingRange, blockFileKey, blockFileOfKey } from "../state/core/keys.ts";
 import { clusterOf, blockFileOf, mountOf, mountTargetOf } from "../state/core/queries.ts";
@@ -60,7 +60,7 @@ export class StagingObjects {
   constructor(options: StagingObjectsOptions) {
     this.#options = options;
     this.#walk = new RangeWalk(options.reader);
-    this.#sweepFromMs = options.clock.monotonicMs() + options.workerSuspectMs * writebackLeasePart;
+    this.#sweepFromMs = options.clock.monotonicMs() + writebackLeaseMsOf(options.workerSuspectMs);
     void repeatWhileLeading(options, {
       operation: "Cannot look for unused staging objects",
       pauseMs: sweepEveryMs,

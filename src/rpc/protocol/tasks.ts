@@ -71,11 +71,14 @@ const aside = struct({
 });
 
 /**
- * Length of a worker's write-back lease, as a fraction of the timeout after which its tasks are
+ * Returns the length of a worker's write-back lease, given the timeout after which its tasks are
  * reassigned. The lease starts when the worker sends a heartbeat that the leader acknowledges with
- * the confirmation of a quorum. The rest of the timeout covers clock drift.
+ * the confirmation of a quorum. The rest of the timeout covers clock drift, and the 5 s for which a
+ * cancelled upload leaves its last request running (`withGrace`).
  */
-export const writebackLeasePart = 0.8;
+export function writebackLeaseMsOf(suspectMs: number): number {
+  return Math.floor(Math.max(suspectMs / 2, Math.min(0.8 * suspectMs, suspectMs - 6000)));
+}
 
 /**
  * A change that write-back applies to the UFS. Paths are relative to the mount's root. `base` is

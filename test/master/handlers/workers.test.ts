@@ -8,7 +8,7 @@ import { Releases } from "../../../src/master/workers/releases.ts";
 import { serveWorkers } from "../../../src/master/handlers/workers.ts";
 import { type Heartbeat, WorkerRegistry } from "../../../src/master/workers/registry.ts";
 import type { RpcServer } from "../../../src/rpc/tcp/server.ts";
-import type { HeartbeatReply } from "../../../src/rpc/protocol/tasks.ts";
+import { type HeartbeatReply, writebackLeaseMsOf } from "../../../src/rpc/protocol/tasks.ts";
 import { ObservedMachine } from "../support/leader-fixture.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 
@@ -114,6 +114,11 @@ describe("a heartbeat response", () => {
     clock.advance(writebackLeaseMs! / 2 - 1);
     assert.equal(registry.openPolls().length, 0);
     await waiting;
+  });
+
+  it("grants a lease that leaves a cancelled upload 5 s before its task is reassigned", () => {
+    for (const suspectMs of [10_000, 20_000, 30_000])
+      assert.ok(suspectMs - writebackLeaseMsOf(suspectMs) >= 5000, `of ${suspectMs} ms`);
   });
 
   it("extends the write-back lease only if a quorum confirms the leader", async () => {

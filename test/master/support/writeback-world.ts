@@ -22,7 +22,7 @@ import type { StateReader } from "../../../src/master/metastore/types.ts";
 import type { CommandResult } from "../../../src/rpc/protocol/command-result.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
-import { writebackLeasePart, type Task, type TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import { writebackLeaseMsOf, type Task, type TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { UnionFileSystem } from "../../../src/ufs/union/union.ts";
 import { TaskExecutor } from "../../../src/worker/tasks/executor.ts";
@@ -191,7 +191,7 @@ class WorkerProcess {
         if (world.loses()) connection++;
         continue;
       }
-      const writebackLeaseMs = workerTimeoutMs * writebackLeasePart;
+      const writebackLeaseMs = writebackLeaseMsOf(workerTimeoutMs);
       this.tasks.take({ term: leader.term, tasks, cancelled, writebackLeaseMs }, sentMs);
     }
   }

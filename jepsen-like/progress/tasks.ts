@@ -3,12 +3,7 @@ import assert from "node:assert/strict";
 import { hash, randomBytes } from "node:crypto";
 import { open, readFile, rename } from "node:fs/promises";
 import { join } from "node:path";
-import {
-  DeleteObjectCommand,
-  HeadObjectCommand,
-  ListObjectsV2Command,
-  PutObjectCommand,
-} from "@aws-sdk/client-s3";
+import { DeleteObjectCommand, ListObjectsV2Command, PutObjectCommand } from "@aws-sdk/client-s3";
 import pMap from "p-map";
 import type { WeirClient } from "../../src/client/client.ts";
 import type { Bucket } from "../cluster/bucket.ts";
@@ -55,8 +50,10 @@ const upload: Task = {
   },
   async check({ bucket, directory, size }) {
     const object = { Bucket: bucket.name, Key: `${directory}/large` };
-    const { ContentLength } = await bucket.direct.send(new HeadObjectCommand(object));
-    assert.equal(ContentLength, size * megabyte.length);
+    const stored = (await bucket.read(object.Key))!;
+    assert.equal(stored.length, size * megabyte.length);
+    for (let at = 0; at < stored.length; at += megabyte.length)
+      assert(megabyte.equals(stored.subarray(at, at + megabyte.length)), `wrong bytes at ${at}`);
     // The server keeps its objects in memory.
     await bucket.direct.send(new DeleteObjectCommand(object));
   },

@@ -15,6 +15,11 @@ export function unlinkedPath(inode: InodeId, clusterId: string): string {
 /** Matches the end of a hidden name, which says whose file it is. */
 const owner = "(\\.[\\w-]+)?$";
 
+/** Returns whether the name of a staged or unlinked file has this cluster id. */
+export function isOwnedBy(name: string, clusterId: string): boolean {
+  return name.endsWith(`.${clusterId}`);
+}
+
 const unlinked = new RegExp(
   `^${unlinkedDirectory.replaceAll(".", "\\.")}/[1-9][0-9]{0,15}${owner}`,
 );

@@ -209,9 +209,8 @@ export async function startWorker(
     localInFlight: threadsPerDevice,
     observe: metrics && ufsObserver(metrics),
   });
-  /** Set at registration, before any task or read arrives. */
-  let joinedCluster = "";
-  const loader = new BlockLoader({ blockStore, mounts, logger, clusterId: () => joinedCluster });
+  const ufsOwner = (): string => heartbeat.ufsOwner;
+  const loader = new BlockLoader({ blockStore, mounts, logger, clusterId: ufsOwner });
   const writers = new BlockFileWriters(blockStore);
   const service = new WorkerBlockService(blockStore, loader, writers, async (blockFile, signal) => {
     const options = { deadlineMs: stagedObjectDeadlineMs, idempotent: true, signal };
@@ -271,7 +270,7 @@ export async function startWorker(
     scratchDir,
     sweeper,
     masters,
-    stageOutput: outputStager(masters, mounts, () => joinedCluster),
+    stageOutput: outputStager(masters, mounts, ufsOwner),
     readFile: (layout, signal, lost) => readWholeFile(layout, sources, signal, lost),
     existsInNamespace: (path, owner) => existsInNamespace(masters, path, owner),
     holeBytesOf: (layout, signal) => holeBytesOf(layout, sources.ask, signal),
@@ -364,7 +363,6 @@ export async function startWorker(
   const stopping = new AbortController();
   const begin = async (): Promise<WorkerId> => {
     const { worker, clusterId, blockSizeBytes } = await heartbeat.register();
-    joinedCluster = clusterId;
     if (blockSizeBytes !== undefined && blockSizeBytes !== own.blockSizeBytes) {
       throw new WeirError(
         "ConfigInvalid",

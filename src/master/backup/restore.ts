@@ -3,7 +3,8 @@
  * start empty and join with `weir cluster add`, so they never see a partial restore.
  *
  * Invariants
- * 1. Cluster and node ids are new, so nodes of the old and new clusters cannot mix.
+ * 1. Cluster and node ids are new, so nodes of the old and new clusters cannot mix. Nor do they
+ *    share the names of new hidden files in a UFS (`ufsOwnerOf`).
  * 2. Ids issued by the old cluster after the backup are never reused. They are log positions, and
  *    the new log starts `restoredGap` entries later. Blocks left on workers from that period
  *    therefore cannot be mistaken for new blocks.
@@ -107,7 +108,7 @@ export async function restoreBackup(options: RestoreOptions): Promise<Restored> 
     await removeRestored(dataDir);
     await mkdir(partial, { mode: 0o700 });
     await syncPath(dataDir);
-    const seeded = await seedState(partial, backup, member, options);
+    const seeded = await seedState(partial, backup, { member, restoredId: clusterId }, options);
     await seedJournal(partial, { ...options, clusterId, member, ...seeded });
     for (const part of restoredParts) {
       await rename(join(partial, part), join(dataDir, part));
@@ -170,7 +171,7 @@ interface Seeded {
 async function seedState(
   directory: string,
   backup: VerifiedBackup,
-  member: Member,
+  { member, restoredId }: { readonly member: Member; readonly restoredId: string },
   { logger, config, newSecret, onRead }: RestoreOptions,
 ): Promise<Seeded> {
   const metastore = await openMetastore({
@@ -189,8 +190,7 @@ async function seedState(
       onInstalled: () => undefined,
     });
     const sessions = await endSessions(metastore, machine, term);
-    // Expire the cached UFS metadata, because the UFS may have changed since the backup.
-    await machine.apply([commandEntry(metastore, term, [{ kind: "expireUfsMetadata" }])]);
+    await machine.apply([commandEntry(metastore, term, [{ kind: "markRestored", restoredId }])]);
     const voters = [member.nodeId];
     const configuration = { voters, outgoing: [], learners: [], members: [member] };
     const payload = encodeConfiguration(configuration);

@@ -579,7 +579,7 @@ export class InodeRows {
       const is = `waits for operation ${inode.removeOp} to remove its UFS object`;
       this.#report("writeback", subject, is, "a queued operation");
     }
-    if (inode.aside === true && inode.nlink > 0) {
+    if (inode.aside !== undefined && inode.nlink > 0) {
       this.#report(
         "writeback",
         subject,

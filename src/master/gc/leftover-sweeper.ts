@@ -12,6 +12,7 @@ import { sleepOn } from "../../lib/clock.ts";
 import { decode } from "../../lib/codec/schema.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import {
+  isOwnedBy,
   notesDirectory,
   renamesDirectory,
   stagingDirectory,
@@ -28,13 +29,13 @@ import {
   type WritebackOp,
 } from "../state/core/model.ts";
 import {
-  clusterOf,
   edgeOf,
   inodeOf,
   mountOf,
   mountsOf,
   mountTargetOf,
   nextId,
+  ufsOwnerOf,
 } from "../state/core/queries.ts";
 import { isRefreshable } from "../state/mounts/load-commands.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
@@ -164,8 +165,8 @@ export class LeftoverSweeper {
   }
 
   #ownOf(names: readonly string[]): string[] {
-    const { clusterId } = clusterOf(this.#options.reader)!;
-    return names.filter((name) => name.endsWith(`.${clusterId}`));
+    const owner = ufsOwnerOf(this.#options.reader);
+    return names.filter((name) => isOwnedBy(name, owner));
   }
 
   /** Sweeps one UFS directory. After a failure, leaves it to the next pass. */

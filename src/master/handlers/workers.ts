@@ -124,6 +124,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       slot: hasSlot || registry.takeSlot(beat),
       writebackLeaseMs: grantedMs,
       cancelled: parts.leading()?.dispatcher.cancelledOf(beat.worker) ?? [],
+      restoredId: clusterOf(metastore)?.restoredId,
       ...mastersOf(raft),
     };
   });

@@ -1,6 +1,7 @@
 /** Builds file layouts by joining extents with the replica locations that workers reported. */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import { unlinkedPath } from "../../lib/reserved-names.ts";
 import {
   type Extent,
   type FileLayout,
@@ -25,7 +26,7 @@ import {
   workerOf,
   treeOf,
 } from "../state/core/queries.ts";
-import { asidePathOf, ufsPathOf } from "../state/mounts/ufs-paths.ts";
+import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { extentsOf } from "./listings.ts";
 import type { Locations } from "../workers/locations.ts";
@@ -314,7 +315,7 @@ export class Layouts {
   }
 
   #locationInUfs(file: Inode): string | undefined {
-    if (file.aside === true) return asidePathOf(this.#reader, file.id);
+    if (file.aside !== undefined) return unlinkedPath(file.id, file.aside);
     const pending = this.#pendingRenames(file);
     const path = ufsPathOf(this.#reader, file);
     if (path !== undefined || file.removeOp === undefined) {

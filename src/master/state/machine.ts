@@ -71,7 +71,14 @@ import { fillOutputs, stageOutputs } from "./lineage/stage-commands.ts";
 import { loadPage } from "./mounts/load-commands.ts";
 import { abortUpload, putPart, reapUpload, startUpload } from "./multipart/commands.ts";
 import { type StateClock, stateClock } from "./core/model.ts";
-import { bootstrap, mount, refuseCommand, unmount, updateMount } from "./mounts/commands.ts";
+import {
+  bootstrap,
+  mount,
+  refuseCommand,
+  unmount,
+  updateMount,
+  markRestored,
+} from "./mounts/commands.ts";
 import { recordDisks } from "./mounts/disks.ts";
 import { create, link, rename, setAttributes } from "./namespace/commands.ts";
 import { markPrefixes } from "./writeback/markers.ts";
@@ -104,7 +111,6 @@ import {
   workerLost,
   workerSuspect,
 } from "./worker-commands.ts";
-import { expireUfsMetadata } from "./mounts/sync-interval.ts";
 import { addToken, addUser, removeUser, revokeToken } from "./access/users.ts";
 import { removeXattr, setXattr } from "./access/xattr-commands.ts";
 
@@ -499,7 +505,7 @@ const leaderHandlers = {
   startStaging,
   finishStaging,
   forgetStaging,
-  expireUfsMetadata,
+  markRestored,
   loadPage,
   loadAttributes,
   markPrefixes,

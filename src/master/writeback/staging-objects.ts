@@ -10,14 +10,20 @@
 import { randomUUID } from "node:crypto";
 import { sleepOn } from "../../lib/clock.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
-import { stagingPath } from "../../lib/reserved-names.ts";
+import { isOwnedBy, stagingPath } from "../../lib/reserved-names.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { Extent, FileLayout } from "../../rpc/protocol/namespace.ts";
 import { writebackLeaseMsOf, type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
 import { wholeBlocks } from "../state/content/extents.ts";
 import { allStagingRange, blockFileKey, blockFileOfKey } from "../state/core/keys.ts";
-import { clusterOf, blockFileOf, mountOf, mountTargetOf } from "../state/core/queries.ts";
+import {
+  clusterOf,
+  blockFileOf,
+  mountOf,
+  mountTargetOf,
+  ufsOwnerOf,
+} from "../state/core/queries.ts";
 import { isStagingInUse, stagingOf } from "../state/writeback/staging.ts";
 import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
@@ -97,8 +103,8 @@ export class StagingObjects {
   /** Has a worker upload the block file. Returns the worker's error message if that fails. */
   async #upload({ inode, writeId }: BlockFileName): Promise<string | undefined> {
     const { reader, run, packedLayoutOf, leaderTerm, clock } = this.#options;
-    const { clusterId, blockSizeBytes } = clusterOf(reader)!;
-    const object = { inode, writeId, path: stagingPath(randomUUID(), clusterId) };
+    const { blockSizeBytes } = clusterOf(reader)!;
+    const object = { inode, writeId, path: stagingPath(randomUUID(), ufsOwnerOf(reader)) };
     const started = await this.#decide({ kind: "startStaging", ...object });
     const blockFile = blockFileOf(reader, inode, writeId);
     if (!started.ok || blockFile === undefined) return undefined;
@@ -167,8 +173,11 @@ export class StagingObjects {
     const mount =
       current?.readOnly === false ? mountTargetOf(current) : { ...recorded, id: unmountedId };
     const task = { kind: "deleteStaging", mount, path: object.path } as const;
-    const result = await run(task, { urgent: false }, leaderTerm.signal);
-    if (result.kind !== "dropped") return false;
+    // An object that came with a backup may be the original cluster's only copy of its data.
+    if (isOwnedBy(object.path, ufsOwnerOf(reader))) {
+      const result = await run(task, { urgent: false }, leaderTerm.signal);
+      if (result.kind !== "dropped") return false;
+    }
     return (await this.#decide({ kind: "forgetStaging", ...object })).ok;
   }
 }

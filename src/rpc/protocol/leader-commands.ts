@@ -219,8 +219,8 @@ export const leaderCommands = {
   },
   /** Stores the rights of directories that have no marker, before their parent's change. */
   markPrefixes: { inodes: list(inode) },
-  /** Marks all cached UFS metadata as stale, regardless of the sync interval. */
-  expireUfsMetadata: {},
+  /** Gives a restored cluster its own id, and marks all cached UFS metadata as stale. */
+  markRestored: { restoredId: text },
   /** Completes a write-back operation. With `error`, the operation failed and is dropped. */
   ufsDone: {
     op: unsigned<WritebackOpId>(),

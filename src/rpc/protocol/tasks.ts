@@ -603,5 +603,7 @@ export const heartbeatReply = struct({
    * Whether the worker, which asked with `slot: "wanted"`, may now send its multi-page full report.
    */
   slot: appended(boolean),
+  /** Replaces the cluster's id in hidden UFS names. A worker may keep running during a restore. */
+  restoredId: appended(text),
 });
 export type HeartbeatReply = Infer<typeof heartbeatReply>;

@@ -78,6 +78,7 @@ export class WorkerHeartbeat {
   /** One heartbeat loop per master, keyed by the address used to connect to it. */
   readonly #reporting = new Map<string, Reporting>();
   #registration: Registration | undefined;
+  #restoredId: string | undefined;
   #registering: Promise<void> | undefined;
   #leaderAnsweredMs = Number.NEGATIVE_INFINITY;
   #hasReported = false;
@@ -89,6 +90,11 @@ export class WorkerHeartbeat {
     const onResult = () => this.#wakeResults?.();
     this.#tasks = new WorkerTasks({ execute, onResult, clock: systemClock });
     setMaxListeners(0, this.#stopping.signal);
+  }
+
+  /** The cluster id in the names of new hidden UFS files. Known once the worker is registered. */
+  get ufsOwner(): string {
+    return this.#restoredId ?? this.#registration!.clusterId;
   }
 
   /**
@@ -305,6 +311,7 @@ export class WorkerHeartbeat {
       });
       await this.#registering;
     }
+    this.#restoredId = reply.restoredId ?? this.#restoredId;
     if (!reply.leader || !this.#tasks.take(reply, sentMs)) return;
     for (const blockFile of reply.released ?? []) {
       // Mark the replica as clean without awaiting the disk update. The change takes effect in

@@ -7,7 +7,7 @@ import { loadConfig } from "../../../src/lib/config/config.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { checkRestored, restoreBackup } from "../../../src/master/backup/restore.ts";
-import { clockOf, inodeOf } from "../../../src/master/state/core/queries.ts";
+import { clockOf, inodeOf, ufsOwnerOf } from "../../../src/master/state/core/queries.ts";
 import { freshSinceMs } from "../../../src/master/state/mounts/sync-interval.ts";
 import { openMetastore } from "../../../src/master/metastore/level-store.ts";
 import { formatVersion } from "../../../src/lib/codec/format-version.ts";
@@ -44,11 +44,12 @@ describe("Restoring a backup into a directory", function () {
     checkRestored(dataDir);
   });
 
-  it("expires cached UFS metadata even if sync is disabled", async () => {
-    await restore(base);
+  it("expires cached UFS metadata even if sync is disabled, and takes a new id", async () => {
+    const { clusterId } = await restore(base);
     const directory = join(base, "state");
     const metastore = await openMetastore({ directory, clock: systemClock, logger: silentLogger });
     try {
+      assert.equal(ufsOwnerOf(metastore), clusterId);
       const nowMs = clockOf(metastore).clusterTimeMs;
       for (const intervalMs of [-1, 60_000]) {
         assert(

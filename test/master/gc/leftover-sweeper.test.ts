@@ -9,6 +9,7 @@ import type { InodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { stagingPath, unlinkedPath } from "../../../src/lib/reserved-names.ts";
 import { LeftoverSweeper } from "../../../src/master/gc/leftover-sweeper.ts";
+import { StagingObjects } from "../../../src/master/writeback/staging-objects.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import { replacedName } from "../../../src/ufs/paths.ts";
 import { anyAge } from "../../contract/sweep.ts";
@@ -106,5 +107,55 @@ describe("LeftoverSweeper", function () {
       await mounted.delete("g", { of: "file", aside: { path, must: true } });
     }
     assert.deepEqual(await sweep(), [...objects.slice(0, 2), ...unlinked.slice(0, 2)].sort());
+  });
+
+  it("after a restore, reads the original cluster's hidden files but deletes none", async () => {
+    const { machine, mounted, leader, clock } = world;
+    for (const name of ["old", "new"]) world.write(world.top, name);
+    await world.settle();
+    const session = machine.openSession();
+    const unlinkOpen = async (name: string) => {
+      const inode = machine.child(world.top, name)!;
+      machine.done({ kind: "unlink", parent: world.top, name, held: true }, session);
+      await world.settle();
+      return inode;
+    };
+    const old = await unlinkOpen("old");
+    world.write(world.top, "f");
+    const inode = machine.child(world.top, "f")!;
+    const [[key]] = machine.state.entries(blockFileRange(inode).from) as [[string, Uint8Array]];
+    const [inherited, later] = [0, 1].map(() => stagingPath(randomUUID(), "cluster")) as [
+      string,
+      string,
+    ];
+    machine.done({
+      kind: "startStaging",
+      inode,
+      writeId: writeIdOfBlockFile(key),
+      path: inherited,
+    });
+    for (const path of [inherited, later]) await put(mounted, path, "x");
+
+    machine.done({ kind: "markRestored", restoredId: "restored" });
+    const fresh = await unlinkOpen("new");
+    const original = [inherited, later, unlinkedPath(old, "cluster")];
+    assert.deepEqual(await sweep(), [...original, unlinkedPath(fresh, "restored")].sort());
+    for (const each of [old, fresh]) assert.equal(await world.read(each), world.contentOf(each));
+
+    for (const each of [old, fresh]) machine.done({ kind: "release", inode: each }, session);
+    machine.done({ kind: "reapGarbage", keys: machine.state.entries("garbage/").map(([k]) => k) });
+    const ending = new AbortController();
+    const staging = new StagingObjects({
+      ...{ reader: machine.state, clock, logger: silentLogger, workerSuspectMs: 0 },
+      leaderTerm: { term: leader.term, signal: ending.signal, sinceMs: 0 },
+      propose: (commands) => world.propose(leader, commands),
+      run: leader.dispatcher.run.bind(leader.dispatcher),
+      packedLayoutOf: () => assert.fail("nothing is uploaded"),
+    });
+    await world.runUntil(() => machine.state.entries("staging/").length === 0);
+    ending.abort();
+    assert.equal(staging.errorOf(machine.inode(inode).mountId), undefined);
+    await world.settle();
+    assert.deepEqual(await sweep(), original.sort());
   });
 });

@@ -72,12 +72,14 @@ import { clientProperties } from "../../../lib/object-properties.ts";
 /** Hidden directory that holds removed subtrees until they are reclaimed. */
 export const trashInodeId = 2 as InodeId;
 
-/** `meta/cluster`: the cluster's identity and block size, set once at bootstrap. */
+/** `meta/cluster`: the cluster's identity and block size, set at bootstrap. */
 export const cluster = struct({
   clusterId: text,
   clusterName: text,
   /** Never changes. Block i of a block file starts at i times this size. */
   blockSizeBytes: unsigned(),
+  /** New with each restore from a backup, which keeps `clusterId` for the workers' tiers. */
+  restoredId: appended(text),
 });
 export type Cluster = Infer<typeof cluster>;
 
@@ -266,9 +268,9 @@ export const inode = struct({
   removeOp: appended(unsigned<WritebackOpId>()),
   /**
    * The file is unlinked, but may still have readers. Its UFS object was moved to a hidden path
-   * (`unlinkedPath`) and stays there until the inode is reclaimed.
+   * (`unlinkedPath`) with this cluster id, and stays there until the inode is reclaimed.
    */
-  aside: appended(boolean),
+  aside: appended(text),
   /** Cluster time at which the directory's last complete UFS listing started, if known. */
   syncedAtMs: appended(unsigned()),
   /** Compaction state, if the file has ever been fragmented. */

@@ -110,6 +110,15 @@ export function clusterOf(reader: PointReader): Cluster | undefined {
   return reader.read(cluster, clusterKey);
 }
 
+/**
+ * Returns the id in the names of the hidden UFS files that this cluster creates. It may delete no
+ * others: after a restore, the cluster that made the backup may still be using them.
+ */
+export function ufsOwnerOf(reader: PointReader): string {
+  const { clusterId, restoredId } = clusterOf(reader)!;
+  return restoredId ?? clusterId;
+}
+
 const zeroClock: StateClock = { clusterTimeMs: 0, wallTime: { sec: 0, nsec: 0 } };
 /** Cluster time and the last wall time, as of the last applied entry. */
 export function clockOf(reader: PointReader): StateClock {

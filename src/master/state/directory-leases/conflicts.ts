@@ -140,7 +140,7 @@ export class ClaimTracker implements TransactionalState {
       // The holder of an exclusive lease could take the reserved name without asking.
       const write = conditionalWritesOf(state).find(({ file }) => file === command.inode);
       if (write !== undefined) this.#claims.push(...readClaims(state, [write.parent]));
-    } else if (command.kind === "expireUfsMetadata") {
+    } else if (command.kind === "markRestored") {
       this.#claimTree(inodeOf(state, rootInodeId), "all");
     }
   }

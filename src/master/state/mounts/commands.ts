@@ -83,10 +83,21 @@ import { privateMode } from "./private-mounts.ts";
 import { moveToTrash } from "../tree-ops/removal.ts";
 import { forgetOp } from "../writeback/completion.ts";
 import { updateAclForMode } from "../access/xattrs.ts";
-import { noteSyncOption } from "./sync-interval.ts";
+import { noteSyncOption, expireUfsMetadata } from "./sync-interval.ts";
 import { forgetDirectoryId, adoptRights, rightsOf, setBaseRights } from "./ufs-rights.ts";
 import { pickRights, type Rights, withMode, withoutAcls } from "../../../rpc/inode-rules/rights.ts";
 import { protectBelow } from "../access/exposed-drafts.ts";
+
+/** Completes a restore from a backup. The UFS may have changed since it was made. */
+export function markRestored(
+  context: Context,
+  { restoredId }: CommandOf<"markRestored">,
+): CommandResult {
+  const known = clusterOf(context.state);
+  if (known !== undefined) context.state.write(cluster, clusterKey, { ...known, restoredId });
+  expireUfsMetadata(context);
+  return { ok: true };
+}
 
 /** Initializes the cluster with the root mount at "/" and the trash directory. */
 export function bootstrap(context: Context, command: CommandOf<"bootstrap">): CommandResult {

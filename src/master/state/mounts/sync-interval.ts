@@ -7,7 +7,6 @@
  * directories.
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import { syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchMount } from "../core/context.ts";
@@ -81,10 +80,9 @@ export function freshSinceMs(
 }
 
 /** Forces every directory to be listed again on its next access. */
-export function expireUfsMetadata(context: Context): CommandResult {
+export function expireUfsMetadata(context: Context): void {
   for (const { id } of mountsOf(context.state)) {
     patchMount(context, id, { expiredAtMs: context.clusterTimeMs });
   }
   noteIntervals(context);
-  return { ok: true };
 }

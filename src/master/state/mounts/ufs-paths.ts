@@ -3,7 +3,7 @@ import type { InodeId } from "../../../lib/ids.ts";
 import { unlinkedPath } from "../../../lib/reserved-names.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Inode, type Link, trashInodeId } from "../core/model.ts";
-import { clusterOf, inodeOf, isReachable, mountOf, primaryLinkOf } from "../core/queries.ts";
+import { inodeOf, isReachable, mountOf, primaryLinkOf, ufsOwnerOf } from "../core/queries.ts";
 
 /** Returns a link's path relative to its mount root, or undefined if removed or unmounted. */
 export function ufsPathOfLink(reader: PointReader, link: Link): string | undefined {
@@ -37,5 +37,5 @@ export function ufsPathOf(reader: PointReader, inode: Inode): string | undefined
 
 /** Returns the hidden path at which the UFS keeps a file that is unlinked but still needed. */
 export function asidePathOf(reader: PointReader, inode: InodeId): string {
-  return unlinkedPath(inode, clusterOf(reader)!.clusterId);
+  return unlinkedPath(inode, ufsOwnerOf(reader));
 }

@@ -37,7 +37,7 @@ import { dropDirectory } from "./commands.ts";
 import { forgetLocks } from "../locks/locks.ts";
 import { dropFileLink, forgetDirectory, forgetFileLink } from "./links.ts";
 import { type Inode, type Link, trashInodeId } from "../core/model.ts";
-import { edgeOf, inodeOf, isInSubtree } from "../core/queries.ts";
+import { edgeOf, inodeOf, isInSubtree, ufsOwnerOf } from "../core/queries.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { moveToTrash } from "../tree-ops/removal.ts";
 import { isWritable, queue, queueForgetAside } from "../writeback/queue.ts";
@@ -110,7 +110,8 @@ function reapInode(context: Context, inode: Inode): { rows: number; isGone: bool
     dropXattrs(context, inode);
     if (inode.compaction?.isWanted === true) context.state.delete(compactKey(inode.id));
     if (inode.blockFileGc?.isWanted === true) context.state.delete(sparseKey(inode.id));
-    if (inode.aside === true) queueForgetAside(context, inode.mountId, inode.id);
+    if (inode.aside !== undefined && inode.aside === ufsOwnerOf(context.state))
+      queueForgetAside(context, inode.mountId, inode.id);
     forgetLocks(context, inode.id);
     if (inode.readers === undefined) deleteInode(context, inode.id);
     else hollowOut(context, inode);

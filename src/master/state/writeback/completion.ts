@@ -20,7 +20,7 @@ import { type Context, patchInode, patchInternal, patchMount, refuse } from "../
 import { isLocalFingerprint, mayBeSameObject } from "../mounts/fingerprints.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
 import { keepRenameTargets, restoreFromUfs } from "./old-objects.ts";
-import { inodeOf, linksOf, mountOf, writebackOpOf } from "../core/queries.ts";
+import { inodeOf, linksOf, mountOf, ufsOwnerOf, writebackOpOf } from "../core/queries.ts";
 import { ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { migrationEnded } from "../tree-ops/progress.ts";
 import {
@@ -383,7 +383,7 @@ function fileMigrated(
  */
 function objectRemoved(context: Context, op: WritebackOp, inode: InodeId, done: Outcome): void {
   const node = inodeOf(context.state, inode);
-  const aside = done.aside === true ? true : undefined;
+  const aside = done.aside === true ? ufsOwnerOf(context.state) : undefined;
   if (node === undefined) {
     // The inode no longer exists. An earlier attempt may have moved its UFS object to a hidden
     // path, where unlinked files stay readable, so queue a delete of that path.

@@ -29,6 +29,7 @@ import {
   isPrimaryLink,
   linksOf,
   persistOpOf,
+  ufsOwnerOf,
 } from "../core/queries.ts";
 import { promoteHardLink } from "../mounts/load-commands.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
@@ -182,7 +183,7 @@ export function endConditional(
     changeEntry(context, op, write);
     if (done.aside === true && write.old !== undefined) {
       if (requireInode(context, write.old).nlink === 0)
-        patchInternal(context, write.old, { aside: true });
+        patchInternal(context, write.old, { aside: ufsOwnerOf(state) });
       else queueForgetAside(context, op.mountId, write.old);
     }
     finish?.();

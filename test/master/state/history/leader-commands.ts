@@ -273,7 +273,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     manifest: present.id(present.marked("inputgc/")),
   }),
   refuseCommand: () => ({ kind: "refuseCommand", code: "Unavailable", detail: "no store" }),
-  expireUfsMetadata: () => ({ kind: "expireUfsMetadata" }),
+  markRestored: () => ({ kind: "markRestored", restoredId: "cluster" }),
   fenceLease: (present) => {
     const recalled = present.marked("recall/");
     const inode = recalled.length === 0 ? present.file() : present.id(recalled);

@@ -982,7 +982,7 @@ describe("an unlinked file's UFS object", () => {
       error: undefined,
       aside: true,
     });
-    assert.equal(machine.inode(inode).aside, true);
+    assert.equal(machine.inode(inode).aside, "cluster");
     machine.done({ kind: "release", inode }, session);
     const garbage = machine.state.entries("garbage/").map(([key]) => key);
     machine.done({ kind: "reapGarbage", keys: garbage });

@@ -665,11 +665,12 @@ export class UnionFileSystem implements UnderFileSystem {
     const control = controlOf(options);
     await this.#layers.write.ufs.setAttributes(to, rightsOf(found.stat), control);
     const staying = new Set<string>();
-    for (;;) {
-      // Always list the first page, since moved entries disappear from the listing.
-      const { entries } = await this.list(from, { limit: movedAtOnce });
-      const left = entries.filter(({ name }) => !staying.has(name));
-      if (left.length === 0) break;
+    for (let after: string | undefined; ; ) {
+      // Moved entries disappear from the listing, so repeat a page until only staying ones are left.
+      const page = await this.list(from, { after, limit: movedAtOnce });
+      const left = page.entries.filter(({ name }) => !staying.has(name));
+      if (left.length === 0 && page.last) break;
+      if (left.length === 0) after = page.after;
       for (const { name, kind } of left) {
         const of = kind === "directory" ? "directory" : "file";
         const onDenied: Move["onDenied"] =

@@ -6,6 +6,7 @@
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { markPrefix, temporaryPrefix } from "../../lib/reserved-names.ts";
+import { failureClassOf } from "../../lib/ufs-failures.ts";
 import type { UfsObstacle } from "../../rpc/protocol/conflicts.ts";
 import { conflictError } from "../../ufs/conditions.ts";
 import { cannotRename, quoteUfsPath } from "../../ufs/paths.ts";
@@ -52,8 +53,10 @@ export async function moveRemaining(
     try {
       await moveFile(ufs, { from: `${from}/${path}`, to: `${to}/${path}` }, control);
     } catch (thrown) {
-      if (!hasCode(thrown, "PermissionDenied", "Conflict")) throw thrown;
-      denied.set(path, thrown);
+      // Failing for good would leave readers looking for the moved files at their old paths.
+      const isRefused = failureClassOf(thrown) === "refused" || hasCode(thrown, "Conflict");
+      if (!isRefused) throw thrown;
+      denied.set(path, thrown as WeirError);
       continue;
     }
     const above = prefixesOf(`${from}/${path}`).filter((each) => each.length >= from.length);

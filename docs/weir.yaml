@@ -60,7 +60,7 @@ master:
   # Maximum wait for a UFS metadata refresh before cached metadata is used.
   syncWaitMs: 5000
   # Age at which Weir deletes unused hidden files in a UFS. It must exceed the longest pause in the
-  # write-back of any other cluster that writes there.
+  # write-back of any other cluster or overlapping mount that writes there.
   leftoverAgeMs: 604800000
   # Delays write-back of a file that keeps changing until it has been idle this long, but by at most
   # six times this value. 0 writes every change back at once.

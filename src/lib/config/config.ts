@@ -145,7 +145,7 @@ export const configSchema = z
         syncWaitMs: z.number().int().min(0).max(3_600_000).default(5000),
         /**
          * Age at which Weir deletes unused hidden files in a UFS. It must exceed the longest pause
-         * in the write-back of any other cluster that writes there.
+         * in the write-back of any other cluster or overlapping mount that writes there.
          */
         leftoverAgeMs: z.number().int().min(1000).max(3_000_000_000).default(604_800_000),
         /**

@@ -1,7 +1,7 @@
 /** Deletes abandoned hidden files in an HDFS directory (../sweep.ts). */
 import { stagingDirectory, temporaryPrefix, unlinkedDirectory } from "../../lib/reserved-names.ts";
 import { ignoreCodes, requirePermit } from "../errors.ts";
-import { latin1Of, replacedName, textOf } from "../paths.ts";
+import { latin1Of, replacedName, replacedPrefix, textOf } from "../paths.ts";
 import { sweepFiles } from "../sweep.ts";
 import type { SweepOptions, SweepPage } from "../types.ts";
 import type { WebHdfs } from "./client.ts";
@@ -38,8 +38,16 @@ export async function sweepDirectory(
     },
   };
   const hasMore = batch.left > 0 && names.at(-1)?.startsWith(prefix) === true;
+  // A crash between the two renames of a write leaves the previous version as the only one.
+  const onlyVersions = new Set(options.unused?.filter((name) => name.startsWith(replacedPrefix)));
+  for (let after: string | undefined = ""; after !== undefined && onlyVersions.size > 0; ) {
+    const { statuses, left } = await hdfs.list(place, after, operation, options.signal);
+    for (const { pathSuffix } of statuses) onlyVersions.delete(replacedName(latin1Of(pathSuffix)));
+    after = left > 0 ? statuses.at(-1)?.pathSuffix : undefined;
+  }
+  const unused = options.unused?.filter((name) => !onlyVersions.has(name)) ?? [];
   return {
-    candidates: await sweepFiles(path, files, options),
+    candidates: await sweepFiles(path, files, { ...options, unused }),
     after: hasMore ? names.at(-1) : undefined,
   };
 }

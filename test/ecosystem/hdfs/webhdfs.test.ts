@@ -13,6 +13,7 @@ import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { BaseChecks } from "../../../src/worker/writeback/base-checks.ts";
 import { describeMountContract } from "../../contract/mounted-ufs.ts";
+import { replacedName } from "../../../src/ufs/paths.ts";
 import { describeSweepContract } from "../../contract/sweep.ts";
 import { chunksOf, describeUfsContract, put, readWhole } from "../../contract/ufs.ts";
 import type { AnnouncingServer } from "../../support/servers/announcing-server.ts";
@@ -227,6 +228,16 @@ describe("An HDFS directory as UFS [needs: maven]", function () {
   });
 
   describe("sweep contract", () => describeSweepContract(open));
+
+  it("keeps a previous version whose file never got its name back", async () => {
+    const name = replacedName("interrupted");
+    await put(ufs, "interrupted", "only version");
+    const keeps = (await ufs.stat("interrupted"))!.fingerprint;
+    await ufs.write("interrupted", chunksOf(Buffer.from("new")), { size: 3, keeps });
+    await call("DELETE", "interrupted", "DELETE");
+    await ufs.sweep!("", { ageMs: -3_600_000, unused: [name] });
+    assert.ok((await call("GET", "", "LISTSTATUS")).includes(name));
+  });
 
   it("sweeps a killed writer's file once it is old", async () => {
     const old = Date.now() - 2 * 3_600_000;

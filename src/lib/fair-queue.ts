@@ -11,7 +11,7 @@
  * 1. The work of one user starts in the order of arrival.
  * 2. Rounds and pauses end after a limited time, whether or not running work ends. Work may
  *    therefore wait for other work, a UFS or a client without causing a deadlock.
- * 3. The queue never pauses for a user who is alone.
+ * 3. The queue never pauses for a user who is alone, or for users who have been silent for `quietMs`.
  */
 import { type Clock, systemClock } from "./clock.ts";
 import { WeirError } from "./errors.ts";
@@ -29,6 +29,12 @@ export const roundMs = 10;
 const maxRoundMs = 100;
 /** The longest pause, and the longest round during congestion. */
 const maxPauseMs = 1000;
+/**
+ * After the other users have been silent for this long, a pause ends and the allowance is one unit
+ * per millisecond of silence. A user who polls then costs a heavy user little, and meets a backlog in
+ * proportion to the time between polls.
+ */
+const quietMs = 100;
 /** At this interval, idle users are forgotten and running work stops counting against its user. */
 export const forgetMs = 1000;
 const bytesPerUnit = 64 * 1024;
@@ -56,7 +62,11 @@ interface Waiter {
 interface User {
   readonly waiting: Waiter[];
   /** Replaced every `forgetMs`, so that long polls and stalled transfers do not count for long. */
-  running: { cost: number };
+  running: { count: number; cost: number };
+  /** Pieces started without queueing in this event loop iteration, even if they have ended. */
+  burst: number;
+  /** When work last arrived or ended. */
+  seenAtMs: number;
   /** The cost that the user may still start in this round. Negative after an overrun. */
   credit: number;
   isExpensive: boolean;
@@ -115,8 +125,11 @@ export class FairQueue {
     this.#forget();
     const user = this.#users.get(name) ?? newUser();
     this.#users.set(name, user);
-    user.isActive = user.isRecent = true;
-    if (user.waiting.length === 0 && this.#isAllowed(user, cost)) return this.#start(user, cost);
+    this.#see(user);
+    if (user.waiting.length === 0 && this.#isAllowed(user, cost)) {
+      if (this.#users.size > 1 && user.burst++ === 0) setImmediate(() => (user.burst = 0));
+      return this.#start(user, cost);
+    }
     if (user.waiting.length >= maxWaitingPerUser) {
       throw new Overloaded("Cannot accept the request: this user has too many waiting");
     }
@@ -141,19 +154,44 @@ export class FairQueue {
   #isAllowed(user: User, cost: number): boolean {
     if (user.isExpensive) return false;
     if (this.#users.size === 1) return user.running.cost + cost <= loneAllowance;
-    return user.running.cost + cost <= sharedAllowance && user.credit > -sharedAllowance;
+    const needed = Math.max(user.running.cost + cost, user.burst + 1, 1 - user.credit);
+    return needed <= sharedAllowance || needed <= this.#allowanceOf(user);
+  }
+
+  #allowanceOf(user: User): number {
+    if (this.#users.size === 1) return loneAllowance;
+    const silentMs = this.#silentMs((other) => other !== user);
+    return silentMs < quietMs ? sharedAllowance : Math.min(silentMs, loneAllowance);
+  }
+
+  /** Returns the time for which none of the selected users has had work waiting or running. */
+  #silentMs(isSelected: (user: User) => boolean): number {
+    let seenAtMs = -Infinity;
+    for (const user of this.#users.values()) {
+      if (!isSelected(user)) continue;
+      if (user.waiting.length > 0 || user.running.count > 0) return 0;
+      seenAtMs = Math.max(seenAtMs, user.seenAtMs);
+    }
+    return this.#clock.monotonicMs() - seenAtMs;
+  }
+
+  #see(user: User): void {
+    user.isActive = user.isRecent = true;
+    user.seenAtMs = this.#clock.monotonicMs();
   }
 
   #start(user: User, cost: number, round?: Round): Leave {
     const { running } = user;
+    running.count++;
     running.cost += cost;
     return (actualCost = cost) => {
       const overrun = Math.max(0, actualCost - cost);
+      running.count--;
       running.cost -= cost;
       // Work that delays nobody leaves no debt.
       user.credit = this.#users.size === 1 ? 0 : user.credit - overrun;
       user.isExpensive = overrun >= expensiveCost;
-      user.isActive = user.isRecent = true;
+      this.#see(user);
       if (round === undefined) return;
       round.leftCost -= cost;
       if (--round.count === 0 && this.#state === round) this.#soon(() => this.#endRound(round));
@@ -183,10 +221,11 @@ export class FairQueue {
 
   #serve(user: User, round: Round): void {
     user.credit = Math.min(user.credit, 0) + quantum;
+    const isShared = this.#allowanceOf(user) === sharedAllowance;
     for (let next = user.waiting[0]; next !== undefined; next = user.waiting[0]) {
       const { cost, start } = next;
       if (user.credit > 0) user.credit -= cost;
-      else if (this.#users.size > 1 || !this.#isAllowed(user, cost)) break;
+      else if (isShared || !this.#isAllowed(user, cost)) break;
       user.waiting.shift();
       round.cost += cost;
       round.count++;
@@ -218,8 +257,19 @@ export class FairQueue {
     const tookMs = round.isCongested
       ? this.#clock.monotonicMs() - round.startMs
       : this.#busyMs() - round.startBusyMs;
-    const pauseMs = Math.min(this.#pauseFactor * tookMs, maxPauseMs);
-    this.#cancelTimer = this.#clock.after(pauseMs, () => this.#startRound());
+    this.#pause(Math.min(this.#pauseFactor * tookMs, maxPauseMs));
+  }
+
+  #pause(leftMs: number): void {
+    const untilQuietMs = quietMs - this.#silentMs(({ waiting }) => waiting.length === 0);
+    const endMs = this.#clock.monotonicMs() + leftMs;
+    if (untilQuietMs <= 0) this.#startRound();
+    else if (leftMs <= untilQuietMs) {
+      this.#cancelTimer = this.#clock.after(Math.max(0, leftMs), () => this.#startRound());
+    } else {
+      const goOn = () => this.#pause(endMs - this.#clock.monotonicMs());
+      this.#cancelTimer = this.#clock.after(untilQuietMs, goOn);
+    }
   }
 
   /** Returns whether a user would gain from a pause: one who is active but has no work waiting. */
@@ -245,12 +295,13 @@ export class FairQueue {
     for (const [name, user] of this.#users) {
       if (!user.isRecent && user.waiting.length === 0) this.#users.delete(name);
       user.isRecent = false;
-      user.running = { cost: 0 };
+      user.running = { count: 0, cost: 0 };
     }
   }
 }
 
 function newUser(): User {
   const flags = { isExpensive: false, isActive: false, isRecent: false };
-  return { waiting: [], running: { cost: 0 }, credit: 0, ...flags };
+  const running = { count: 0, cost: 0 };
+  return { waiting: [], running, burst: 0, seenAtMs: 0, credit: 0, ...flags };
 }

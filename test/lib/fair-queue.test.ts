@@ -111,6 +111,45 @@ describe("A fair queue", () => {
     assert.equal(count("eve"), sharedAllowance + 2 * quantum);
   });
 
+  it("ends a pause once the user who would gain from it has fallen silent", async () => {
+    const { send, finish, wait, count } = setUp();
+    await send("ann", 1);
+    await send("eve", 1000);
+    await send("ann", 1);
+    await finish(500);
+    await wait(99);
+    await send("ann", 1);
+    await finish();
+    await wait(1);
+    await wait(98);
+    assert.equal(count("eve"), sharedAllowance + quantum);
+    await wait(1);
+    assert.ok(count("eve") > sharedAllowance + quantum);
+  });
+
+  it("lets more work run the longer the other users have been silent", async () => {
+    const { send, finish, wait, count } = setUp();
+    await send("ann", 1);
+    await finish();
+    await wait(500);
+    await send("eve", 1000);
+    assert.equal(count("eve"), 500 + quantum);
+  });
+
+  it("queues a flood of work that ends as soon as it starts", async () => {
+    const { queue, send } = setUp();
+    await send("ann", 1);
+    const startsAtOnce = () => {
+      const entered = queue.enter("eve", 1);
+      if (entered instanceof Promise) void entered.then((leave) => leave());
+      else entered();
+      return !(entered instanceof Promise);
+    };
+    assert.equal(Array.from({ length: 50 }, startsAtOnce).filter(Boolean).length, sharedAllowance);
+    await turn();
+    assert.ok(startsAtOnce());
+  });
+
   it("forgets idle users and work that has run for long", async () => {
     const { queue, send, wait } = setUp();
     await send("ann", 1);

@@ -4,12 +4,14 @@
  * Invariants
  * 1. The user is the request's caller after authorization. An ordinary user therefore has one share
  *    for all tokens, connections and sessions, and cannot name another user.
- * 2. Calls of workers and masters, streams and long polls never wait.
+ * 2. Calls of workers and masters, streams and `pollRelay` never wait.
  * 3. Calls that keep sessions and leases alive never wait behind file system calls. They have a fair
- *    queue of their own, so that a flood of them is no way around the limits.
+ *    queue of their own. An ordinary user's flood of them goes to a second share of the main queue,
+ *    where it has to yield to other users' file system calls.
  * 4. A user's calls start in the order of arrival. The users of a mount share a session and may
  *    overtake each other, but a `release` command keeps its place among all its mutations.
  */
+import { type Clock, systemClock } from "../../lib/clock.ts";
 import { FairQueue, type Leave, quantum } from "../../lib/fair-queue.ts";
 import type { Request } from "../../rpc/protocol/commands.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -34,6 +36,9 @@ const controlMethods: ReadonlySet<string> = new Set<keyof typeof masterApi>([
   "reportTraffic",
 ]);
 
+/** The cost per second of an ordinary user's control calls, above which they are a flood. */
+const controlCostPerSecond = 256;
+
 /** Rows that an ordinary command accesses, as core/row-budget.ts counts them, with a margin. */
 const rowsPerUnit = 200;
 
@@ -43,9 +48,13 @@ export function costOfRows(rows: number): number {
 }
 
 /** @param commandsInFlight Returns the number of commands that are proposed but not applied. */
-export function fairCalls(commandsInFlight: () => number): CallScheduler {
-  const ordinary = new FairQueue({ isCongested: () => commandsInFlight() > quantum / 2 });
-  const control = new FairQueue();
+export function fairCalls(
+  commandsInFlight: () => number,
+  clock: Clock = systemClock,
+): CallScheduler {
+  const ordinary = new FairQueue({ clock, isCongested: () => commandsInFlight() > quantum / 2 });
+  const control = new FairQueue({ clock });
+  const isFlood = floodDetector(clock);
   const orders = new WeakMap<object, ReleaseOrder>();
   return {
     isControl: (method) => controlMethods.has(method),
@@ -58,13 +67,30 @@ export function fairCalls(commandsInFlight: () => number): CallScheduler {
       const user = caller?.uid ?? (principal.kind === "token" ? principal.uid : 0);
       const answersRecall = commands?.every(({ kind }) => kind === "releaseDirectories") === true;
       const cost = Math.max(1, commands?.length ?? 0, sizeCost);
-      if (answersRecall || controlMethods.has(method)) return control.enter(user, cost);
+      if (answersRecall || controlMethods.has(method)) {
+        return ordinaryUserOf(principal) && isFlood(user, cost)
+          ? ordinary.enter(`${user} control`, cost)
+          : control.enter(user, cost);
+      }
       if (commands === undefined || ordinaryUserOf(principal)) return ordinary.enter(user, cost);
       const order = orders.get(connection) ?? new ReleaseOrder();
       orders.set(connection, order);
       const isRelease = commands.some(({ kind }) => kind === "release");
       return order.enter(isRelease, () => ordinary.enter(user, cost));
     },
+  };
+}
+
+function floodDetector(clock: Clock): (uid: number, cost: number) => boolean {
+  const costs = new Map<number, number>();
+  let second = 0;
+  return (uid, cost) => {
+    const now = Math.floor(clock.monotonicMs() / 1000);
+    if (now !== second) costs.clear();
+    second = now;
+    const total = (costs.get(uid) ?? 0) + cost;
+    costs.set(uid, total);
+    return total > controlCostPerSecond;
   };
 }
 

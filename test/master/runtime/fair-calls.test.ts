@@ -11,7 +11,8 @@ import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { fairCalls } from "../../../src/master/runtime/fair-calls.ts";
 import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import { method } from "../../../src/rpc/tcp/method.ts";
-import { RpcServer } from "../../../src/rpc/tcp/server.ts";
+import { type CallContext, RpcServer } from "../../../src/rpc/tcp/server.ts";
+import { ManualClock } from "../../support/manual-clock.ts";
 
 const request = struct({
   label: text,
@@ -91,5 +92,17 @@ describe("The calls to a master", () => {
     for (let i = 0; i < 1024; i++) call("getStatus", eve, "hangs").catch(() => undefined);
     await assert.rejects(call("getStatus", eve, "refused"), { code: "Busy" });
     await call("keepSession", eve, "keep-alive");
+  });
+
+  it("wait beside other users if they are a flood of a user's keep-alives", async () => {
+    const scheduler = fairCalls(() => 0, new ManualClock());
+    const enter = (name: string, uid: number) => {
+      const context = { principal: { kind: "token", role: "user", uid } } as CallContext;
+      return scheduler.enter(name, { caller: { uid } }, context, 1);
+    };
+    void enter("getStatus", ann);
+    const entered = Array.from({ length: 1000 }, () => enter("keepSession", eve));
+    assert.ok(entered.at(-1) instanceof Promise);
+    assert.equal(typeof enter("getStatus", eve), "function");
   });
 });

@@ -13,6 +13,7 @@ import { Connection, type S3Server, sendAll, signerFor } from "../s3-api/load.ts
 
 export const workloads = {
   stat: { modest: "linearizable stat", flood: "linearizable stat", floodStreams: 1000 },
+  stale: { modest: "linearizable stat", flood: "stale stat", floodStreams: 1000 },
   create: { modest: "one create", flood: "64 creates per request", floodStreams: 16 },
   blocks: { modest: "256 KiB over NATS", flood: "1 MiB over NATS", floodStreams: 32 },
   s3: { modest: "GET of 4 KiB", flood: "GET of 4 KiB", floodStreams: 256 },
@@ -85,8 +86,9 @@ async function nativeOperation(job: Job, defer: Defer): Promise<Operation> {
   const driver = await Driver.open(client.masters);
   const keep = setInterval(() => void driver.keep(), 5000);
   defer(() => clearInterval(keep));
-  if (workload === "stat") {
-    return () => driver.call(masterApi.getStatus, { inode, consistency: "linearizable" });
+  if (workload !== "create") {
+    const consistency = workload === "stale" && isFlood ? "stale" : "linearizable";
+    return () => driver.call(masterApi.getStatus, { inode, consistency });
   }
   let next = 0;
   const command = () => ({ ...create(inode, `f${next++}`), uid, gid: uid });

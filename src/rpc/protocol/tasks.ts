@@ -73,11 +73,11 @@ const aside = struct({
 /**
  * Returns the length of a worker's write-back lease, given the timeout after which its tasks are
  * reassigned. The lease starts when the worker sends a heartbeat that the leader acknowledges with
- * the confirmation of a quorum. The rest of the timeout covers clock drift, and the 5 s for which a
- * cancelled upload leaves its last request running (`withGrace`).
+ * the confirmation of a quorum. The rest of the timeout covers clock drift, a delayed UFS call, and
+ * the 5 s for which a cancelled upload leaves its last request running (`withGrace`).
  */
 export function writebackLeaseMsOf(suspectMs: number): number {
-  return Math.floor(Math.max(suspectMs / 2, Math.min(0.8 * suspectMs, suspectMs - 6000)));
+  return Math.floor(Math.max(suspectMs / 2, suspectMs - 10_000));
 }
 
 /**

@@ -77,6 +77,8 @@ interface Queued {
   readonly arrival?: Link;
   readonly moves?: boolean;
   readonly isConditional?: true;
+  /** When the change was made, if not by this command. An upload can be queued much later. */
+  readonly changedAt?: Timestamp;
 }
 
 export function queue(context: Context, request: Queued): WritebackOpId {
@@ -85,7 +87,8 @@ export function queue(context: Context, request: Queued): WritebackOpId {
   const entryOf = (link?: Link) => link && { directory: link.parent, name: link.name };
   const tombstone = entryOf(request.tombstone);
   const arrival = entryOf(request.arrival);
-  const queuedMs = context.clusterTimeMs;
+  const { clusterTimeMs: queuedMs, wallTime, seenAt = wallTime } = context;
+  const { changedAt = seenAt } = request;
   const op = {
     id,
     mountId,
@@ -94,7 +97,7 @@ export function queue(context: Context, request: Queued): WritebackOpId {
     tombstone,
     moves,
     queuedMs,
-    queuedAt: changedAt(context, action),
+    queuedAt: isLater(wallTime, changedAt) ? changedAt : wallTime,
     arrival,
     isConditional,
   };
@@ -109,15 +112,6 @@ export function queue(context: Context, request: Queued): WritebackOpId {
   const { position } = context;
   context.notes.events.push({ kind: "writebackOpQueued", mount: mountId, op: id, position });
   return id;
-}
-
-/**
- * Returns when the change behind an operation was made. That is earlier than now if a mount has
- * deferred it, or if an upload is queued again or on request.
- */
-function changedAt({ state, seenAt, wallTime }: Context, action: WritebackOpAction): Timestamp {
-  const time = action.kind === "persist" ? inodeOf(state, action.inode)?.ctime : seenAt;
-  return time !== undefined && isLater(wallTime, time) ? time : wallTime;
 }
 
 /** Returns the directory that loses a UFS entry through this delete or rename, if any. */
@@ -365,6 +359,7 @@ function persistLink(context: Context, node: Inode, link: Link, primary: boolean
     mountId: node.mountId,
     action: { kind: "persist", path, inode, version, size, primary, reads },
     directories: [link.parent],
+    changedAt: node.ctime,
     ...(primary ? {} : { arrival: link }),
   });
   if (primary) patchInode(context, node.id, { persistence: "pending", persistOp: op });

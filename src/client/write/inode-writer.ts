@@ -265,7 +265,7 @@ export class InodeWriter {
     this.#pending.insert(fileOffset, data.length, this.#log.append(data, loan));
     this.#size = Math.max(this.#size, fileOffset + data.length);
     this.#mtime = undefined;
-    this.#lease.used();
+    this.#lease.used(data.length);
     const now = timestampAt(this.#targets.clock.wallMs());
     this.#writtenAt = timeOfChange(now, this.#status, { ctime: this.#writtenAt });
     if (this.#upload.unsentBytes >= chunkBytes) this.#pump();

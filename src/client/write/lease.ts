@@ -10,6 +10,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, SessionId, WriteId } from "../../lib/ids.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import { type CommandResult, unwrap } from "../../rpc/protocol/command-result.ts";
+import { bulkWriteBytes } from "../../rpc/protocol/bulk-writes.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { ResponseFreshness } from "../metadata/cache.ts";
 import { retryWhileBusy } from "../retry-while-busy.ts";
@@ -18,6 +19,12 @@ import type { BlockToken } from "../../security/block-tokens.ts";
 
 /** After this much idle time, a writer commits and releases the lease. */
 const idleMs = 5000;
+/**
+ * Each release uploads the whole file. A writer of `bulkWriteBytes` that pauses or misses recalls
+ * is probably short of CPU time, so it keeps its lease for longer.
+ */
+const bulkIdleMs = 60_000;
+const bulkWithoutRecallsMs = 20_000;
 /** How often to check whether the writer is idle or can no longer receive lease recalls. */
 const watchMs = 1000;
 
@@ -52,6 +59,9 @@ export class WriteLease {
   readonly #targets: WriteTargets;
   #held: Lease | undefined;
   #lastUseMs = 0;
+  /** Bytes written under the current lease. */
+  #writtenBytes = 0;
+  #missesRecallsSinceMs: number | undefined;
   #stopWatching: (() => void) | undefined;
 
   constructor(inode: InodeId, targets: WriteTargets, options: LeaseOptions) {
@@ -133,13 +143,16 @@ export class WriteLease {
   }
 
   /** Resets the idle timer. */
-  used(): void {
+  used(writtenBytes = 0): void {
+    this.#writtenBytes += writtenBytes;
     this.#lastUseMs = this.#targets.clock.monotonicMs();
   }
 
   /** Records that a commit released the lease. */
   ended(): void {
     this.#held = undefined;
+    this.#writtenBytes = 0;
+    this.#missesRecallsSinceMs = undefined;
     this.unwatch();
   }
 
@@ -185,8 +198,16 @@ export class WriteLease {
     this.#stopWatching?.();
     const { clock } = this.#targets;
     this.#stopWatching = clock.after(watchMs, () => {
-      const isBusy = clock.monotonicMs() - this.#lastUseMs < idleMs;
-      if (!isBusy || !this.#targets.receivesRecalls()) {
+      const nowMs = clock.monotonicMs();
+      const isBulk = this.#writtenBytes >= bulkWriteBytes;
+      const sinceMs = this.#targets.receivesRecalls()
+        ? undefined
+        : (this.#missesRecallsSinceMs ?? nowMs);
+      this.#missesRecallsSinceMs = sinceMs;
+      const isIdle = nowMs - this.#lastUseMs >= (isBulk ? bulkIdleMs : idleMs);
+      const mayBeRecalled =
+        sinceMs !== undefined && (!isBulk || nowMs - sinceMs >= bulkWithoutRecallsMs);
+      if (isIdle || mayBeRecalled) {
         this.#options.onIdle();
         return;
       }

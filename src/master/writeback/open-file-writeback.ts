@@ -4,11 +4,13 @@
  *
  * A UFS only accepts whole files, so the interval grows with the size: it is at least the upload
  * time at `bytesPerSecond`. A file that grows faster than that rate is assumed to be a bulk copy,
- * and is persisted only when the write ends.
+ * and is persisted only when the write ends. A copy on a busy machine is slower than that, so a file
+ * that grows by `bulkWriteBytes` a minute waits for up to ten minutes.
  *
  * The timers are in the leader's memory and restart after a leader change.
  */
 import type { InodeId } from "../../lib/ids.ts";
+import { bulkWriteBytes } from "../../rpc/protocol/bulk-writes.ts";
 import type { Inode } from "../state/core/model.ts";
 import { isUnfinished } from "../state/writeback/superseded.ts";
 import { inodeOf } from "../state/core/queries.ts";
@@ -18,6 +20,7 @@ import { leasedInodes } from "../reads/listings.ts";
 const scanIntervalMs = 10_000;
 /** Minimum interval between write-backs of an open file. */
 const minIntervalMs = 60_000;
+const bulkIntervalMs = 600_000;
 const bytesPerSecond = 16 * 1024 ** 2;
 /** Approximate number of uploads to queue per log entry. A file needs one for each hard link. */
 const linksPerEntry = 64;
@@ -31,6 +34,8 @@ interface Written {
   sinceMs: number;
   /** Earliest time of the next write-back. */
   dueMs: number;
+  /** The size at the first scan, or when the file was last due. */
+  size: number;
 }
 
 /** Runs until the leader term ends. */
@@ -57,7 +62,11 @@ export function persistOpenFiles(options: LeaderContext): Promise<void> {
     };
     for await (const inode of leasedInodes(reader)) {
       const nowMs = clock.monotonicMs();
-      const file = written.get(inode) ?? { sinceMs: nowMs, dueMs: nowMs + minIntervalMs };
+      const file = written.get(inode) ?? {
+        sinceMs: nowMs,
+        dueMs: nowMs + minIntervalMs,
+        size: inodeOf(reader, inode)?.size ?? 0,
+      };
       still.set(inode, file);
       if (nowMs < file.dueMs) continue;
       const node = inodeOf(reader, inode);
@@ -65,6 +74,12 @@ export function persistOpenFiles(options: LeaderContext): Promise<void> {
       if (node.persistOp !== undefined) file.sinceMs = nowMs;
       file.dueMs = file.sinceMs + intervalMs(node.size);
       if (nowMs < file.dueMs) continue;
+      const isBulk = node.size - file.size >= bulkWriteBytes;
+      file.size = node.size;
+      if (isBulk && nowMs < file.sinceMs + bulkIntervalMs) {
+        file.dueMs = nowMs + minIntervalMs;
+        continue;
+      }
       due.push({ inode, file });
       names += node.nlink;
       if (names >= linksPerEntry) await persistDue();

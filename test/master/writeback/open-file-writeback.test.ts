@@ -74,13 +74,13 @@ describe("files kept open for writing", () => {
     machine.done({ ...commit, baseVersion: status!.version }, session);
   }
 
-  function append(path: string): void {
+  function append(path: string, holeBytes = 0): void {
     const { machine } = fixture;
     const { id: inode, version: baseVersion, size, lease } = machine.at(path);
     if (lease === undefined) return;
     const { writeId } = lease;
     const extents = extentsOver(writeId, size, 10);
-    const commit = { inode, writeId, size: size + 10, extents, holders: [worker] };
+    const commit = { inode, writeId, size: size + 10 + holeBytes, extents, holders: [worker] };
     machine.done({ ...commitCommand(commit), baseVersion }, session);
   }
 
@@ -157,6 +157,21 @@ describe("files kept open for writing", () => {
     assert.equal(isForgotten, false, "the end of the lease counts on it");
     await pass(10);
     assert.equal(fixture.machine.at("/log").persistence, "persisted");
+  });
+
+  it("wait for up to ten minutes while they grow like a slow copy", async () => {
+    create("/copy");
+    const isAsked = () => fixture.proposed.some(({ kind }) => kind === "persist");
+    const growFor = async (minutes: number) => {
+      for (let i = 0; i < 2 * minutes; i++) {
+        append("/copy", 10 * 1024 ** 2);
+        await pass(30);
+      }
+    };
+    await growFor(9);
+    assert.equal(isAsked(), false);
+    await growFor(3);
+    assert.equal(isAsked(), true);
   });
 
   it("are persisted less often the larger they are", async () => {

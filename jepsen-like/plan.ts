@@ -31,6 +31,7 @@ const usual = [
   "pipeline",
   "leases",
   "s3",
+  ...(lacks("s3") || lacks("netns") ? [] : ["progress"]),
 ].filter((name) => !(workloads[name]!.needsMount && lacks("fuse")));
 /** Default duration of each run. */
 const matrixSeconds = 60;

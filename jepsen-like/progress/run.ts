@@ -35,7 +35,8 @@ const pollMs = 500;
 
 export const progress: Workload = {
   faults: starvationFaults,
-  usualFaults: starvationFaults,
+  // Busy processes would also starve whatever else runs on the machine.
+  usualFaults: ["limit-cpu"],
   seconds: 20,
   clients: 2,
   needsMount: true,

@@ -64,7 +64,7 @@ export const suites: readonly Suite[] = [
   { name: "cluster", summary: "real masters, workers and NATS" },
   {
     name: "faults",
-    summary: "eight workloads on real clusters under faults",
+    summary: "nine workloads on real clusters under faults",
     command: ["sh", "scripts/jepsen.sh"],
     isRequired: true,
     needs: ["fuse", "s3", "netns"],

@@ -28,6 +28,8 @@ export async function retryWhileBusy<T>(
     try {
       return await attempt();
     } catch (error) {
+      // A holder that is short of CPU time may take minutes to give up its lease.
+      if (hasCode(error, "LeaseConflict")) wait.extend();
       const late = clock.monotonicMs() + pauseMs >= endMs && pauseMs >= wait.leftMs;
       if (!hasCode(error, "LeaseConflict", "Busy") || error.outcome === "unknown" || late)
         throw error;

@@ -30,6 +30,8 @@ export function noQuorumError(): WeirError {
 /** Emits `change` when `state` changes, and `contact` with each master that answers a poll. */
 export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient] }> {
   hasSeenLeader = false;
+  /** The deadline for a call under `unlessLost`, which must outlast a slow leader. */
+  readonly maxWaitMs: number;
   readonly #masters: MasterConnection;
   readonly #logger: Logger;
   #state: QuorumState = "electing";
@@ -41,6 +43,7 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
     super();
     this.#masters = masters;
     this.#logger = logger;
+    this.maxWaitMs = Math.max(client.operationTimeoutMs, client.outageTimeoutMs);
     this.setMaxListeners(0);
     void this.#poll({
       toleranceMs: toleratedElections * master.electionTicks * master.tickMs,

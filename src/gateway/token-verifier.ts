@@ -104,7 +104,7 @@ export class TokenVerifier {
   }
 
   async #askMasters(token: string): Promise<void> {
-    const options = { deadlineMs: masterTimeoutMs, idempotent: true };
+    const options = { deadlineMs: this.#quorum.maxWaitMs, idempotent: true };
     const answer = this.#masters.call(masterApi.verifyToken, { token }, options);
     await this.#quorum.unlessLost(answer).catch((error: unknown) => {
       if (!hasCode(error, "Unauthenticated") || !isRemote(error)) throw error;

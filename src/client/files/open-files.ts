@@ -177,7 +177,7 @@ export class OpenFiles {
    */
   missed(): void {
     for (const file of this.#files.values()) {
-      file.writer?.recall();
+      file.writer?.missedRecall();
       this.#held.changed(file);
     }
   }

@@ -394,6 +394,13 @@ export class BlockFileUpload {
     this.#seal();
   }
 
+  /** Closes the block file for good, and gets the next write id now instead of at the next write. */
+  async sealAndRenew(): Promise<void> {
+    this.#seal();
+    await this.#lease.renew();
+    this.#isSealed = false;
+  }
+
   #seal(): void {
     this.end();
     this.#isSealed = true;

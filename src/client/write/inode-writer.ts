@@ -135,6 +135,7 @@ export class InodeWriter {
       },
       onIdle: () => this.recall(),
       onWatch: () => this.#commitOld(),
+      onPause: () => this.#renew(),
     });
     const writeReplicas = () => this.#writeReplicas;
     const isStrict = () => this.#policy.strictWriteReplicas ?? targets.strictWriteReplicas;
@@ -431,6 +432,23 @@ export class InodeWriter {
     this.#recalledMs = this.#targets.clock.monotonicMs();
     if (this.#lease.held === undefined || this.#failure !== undefined) return;
     void this.#exclusively(() => this.#commit({ release: true, sync: false }));
+  }
+
+  /** Called when a recall may have gone unnoticed. */
+  missedRecall(): void {
+    if (this.#lease.isBulk) this.#renew();
+    else this.recall();
+  }
+
+  /**
+   * Commits and starts a new lease, without the write-back that a release causes. Workers can then
+   * move the closed block file, and a waiting writer's next attempt sends a new recall.
+   */
+  #renew(): void {
+    void this.#exclusively(async () => {
+      await this.#commit({ release: false, sync: false });
+      if (this.#lease.held !== undefined) await this.#upload.sealAndRenew();
+    });
   }
 
   /** Fails the writer and discards its uncommitted data. */

@@ -51,6 +51,8 @@ interface LeaseOptions {
    */
   readonly onIdle: () => void;
   readonly onWatch: () => void;
+  /** Called once when a bulk writer has been idle for as long as would end another's lease. */
+  readonly onPause: () => void;
 }
 
 export class WriteLease {
@@ -61,6 +63,7 @@ export class WriteLease {
   #lastUseMs = 0;
   /** Bytes written under the current lease. */
   #writtenBytes = 0;
+  #isPaused = false;
   #missesRecallsSinceMs: number | undefined;
   #stopWatching: (() => void) | undefined;
 
@@ -74,6 +77,10 @@ export class WriteLease {
 
   get held(): Lease | undefined {
     return this.#held;
+  }
+
+  get isBulk(): boolean {
+    return this.#writtenBytes >= bulkWriteBytes;
   }
 
   /**
@@ -145,6 +152,7 @@ export class WriteLease {
   /** Resets the idle timer. */
   used(writtenBytes = 0): void {
     this.#writtenBytes += writtenBytes;
+    this.#isPaused = false;
     this.#lastUseMs = this.#targets.clock.monotonicMs();
   }
 
@@ -199,7 +207,7 @@ export class WriteLease {
     const { clock } = this.#targets;
     this.#stopWatching = clock.after(watchMs, () => {
       const nowMs = clock.monotonicMs();
-      const isBulk = this.#writtenBytes >= bulkWriteBytes;
+      const { isBulk } = this;
       const sinceMs = this.#targets.receivesRecalls()
         ? undefined
         : (this.#missesRecallsSinceMs ?? nowMs);
@@ -213,6 +221,9 @@ export class WriteLease {
       }
       this.#watch();
       this.#options.onWatch();
+      if (this.#isPaused || nowMs - this.#lastUseMs < idleMs) return;
+      this.#isPaused = true;
+      this.#options.onPause();
     });
   }
 }

@@ -20,6 +20,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts";
 import { type CommandResult, unwrap } from "../../../src/rpc/protocol/command-result.ts";
 import type { Extent, FileStatus, Timestamp } from "../../../src/rpc/protocol/namespace.ts";
+import { bulkWriteBytes } from "../../../src/rpc/protocol/bulk-writes.ts";
 import { eventually } from "../../support/eventually.ts";
 import { MemoryBlocks } from "../../support/fakes/memory-blocks.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
@@ -463,6 +464,18 @@ describe("the writer of a file", () => {
     assert.equal(file.content().toString(), "mine again");
     writer.recall();
     assert.deepEqual(file.failures, []);
+  });
+
+  it("renews its lease instead of releasing it if it misses a recall during a copy", async () => {
+    const data = Buffer.alloc(bulkWriteBytes, "x");
+    await writer.write(0, data);
+    const before = file.lease;
+    writer.missedRecall();
+    await writer.flush({ release: false, sync: false });
+    assert.ok(file.lease !== undefined && file.lease !== before);
+    await writer.write(data.length, Buffer.from("end"));
+    await writer.flush({ release: true, sync: false });
+    assert.ok(file.content().equals(Buffer.concat([data, Buffer.from("end")])));
   });
 
   it("permanently reports lost writes to all callers after its lease is revoked", async () => {

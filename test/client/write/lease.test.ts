@@ -14,6 +14,7 @@ function secondsKept(writtenBytes: number, receivesRecalls: boolean): number {
     requiredSession: () => undefined,
     onTaken: () => undefined,
     onWatch: () => undefined,
+    onPause: () => undefined,
     onIdle: () => lease.ended(),
   });
   lease.used(writtenBytes);

@@ -12,7 +12,6 @@ import type { QuorumWatch } from "../../quorum-watch.ts";
 export const recheckMs = 1000;
 /** Limits the load on the masters from unauthenticated clients that send invented key ids. */
 export const maxLookups = 64;
-const lookupTimeoutMs = 60_000;
 
 export interface AccessKey {
   readonly user: User;
@@ -68,7 +67,7 @@ export class AccessKeys {
   async #lookUp(id: string): Promise<AccessKey | undefined> {
     await this.#quorum.require();
     const checkedAtMs = this.#clock.monotonicMs();
-    const options = { deadlineMs: lookupTimeoutMs, idempotent: true };
+    const options = { deadlineMs: this.#quorum.maxWaitMs, idempotent: true };
     const { key } = await this.#quorum.unlessLost(
       this.#masters.call(masterApi.findS3Key, { id }, options),
     );

@@ -32,6 +32,8 @@ const fullSeconds = 300;
 const [fullSize, reducedSize] = [200, 20];
 const callPauseMs = 100;
 const pollMs = 500;
+/** The periodic search for abandoned hidden files, which is independent of tasks and load. */
+const sweepQuery = /prefix=[^&]*\.weir-tmp-([a-z]+%2F)?(&|$)/;
 
 export const progress: Workload = {
   faults: starvationFaults,
@@ -79,6 +81,8 @@ async function runIn(world: World): Promise<Verdict> {
       { fault: "none", costs: idle },
       ...periods.map(({ fault, costs }) => ({ fault, costs })),
     ]);
+    const requests = world.bucket!.tap.requests.map(({ headers: _, ...request }) => request);
+    await writeLines(join(options.directory, "requests.jsonl"), requests);
     const isWrite = ({ input }: { readonly input: unknown }) => (input as Call).kind === "write";
     return verdictOf(options, {
       shown: { history, faults, violations: [], isWrite },
@@ -146,7 +150,7 @@ async function costOf(task: Task, world: World, admin: WeirClient): Promise<Cost
   await Promise.race([finish(), timeout.then(() => assert.fail("it took too long"))]);
   const cost = {
     task: task.name,
-    requests: tap.requests.length - requests,
+    requests: tap.requests.slice(requests).filter(({ query }) => !sweepQuery.test(query)).length,
     bytes: tap.transferredBytes - bytes,
     seconds: (performance.now() - beganMs) / 1000,
   };

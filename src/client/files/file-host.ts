@@ -1,4 +1,5 @@
 /** Builds the `FileHost`: the client services that open files use to read, write and sync. */
+import { cpuStarvation } from "../../lib/os/cpu-starvation.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
@@ -139,6 +140,7 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
       );
     },
     receivesRecalls: () => shared.isFeedLive,
+    isStarved: () => cpuStarvation() !== undefined,
     onCommitted: (status, at, from) => {
       ownVersions.record(status.inode, { from, to: status.version });
       cache.putResult(status, at);

@@ -79,8 +79,9 @@ export class WriteLease {
     return this.#held;
   }
 
+  /** Whether the writer may be copying a file. On a starved machine, a copy starts slowly too. */
   get isBulk(): boolean {
-    return this.#writtenBytes >= bulkWriteBytes;
+    return this.#writtenBytes >= bulkWriteBytes || this.#targets.isStarved();
   }
 
   /**

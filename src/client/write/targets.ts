@@ -75,6 +75,8 @@ export interface WriteTargets {
    * lease.
    */
   receivesRecalls(): boolean;
+  /** Whether this process is short of CPU time. */
+  isStarved(): boolean;
   /** Registers a background task to await when the client closes. */
   inBackground(work: Promise<void>): void;
   /** Called when the writer fails. All handles that wrote must report `error` from then on. */

@@ -126,6 +126,7 @@ class FakeFile {
       onLeased: () => undefined,
       spent: this.spent,
       receivesRecalls: () => this.receivesRecalls,
+      isStarved: () => false,
       inBackground: () => undefined,
       onFailure: (_, error) => this.failures.push(error),
     };

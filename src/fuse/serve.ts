@@ -16,6 +16,7 @@ import type { Config } from "../lib/config/config.ts";
 import { exitCodeOf, toWeirError } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
 import { settingsOfMasters, settingsOfOptions } from "../lib/config/mount-options.ts";
+import { cpuUse } from "../lib/os/cpu-starvation.ts";
 import { announceMount } from "../lib/os/mount-presence.ts";
 import { printErrorLine, configOfProcess, die, stopOnSignals } from "../lib/os/process.ts";
 import { serveMonitor } from "../metrics/server.ts";
@@ -89,6 +90,8 @@ async function main(): Promise<void> {
   // Not earlier, so that mounting a cluster without a leader fails after the ordinary timeout. Not
   // later, because calls on the mount fail if a replacement process gives up.
   client.waitOutOutages(config.client.outageTimeoutMs);
+  // Start measuring, so that the first writer already knows whether the machine is starved.
+  cpuUse();
 
   const { hasDevice, entries, backlog } = await awaitTurn();
   // Try to bind the metrics port again. After a restart, the previous process held it until now.

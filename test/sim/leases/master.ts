@@ -98,7 +98,7 @@ export class Master {
 
   async handle(method: string, request: unknown): Promise<unknown> {
     const { signal } = new AbortController();
-    const call = { signal, aborted: false, principal: insecurePrincipal };
+    const call = { signal, aborted: false, principal: insecurePrincipal, charge: () => undefined };
     try {
       return await this.#handlers.get(method)!(request, call);
     } catch (error) {

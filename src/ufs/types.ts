@@ -363,10 +363,11 @@ export interface UnderFileSystem {
    * showed. An object store looks for that kind first, to save requests.
    */
   stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined>;
-  /** Counts the uploads and copies so far in which a bucket did not let Weir record the mtime. */
-  retimedCount?(): Promise<number>;
-  /** Returns whether Weir's copies at or below `path` may lack the mtime of their source. */
-  mayRetimeCopies?(path: string): Promise<boolean>;
+  /**
+   * If a bucket did not let Weir store an mtime with the file that has `fingerprint`, returns the
+   * mtimes that the file stands for. Returns none once another program has written it again.
+   */
+  notedTimes?(path: string, fingerprint: string): Promise<readonly UfsTimestamp[]>;
   /** Returns the properties of a file, for a `write` to another UFS; undefined if it is missing. */
   propertiesOf?(path: string): Promise<PortableProperties | undefined>;
   /**

@@ -80,6 +80,28 @@ describe("a sweep", function () {
       openUfs({ uri: `s3://${Bucket}/${top}`, readOnly: false, options });
     describeSweepContract(open);
 
+    it("deletes the time notes of objects that are gone or were written again", async () => {
+      const ufs = await open("times");
+      const fingerprint = await put(ufs, "d/kept", "x");
+      await put(ufs, "d/later", "x");
+      const list = async () =>
+        (await client.send(new ListObjectsV2Command({ Bucket, Prefix: "times/" }))).Contents!;
+      const keptAt = (await list())[0]!.LastModified!;
+      const noteOf = (name: string) => `times/${notesDirectory}/d/.weir-tmp-time-${name}`;
+      for (const [name, at] of Object.entries({ kept: keptAt, gone: keptAt, later: new Date(0) })) {
+        const Metadata = { "weir-written": at.toISOString(), "weir-times": "5.6" };
+        const note = { Bucket, Key: noteOf(name), Body: Buffer.alloc(0), Metadata };
+        await client.send(new PutObjectCommand(note));
+      }
+      await ufs.sweep!(notesDirectory, anyAge);
+      assert.deepEqual(await ufs.notedTimes!("d/kept", fingerprint), [{ sec: 5, nsec: 6 }]);
+      await ufs.close();
+      assert.deepEqual(
+        (await list()).map(({ Key }) => Key),
+        [noteOf("kept"), "times/d/kept", "times/d/later"],
+      );
+    });
+
     it("deletes checkpoints, and the notes that describe no object, page by page", async () => {
       const ufs = await open("top");
       const now = await put(ufs, "d/kept", "x");

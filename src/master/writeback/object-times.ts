@@ -16,8 +16,6 @@ import { baseOf, sourceNameOf, targetNameOf } from "../state/writeback/base-vers
 
 /** S3 refuses requests from a clock that differs by more than this. */
 const maxSkewSec = 900;
-/** Keeps a small skew from making Weir's own copies look like later writes. */
-const retimeMarginSec = 2;
 
 interface ObjectTimesOptions {
   readonly reader: PointReader;
@@ -33,9 +31,8 @@ export function expectedBase(
   const base = baseOf(reader, link);
   const mount = mountOf(reader, mountId);
   if (queuedAt === undefined || !hasBucket(mount)) return base;
-  const trustedSec = (mount.retimedAtSec ?? 0) + retimeMarginSec + 1;
-  const from = trustedSec > queuedAt.sec ? { sec: trustedSec, nsec: 0 } : queuedAt;
-  return { ...base, laterTimes: { from, toSec: Math.ceil(clock.wallMs() / 1000) + maxSkewSec } };
+  const toSec = Math.ceil(clock.wallMs() / 1000) + maxSkewSec;
+  return { ...base, laterTimes: { from: queuedAt, toSec } };
 }
 
 /** Returns for how long a new object would still get this time, which is at most a second. */

@@ -328,7 +328,6 @@ export function done(
     skipped,
     rights,
     lacksTags,
-    hasNewTimes: result.hasNewTimes,
   };
 }
 

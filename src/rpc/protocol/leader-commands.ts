@@ -243,8 +243,6 @@ export const leaderCommands = {
     rights: appended(rights),
     /** The uploaded object was not seen to have the client's tags. */
     lacksTags: appended(boolean),
-    /** The operation may have written objects with times that Weir does not know. */
-    hasNewTimes: appended(boolean),
   },
   /** Adds local disks to those on which a mount must stay. */
   recordDisks: { mount: mountId, disks: localDisks },

@@ -371,8 +371,6 @@ const batchOutcome = struct({
   /** The uploaded object was not seen to have the client's tags. */
   lacksTags: appended(boolean),
   error: appended(struct({ code: text, message: text })),
-  /** The operation may have written objects with times that Weir does not know. */
-  hasNewTimes: appended(boolean),
 });
 export type BatchOutcome = Infer<typeof batchOutcome>;
 
@@ -418,8 +416,6 @@ export const taskResult = union({
     lacksTags: appended(boolean),
     /** For a task with `others`: the result of each operation, in order. */
     batch: appended(list(batchOutcome)),
-    /** The operation may have written objects with times that Weir does not know. */
-    hasNewTimes: appended(boolean),
   },
   jobDone: {
     taskId: unsigned(),

@@ -48,6 +48,7 @@ import {
   type UfsStat,
   type UnderFileSystem,
   type WriteOptions,
+  type UfsTimestamp,
 } from "../types.ts";
 import { setObjectAttributes } from "./attributes.ts";
 import { type ObjectToRemove, removeObjects } from "./batch-delete.ts";
@@ -71,6 +72,7 @@ import { renameBelow, renameObject } from "./rename.ts";
 import { objectFingerprint, statOf } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
 import { sweepPrefix } from "./sweep.ts";
+import { notedTimes } from "./time-notes.ts";
 import { readClientProperties, withChange, writeClientProperties } from "./client-properties.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import { contentTypeOf } from "../../lib/content-types.ts";
@@ -90,19 +92,9 @@ export class ObjectFileSystem implements UnderFileSystem {
     this.#maxHoleBytes = holeLimit;
   }
 
-  retimedCount(): Promise<number> {
-    return Promise.resolve(this.#store.retimedCount);
-  }
-
-  async mayRetimeCopies(path: string): Promise<boolean> {
+  async notedTimes(path: string): Promise<readonly UfsTimestamp[]> {
     const operation = cannot(this, "stat", path);
-    const { key } = await this.#locate(path, operation);
-    const [first] = (await this.#store.list({ prefix: key, limit: 1 }, operation)).keys;
-    // A copy can keep tags that are unreadable only by keeping all metadata as it is.
-    return (
-      first !== undefined &&
-      (await this.#store.properties.tagsOf(first.key, operation)) === undefined
-    );
+    return notedTimes(this.#store, (await this.#locate(path, operation)).key, operation);
   }
 
   async list(path: string, options: ListOptions): Promise<UfsPage> {

@@ -4,8 +4,9 @@ import { requirePermit } from "../errors.ts";
 import type { FileDeleteResult, OperationControl, TimeTest } from "../types.ts";
 import { below, noteKey, replacedKey } from "./keys.ts";
 import { isKnownAs, retainHiddenCopy } from "./previous-fingerprints.ts";
-import { hasTime, type ListedObject, objectFingerprint } from "./responses.ts";
+import { type ListedObject, objectFingerprint, type ObjectHead } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
+import { standsForTime } from "./time-notes.ts";
 
 /**
  * How many keys to list when checking that a directory is empty apart from its marker object and
@@ -44,7 +45,7 @@ export async function removeObject(
       head !== undefined &&
       fingerprint !== undefined &&
       !(
-        hasTime(head, what.isExpectedTime) &&
+        (await standsForTime(store, { key, head }, what.isExpectedTime, operation)) &&
         (await isKnownAs(store, { key, head }, fingerprint, operation))
       );
     if (head === undefined || isOther) {
@@ -74,6 +75,23 @@ export async function removeObject(
   const others = [replacedKey(key), noteKey(store.root, key), keeps ? undefined : aside];
   await Promise.all((isCopy ? others : [key, ...others]).map(async (each) => remove(each)));
   return { aside: keeps };
+}
+
+/** Deletes an object if it is still as it was seen. Some servers ignore conditions on deletes. */
+export async function removeUnchanged(
+  store: ObjectStore,
+  { key, head: seen }: ObjectHead,
+  control: OperationControl & Pick<FileRemoval, "isExpectedTime">,
+  operation: string,
+): Promise<void> {
+  const head = await store.head(key, operation);
+  if (head === undefined) return;
+  const isExpected = await standsForTime(store, { key, head }, control.isExpectedTime, operation);
+  requirePermit(control, operation);
+  // The same bytes have the same ETag, and the test accepts any time before the change.
+  if (!isExpected || Number(head.LastModified ?? 0) !== Number(seen.LastModified ?? 0)) return;
+  const fingerprint = objectFingerprint(seen);
+  if (objectFingerprint(head) === fingerprint) await store.delete(key, operation, fingerprint);
 }
 
 /** Deletes a directory's marker and hidden objects, unless it contains anything else. */

@@ -19,6 +19,7 @@ import { below, compareKeys, noteKey, replacedKey } from "./keys.ts";
 import { pathOfKey } from "./locations.ts";
 import { noteFormer, previousFingerprints, retainHiddenCopy } from "./previous-fingerprints.ts";
 import { hasHeadersAndTags, haveSameProperties, propertiesAfterRename } from "./properties.ts";
+import { removeUnchanged } from "./removal.ts";
 import { objectsPerCheckpoint, RenameCheckpoint } from "./rename-checkpoint.ts";
 import {
   fingerprintOf,
@@ -95,7 +96,7 @@ export async function renameObject(
     const former = [...noted, objectFingerprint(head)];
     await noteFormer(store, target, { former, now }, control, operation);
     const removal = { ...control, isExpectedTime: control.isSourceTime };
-    await store.deleteUnchanged(source, head, removal, operation);
+    await removeUnchanged(store, original, removal, operation);
     if (noted.length > 0) await store.delete(noteKey(store.root, source)!, operation);
   }
   return { aside: await isRetained(), wasThere: head !== undefined };

@@ -10,13 +10,7 @@ import type { Conditional, OperationControl, ReadOptions, WriteOptions } from ".
 import { below } from "./keys.ts";
 import type { StoreOptions } from "./options.ts";
 import type { ObjectProperties, PropertyRequests } from "./properties.ts";
-import {
-  hasTime,
-  type Head,
-  type ListedObject,
-  type ListedPage,
-  objectFingerprint,
-} from "./responses.ts";
+import { type Head, type ListedObject, type ListedPage, objectFingerprint } from "./responses.ts";
 import { UploadMemory } from "./upload-memory.ts";
 
 /** Maximum number of keys per list or delete request. */
@@ -56,8 +50,6 @@ export abstract class ObjectStore {
    * UTF-8. Names are tested as latin1 strings, one character per byte.
    */
   readonly unsafeNames: RegExp | undefined;
-  /** See `UnderFileSystem.retimedCount`. */
-  retimedCount = 0;
   protected readonly memory = uploadMemory.ofBucket();
 
   /** Returns undefined if the object does not exist. */
@@ -100,22 +92,6 @@ export abstract class ObjectStore {
   /** Like `head`, but may return a partial description of an object that cannot be read. */
   describe(key: string, operation: string): Promise<Head | undefined> {
     return this.head(key, operation);
-  }
-
-  /** Like `delete`, but checks the fingerprint first in case the server ignores conditions. */
-  async deleteUnchanged(
-    key: string,
-    seen: Head,
-    control: Conditional,
-    operation: string,
-  ): Promise<void> {
-    const head = await this.head(key, operation);
-    requirePermit(control, operation);
-    if (head === undefined || !hasTime(head, control.isExpectedTime)) return;
-    // The same bytes have the same ETag, and the test must accept any time of Weir's own copies.
-    if (Number(head.LastModified ?? 0) !== Number(seen.LastModified ?? 0)) return;
-    const fingerprint = objectFingerprint(seen);
-    if (objectFingerprint(head) === fingerprint) await this.delete(key, operation, fingerprint);
   }
 
   /** Deletes all objects under a directory key, page by page. */

@@ -19,17 +19,17 @@ import { CircuitBreaker } from "./circuit-breaker.ts";
 import type {
   Conditional,
   CreateOptions,
-  NewFile,
   FileDeleteResult,
   FileToRemove,
-  OperationControl,
+  FoundProperties,
   LinkOptions,
   ListOptions,
   LocalDisk,
   Move,
-  FoundProperties,
-  PropertyTarget,
+  NewFile,
+  OperationControl,
   PortableProperties,
+  PropertyTarget,
   ReadOptions,
   Removal,
   SweepOptions,
@@ -37,6 +37,7 @@ import type {
   UfsAttributes,
   UfsPage,
   UfsStat,
+  UfsTimestamp,
   UnderFileSystem,
   WriteOptions,
 } from "../types.ts";
@@ -114,15 +115,11 @@ export class GuardedUfs implements UnderFileSystem {
     );
   }
 
-  async retimedCount(): Promise<number> {
-    return (await this.#ready?.retimedCount?.()) ?? 0;
-  }
-
-  mayRetimeCopies(path: string): Promise<boolean> {
+  notedTimes(path: string, fingerprint: string): Promise<readonly UfsTimestamp[]> {
     return this.#lookup(
       cannot(this, "stat", path),
       undefined,
-      async (ufs) => (await ufs.mayRetimeCopies?.(path)) === true,
+      async (ufs) => (await ufs.notedTimes?.(path, fingerprint)) ?? [],
     );
   }
 

@@ -32,6 +32,7 @@ import {
   pageLimit,
   type PutOptions,
 } from "../object-store/store.ts";
+import { noteTime, type Written } from "../object-store/time-notes.ts";
 import type { Conditional, OperationControl, ReadOptions } from "../types.ts";
 import { Fence, type Guard } from "./fence.ts";
 import type { Sdk } from "./middleware.ts";
@@ -65,12 +66,14 @@ export class Bucket extends ObjectStore {
    */
   readonly #copyFence = new Fence();
   readonly #uploads: MultipartUploads;
+  /** Keys that are being written without their mtime. */
+  readonly #retimed = new Set<string>();
   #quick: QuickGet | undefined;
 
   constructor(options: MultipartUploadsOptions & PropertiesOptions, bucketOptions: BucketOptions) {
     super();
     this.options = bucketOptions;
-    this.properties = new BucketProperties(options, () => this.retimedCount++);
+    this.properties = new BucketProperties(options, (key) => this.#retimed.add(key));
     this.root = options.root;
     this.#sdk = options.sdk;
     this.#client = options.client;
@@ -195,10 +198,25 @@ export class Bucket extends ObjectStore {
     void this.#uploads.sweepOnce();
     const etag = await this.#run(operation, signal, () => upload(target, source));
     if (size > smallestPartBytes) await this.properties.restoreTags(key, properties, operation);
+    await this.#noteIfRetimed(key, properties, {}, operation);
     if (isUsableEtag(etag)) return fingerprintOf(etag!);
     // The response had no usable ETag, so get the fingerprint with a HEAD. For example, Ceph's
     // gateway omits the ETag when it completes a multipart upload.
     return objectFingerprint(await this.head(key, operation));
+  }
+
+  /** Records the mtime in `properties` if the object that was just written lacks it. */
+  async #noteIfRetimed(
+    key: string,
+    { Metadata = {} }: ObjectProperties,
+    written: Omit<Written, "mtime">,
+    operation: string,
+  ): Promise<void> {
+    if (!this.#retimed.delete(key)) return;
+    const { mtime } = fromMetadata(Metadata);
+    if (mtime === undefined) return;
+    // Failing would not help: a retry would take the object for another program's.
+    await noteTime(this, key, { ...written, mtime }, operation).catch(() => undefined);
   }
 
   /**
@@ -272,6 +290,7 @@ export class Bucket extends ObjectStore {
     const { signal, permit } = options;
     // Without an ETag, nothing guarantees that all parts come from one version.
     const contentId = from.CopySourceIfMatch && JSON.stringify([from, head.LastModified]);
+    let copiedAt: Date | undefined;
     const copied = await this.#run(operation, signal, async () => {
       if (uploadedByParts || size > maxCopyBytes) {
         const control = { guard, signal, permit, operation };
@@ -279,10 +298,12 @@ export class Bucket extends ObjectStore {
       }
       const copy = { ...properties, ...to, ...from, ...copyDirectives(head, own) };
       const keepsMtime = fromMetadata(head.Metadata ?? {}).mtime !== undefined;
-      if (copy.MetadataDirective === "COPY" && !keepsMtime) this.retimedCount++;
       const response = await guard((condition) =>
         this.#client.send(new this.#sdk.CopyObjectCommand({ ...copy, ...condition })),
       );
+      if (copy.MetadataDirective === "COPY" && !keepsMtime) this.#retimed.add(target);
+      // Writing the tags can give the copy a later time.
+      if (properties.Tagging === undefined) copiedAt = response.CopyObjectResult?.LastModified;
       return response.CopyObjectResult?.ETag;
     }).catch((thrown: unknown) => {
       // Ceph cannot copy encrypted objects, so download and upload them instead.
@@ -291,6 +312,7 @@ export class Bucket extends ObjectStore {
       return this.put(target, content, { ...options, size, properties, contentId }, operation);
     });
     await this.properties.restoreTags(target, properties, operation);
+    await this.#noteIfRetimed(target, properties, { source, at: copiedAt }, operation);
     if (conditionOf(fingerprintOf(copied ?? "")) !== undefined) return fingerprintOf(copied!);
     const made = await this.head(target, operation);
     return made?.ContentLength === size ? objectFingerprint(made) : undefined;

@@ -51,13 +51,13 @@ export interface PropertiesOptions {
 /** Reads the properties of one bucket's objects. */
 export class BucketProperties {
   readonly #options: PropertiesOptions;
-  readonly #onRetimed: () => void;
+  readonly #onRetimed: (key: string) => void;
   readonly #warned = new Set<string>();
   /** False once the bucket has said that ACLs are disabled, which is the default on AWS. */
   #hasAcls = true;
 
   /** `onRetimed` is called for each object that is written without its mtime. */
-  constructor(options: PropertiesOptions, onRetimed: () => void) {
+  constructor(options: PropertiesOptions, onRetimed: (key: string) => void) {
     this.#onRetimed = onRetimed;
     this.#options = options;
     options.client.middlewareStack.add(
@@ -139,7 +139,7 @@ export class BucketProperties {
       for (const [what, omitted] of omissionsOf(input, name)) {
         try {
           const response = await send({ ...input, ...omitted });
-          if ("Metadata" in omitted) this.#onRetimed();
+          if ("Metadata" in omitted) this.#onRetimed(input.Key!);
           if (this.#hasAcls || what !== "ACL") {
             this.#warn(`Cannot write the ${what}`, input.Key!, thrown);
           }

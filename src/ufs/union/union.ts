@@ -30,19 +30,21 @@ import type {
   DirectoryAttributes,
   FileDeleteResult,
   FileToRemove,
-  OperationControl,
+  FoundProperties,
   LinkOptions,
   ListOptions,
   LocalDisk,
   Move,
-  FoundProperties,
+  OperationControl,
   PropertyTarget,
   ReadOptions,
   Removal,
   SweepOptions,
   SweepPage,
+  TimeTest,
   UfsPage,
   UfsStat,
+  UfsTimestamp,
   UnderFileSystem,
   WriteOptions,
 } from "../types.ts";
@@ -71,7 +73,7 @@ import {
 import { relocate, type Relocation } from "./relocate.ts";
 import { ignoreCodes } from "../errors.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
-import { conflictError } from "../conditions.ts";
+import { conflictError, passesTimeTest } from "../conditions.ts";
 
 type FileRemoval = Extract<Removal, { of: "file" }> & OperationControl;
 
@@ -87,14 +89,10 @@ export class UnionFileSystem implements UnderFileSystem {
     this.readOnly = this.#layers.write.ufs.readOnly;
   }
 
-  async retimedCount(): Promise<number> {
-    let count = 0;
-    for (const { ufs } of this.#layers.all) count += (await ufs.retimedCount?.()) ?? 0;
-    return count;
-  }
-
-  async mayRetimeCopies(path: string): Promise<boolean> {
-    return (await this.#layers.write.ufs.mayRetimeCopies?.(path)) === true;
+  async notedTimes(path: string, fingerprint: string): Promise<readonly UfsTimestamp[]> {
+    const version = parseUnionFingerprint(fingerprint);
+    const layer = this.#layers.all.find(({ name }) => name === version.layer);
+    return (await layer?.ufs.notedTimes?.(path, version.own)) ?? [];
   }
 
   async list(path: string, options: ListOptions): Promise<UfsPage> {
@@ -467,10 +465,8 @@ export class UnionFileSystem implements UnderFileSystem {
     if (fingerprint !== undefined) {
       await layers.repairProvenance(path, found.layer, found.stat, control);
       const isKnown = await layers.isKnownAs(path, fingerprint, found.layer, found.stat);
-      // Only in an object store can another version have the same fingerprint.
-      const isRewritten =
-        isObjectStoreUri(found.layer.ufs.uri) && options.isExpectedTime?.(found.stat) === false;
-      if (!isKnown || isRewritten) return { aside: false, isChanged: true };
+      if (!isKnown || (await isRewritten(found, path, options.isExpectedTime)))
+        return { aside: false, isChanged: true };
     }
     if (aside?.must === true && found.layer.ufs.readOnly && found.stat.kind === "file") {
       // Clients that have the file open need a hidden copy of it, which a read-only layer cannot
@@ -564,8 +560,7 @@ export class UnionFileSystem implements UnderFileSystem {
     const { write } = layers;
     const control = controlOf(options);
     const isWriteLayers = found.layer === write;
-    const keepsSource =
-      isObjectStoreUri(found.layer.ufs.uri) && options.isSourceTime?.(found.stat) === false;
+    const keepsSource = await isRewritten(found, from, options.isSourceTime);
     let own = found.stat.fingerprint;
     if (!isWriteLayers) {
       await layers.copyUp(from, found, control);
@@ -715,4 +710,13 @@ function isInLayer(layer: UnionLayer, shown: UfsStat | undefined): boolean {
 function controlOf(control: OperationControl): OperationControl {
   const { signal, permit, onStillRunning, onProgress } = control;
   return { signal, permit, onStillRunning, onProgress };
+}
+
+/** Only in an object store can another version have the same fingerprint. */
+async function isRewritten(
+  { layer: { ufs }, stat }: VisibleEntry,
+  path: string,
+  test: TimeTest | undefined,
+): Promise<boolean> {
+  return isObjectStoreUri(ufs.uri) && !(await passesTimeTest(ufs, { ...stat, path }, test));
 }

@@ -34,7 +34,7 @@ import { portableOf } from "../../ufs/object-store/client-properties.ts";
 import { afterChange, hasWorkersOwner, outsideRights } from "./rights-checks.ts";
 import { pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
-import { conflictError } from "../../ufs/conditions.ts";
+import { conflictError, passesTimeTest } from "../../ufs/conditions.ts";
 import { moveDirectory, moveRemaining } from "./denied-files.ts";
 import { restoreParents } from "./parents.ts";
 import { isReplaced } from "./replaced-directories.ts";
@@ -65,6 +65,7 @@ const maxRounds = 3;
 type Precondition = Pick<Conditional, "expected" | "isExpectedTime">;
 
 const skipped: Outcome = { skipped: true };
+const unknown = { mtime: { sec: 0, nsec: 0 } };
 
 export class WritebackExecutor {
   readonly #ufs: UnderFileSystem;
@@ -85,15 +86,12 @@ export class WritebackExecutor {
    * @throws WeirError from the UFS or from reading the file
    */
   async perform(action: UfsAction, parents: readonly Rights[] = []): Promise<Outcome> {
-    const retimedBefore = await this.#ufs.retimedCount?.();
     for (let round = 1; ; round++) {
       this.#attempt.signal.throwIfAborted();
       this.#attempt.permit?.();
       try {
         await restoreParents(this.#ufs, action, parents, this.#attempt);
-        const outcome = await this.#perform(withExplicitAcls(action));
-        const hasNewTimes = (await this.#ufs.retimedCount?.()) !== retimedBefore;
-        return hasNewTimes ? { ...outcome, hasNewTimes } : outcome;
+        return await this.#perform(withExplicitAcls(action));
       } catch (thrown) {
         if (hasCode(thrown, "Conflict") && round < maxRounds) continue;
         if (
@@ -194,6 +192,11 @@ export class WritebackExecutor {
     }
   }
 
+  /** Returns whether another program wrote the object after the change that is being written back. */
+  async #isLater(seen: Seen, base: BaseVersion | undefined): Promise<boolean> {
+    return !(await passesTimeTest(this.#ufs, seen, timeTestOf(base)));
+  }
+
   /** Returns the precondition for writing `path`, or false if another program's file is there. */
   async #replaceable(
     path: string,
@@ -203,7 +206,7 @@ export class WritebackExecutor {
     if (base === undefined) return { expected: undefined };
     const seen = await this.#checks.lookAtTarget(path);
     if (seen === undefined) return { expected: null };
-    const isOurs = !isRewritten(base, seen) && (await this.#checks.isOurs(seen, base));
+    const isOurs = !(await this.#isLater(seen, base)) && (await this.#checks.isOurs(seen, base));
     const isExpectedTime: TimeTest = ({ mtime }) => isStoredAs(seen.mtime, mtime);
     return (isOurs || (await isIdentical(seen))) && { expected: seen.fingerprint, isExpectedTime };
   }
@@ -305,7 +308,7 @@ export class WritebackExecutor {
           (await this.#ufs.clientPropertiesOf?.(path, "file")) === undefined;
         let later: Seen | undefined;
         const losesNothing = async (seen: Seen) => {
-          if (base?.foundTimes === undefined && isRewritten(base!, seen)) later = seen;
+          if (base?.foundTimes === undefined && (await this.#isLater(seen, base))) later = seen;
           return (await keepsProperties()) && isIdentical(seen);
         };
         const condition = await this.#replaceable(path, base, losesNothing);
@@ -442,23 +445,21 @@ export class WritebackExecutor {
     const replacedProperties = action.replacedProperties && portableOf(action.replacedProperties);
     const options = { of: "file", aside, replacedProperties, ...this.#attempt } as const;
     const isOurs = async (seen: Seen) => base === undefined || (await checks.isOurs(seen, base));
+    // The times that a request found belong to the change that follows this one.
+    const sourceBase = base && { ...base, foundTimes: undefined };
     const source = await checks.look(from);
     if (source !== undefined && (await isOurs(source))) {
       // A delete or upload that follows would take another program's equal bytes for the copy.
-      const isLater = async (seen: Seen) =>
-        targetBase !== undefined &&
-        isRewritten(targetBase, seen) &&
-        !isStoredAs(source.mtime, seen.mtime) &&
-        // The copy that an earlier attempt made can have a time of its own.
-        (targetBase.foundTimes !== undefined || (await ufs.mayRetimeCopies?.(to)) !== true);
+      const isCopyTime: TimeTest = (object) =>
+        isStoredAs(source.mtime, object.mtime) || !isRewritten(targetBase!, object);
       const condition = await this.#replaceable(
         to,
         targetBase,
-        async (seen) => (await checks.isCopy(seen, source)) && !(await isLater(seen)),
+        async (seen) =>
+          (await checks.isCopy(seen, source)) && passesTimeTest(ufs, seen, isCopyTime),
       );
       if (condition === false) return occupied(to);
-      // The times that a request found belong to the change that follows this one.
-      const isSourceTime = timeTestOf(base && { ...base, foundTimes: undefined });
+      const isSourceTime = timeTestOf(sourceBase);
       const conditions = { ...condition, source: source.fingerprint, isSourceTime };
       const done = await ufs.rename(from, to, { ...options, ...conditions });
       return { ...done, ...(await this.#afterRename(action, source)) };
@@ -470,7 +471,11 @@ export class WritebackExecutor {
       source === undefined
         ? await ufs.rename(from, to, { ...options, source: null })
         : { aside: aside !== undefined && (await ufs.stat(aside.path)) !== undefined };
-    return { ...done, ...(await this.#afterRename(action, target)) };
+    // Weir must not learn the time of a later object, so that a change that follows spares it.
+    const { mtime } = (await this.#isLater(target, sourceBase))
+      ? (base?.object ?? unknown)
+      : target;
+    return { ...done, ...(await this.#afterRename(action, { ...target, mtime })) };
   }
 
   /** Returns the file's new fingerprint: a rename can change its ctime or its union mount layer. */
@@ -479,12 +484,7 @@ export class WritebackExecutor {
     moved: Seen,
   ): Promise<Outcome> {
     const ufs = this.#ufs;
-    // A copy in a bucket gets a new time unless the old one was saved in its metadata.
-    const mtime =
-      mayHaveBucket(ufs) && moved.mtime.nsec === 0
-        ? (await ufs.stat(to, "file"))?.mtime
-        : undefined;
-    const stored = versionOf({ ...moved, mtime: mtime ?? moved.mtime });
+    const stored = versionOf(moved);
     if (ufs instanceof UnionFileSystem) {
       return {
         stored,
@@ -508,10 +508,7 @@ export class WritebackExecutor {
       return target?.directoryId === directory?.base.directoryId ? {} : skipped;
     if (source && target && (await checks.wouldOverwrite(source, target))) return occupied(to);
     const obstacle = await moveDirectory(this.#ufs, { from, to }, this.#attempt);
-    if (obstacle !== undefined) return { obstacle };
-    // An earlier attempt may have made copies, and could not report their times.
-    const hasNewTimes = target !== undefined && (await this.#ufs.mayRetimeCopies?.(to)) === true;
-    return hasNewTimes ? { hasNewTimes } : {};
+    return obstacle === undefined ? {} : { obstacle };
   }
 
   /** Changes the properties of an object or marker, unless another program has replaced it. */
@@ -519,8 +516,9 @@ export class WritebackExecutor {
     const seen = await this.#checks.look(path);
     const of = base === undefined ? "directory" : "file";
     if (seen?.kind !== of || (base && !(await this.#checks.isOurs(seen, base)))) return skipped;
+    const isLater = await this.#isLater(seen, base);
     await this.#ufs.setClientProperties?.(path, properties, { of, ...this.#attempt });
-    if (base === undefined || isRewritten(base, seen)) return {};
+    if (base === undefined || isLater) return {};
     // The change can give the object a new time, which a delete or upload that follows must know.
     const now = await this.#ufs.stat(path, "file");
     const hasNewTime = now?.fingerprint === seen.fingerprint && !isStoredAs(seen.mtime, now.mtime);
@@ -553,9 +551,9 @@ export class WritebackExecutor {
     if (seen === undefined) return skipped;
     // A later object keeps its time, and Weir must not learn it: a change that follows spares it.
     const isRetried = action.mtime !== undefined && isStoredAs(action.mtime, seen.mtime);
-    const isLater = base !== undefined && !isRetried && isRewritten(base, seen);
+    const isLater = !isRetried && (await this.#isLater(seen, base));
     const mtime = isLater ? undefined : action.mtime;
-    const known = (isLater ? base.object : seen)?.mtime ?? { sec: 0, nsec: 0 };
+    const known = (isLater ? (base?.object ?? unknown) : seen).mtime;
     const isOurs =
       base === undefined
         ? seen.kind === "directory"

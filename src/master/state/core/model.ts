@@ -637,8 +637,6 @@ export const mount = struct({
   expiredAtMs: appended(unsigned()),
   /** The user for whom the mount was created as a private one. */
   owner: appended(struct({ uid: unsigned(), gid: unsigned() })),
-  /** Wall-clock second of the last write-back that gave objects times that Weir does not know. */
-  retimedAtSec: appended(unsigned()),
 });
 export type Mount = Infer<typeof mount>;
 

@@ -16,7 +16,7 @@ import { refusedNameCodes } from "../../../rpc/protocol/conflicts.ts";
 import { advanceBase, baseOf, releaseName, sourceNameOf, targetNameOf } from "./base-versions.ts";
 import { afterSkipped, putOp } from "./conflicts.ts";
 import { markPersisted, moveSource } from "../content/content.ts";
-import { type Context, patchInode, patchInternal, patchMount, refuse } from "../core/context.ts";
+import { type Context, patchInode, patchInternal, refuse } from "../core/context.ts";
 import { isLocalFingerprint, mayBeSameObject } from "../mounts/fingerprints.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
 import { keepRenameTargets, restoreFromUfs } from "./old-objects.ts";
@@ -68,8 +68,6 @@ function finish(
   if (done.rights !== undefined && node !== undefined && node.kind !== "file") {
     setBaseRights(context, node, { link: undefined, rights: done.rights, index: context.index });
   }
-  if (done.hasNewTimes === true)
-    patchMount(context, op.mountId, { retimedAtSec: context.wallTime.sec });
   dequeueOp(context, op);
   // The target name may have been removed while the operation ran, as after a failed overwrite. If
   // so, delete the record of which UFS object to expect under that name.

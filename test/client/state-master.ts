@@ -103,7 +103,6 @@ export class StateMaster {
     const services = {
       layouts,
       revalidation,
-      recentObjects: { waitMs: () => 0 },
       writebackDelay: { flush: () => [] },
     };
     const appliedIndex = () => machine.index;

@@ -116,10 +116,8 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
     const outcome = isReady
       ? proposer.enqueue(request, call)
       : mutateWhenReady(parts, request, call);
-    return outcome.then(async ({ position, results, rows }) => {
+    return outcome.then(({ position, results, rows }) => {
       call.charge(costOfRows(rows));
-      const waitMs = parts.leading()?.recentObjects.waitMs(position, results.length) ?? 0;
-      if (waitMs > 0) await sleepOn(parts.clock, waitMs, call.signal);
       const postOpAttributes = postOpAttributesOf(metastore, request.commands, results);
       // Return the updated attributes only if none of the inodes is due for a UFS sync. Otherwise
       // the client would cache them and skip the lookup that triggers the sync.

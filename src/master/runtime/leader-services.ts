@@ -53,7 +53,6 @@ import type { RecallTimers } from "../directory-leases/recall-timers.ts";
 import { LeaseRecalls } from "../directory-leases/recalls.ts";
 import { PropertyLoader } from "../ufs-sync/property-loader.ts";
 import { NameObserver } from "../ufs-sync/name-observer.ts";
-import { RecentObjects } from "../writeback/object-times.ts";
 import { isAbsent } from "../workers/process-probe.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
@@ -112,7 +111,6 @@ export class LeaderServices {
   readonly names: NameObserver;
   readonly ufsChecks: UfsChecks;
   readonly ufsFreeSpace: UfsFreeSpace;
-  readonly recentObjects: RecentObjects;
   readonly stepFailures: StepFailures;
   readonly releases = new Releases();
   readonly #prefetchBase: (inode: InodeId) => void;
@@ -140,7 +138,6 @@ export class LeaderServices {
       clusterTimeMs: () => leadership.clusterTimeMs(),
       ...workerTimeoutsOf(config.master),
     };
-    this.recentObjects = new RecentObjects({ reader, clock });
     this.leases = new LeaseRecalls(shared, options.recallTimers);
     const pacer = new WritebackPacer({
       clock,
@@ -410,7 +407,6 @@ export class LeaderServices {
     if (events.length === 0) return;
     this.loader.changedNames.applied(events, index);
     this.#writebackDelay.applied(events);
-    this.recentObjects.applied(events);
     this.writeback.applied(events);
     this.#treeOps.applied(events);
     this.replicas.applied(events);

@@ -9,7 +9,8 @@
  *    applied.
  * 3. The cluster time of proposed entries never decreases.
  * 4. Requests that touch the extents of the same file go into different entries.
- * 5. A request that a directory lease blocks is proposed again, but only in the same leader term.
+ * 5. A request that a directory lease blocks, or that the state machine postpones, is proposed
+ *    again, but only in the same leader term. Other requests do not wait for it.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -204,25 +205,24 @@ export class Proposer {
     this.#options.onCommitted?.(this.#clock.monotonicMs() - entry.proposedMs);
     entry.requests.forEach((waiting, i) => {
       const recalls = applied.blockedBy?.[i];
+      const postponedMs = applied.postponedMs?.[i];
       const { positions, results, rows } = applied;
-      if (recalls !== undefined) void this.#repeatAfter(recalls, waiting, term);
+      const repeat = () => this.#repeat(waiting, term);
+      if (recalls !== undefined)
+        void Promise.resolve(this.#options.untilAnswered?.(recalls)).then(repeat);
+      else if (postponedMs !== undefined) this.#clock.after(postponedMs, repeat);
       else waiting.resolve({ position: positions[i]!, results: results[i]!, rows: rows[i]! });
     });
   }
 
-  async #repeatAfter(
-    recalls: readonly LeaseRecall[],
-    waiting: Waiting,
-    term: number,
-  ): Promise<void> {
-    await this.#options.untilAnswered?.(recalls);
+  #repeat(waiting: Waiting, term: number): void {
     if (this.#leadership.leaderTerm?.term !== term) {
       waiting.reject(this.#leadership.error());
       return;
     }
     // `omitsChanged` promises that a UFS listing leaves out every name that write-back changed
     // after the listing was taken. Clear the flag, because write-back may have changed more names
-    // while this request waited for lease recalls.
+    // while this request waited.
     const commands = waiting.request.commands.map((command) =>
       command.kind === "loadPage" ? { ...command, omitsChanged: undefined } : command,
     );

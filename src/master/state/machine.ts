@@ -10,6 +10,8 @@
  * 4. A request that conflicts with another session's directory lease has no effect except to recall
  *    that lease. Its response is not cached, so that it can be proposed again.
  * 5. A client's request that exceeds its row budget is rolled back as a whole (core/row-budget.ts).
+ * 6. A request that would change a bucket's object during the second of its writing has no effect
+ *    (writeback/recent-objects.ts). It too can be proposed again.
  */
 import { maxCommandsPerEntry, type Position, positionOf } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -136,6 +138,7 @@ import {
 import { ClaimTracker } from "./directory-leases/conflicts.ts";
 import { hasOtherHolders } from "./directory-leases/table.ts";
 import { setProperties } from "./writeback/properties.ts";
+import { postponementMs } from "./writeback/recent-objects.ts";
 import { requireNoReservation } from "./writeback/reserved-entries.ts";
 import { unlinkConditionally } from "./writeback/conditional-writes.ts";
 
@@ -152,6 +155,8 @@ export interface AppliedEntry {
    * before it is retried. Undefined for the other requests.
    */
   readonly blockedBy?: readonly (readonly LeaseRecall[] | undefined)[];
+  /** For each request that came too early, how long to wait before it is retried. */
+  readonly postponedMs?: readonly (number | undefined)[];
   /** Per request, the part of its row budget that it used. */
   readonly rows: readonly number[];
   /** The inodes and directory entries that changed, to be published on the change feed. */
@@ -169,6 +174,7 @@ export function applyEntry(
   entry: EntryPayload,
 ): AppliedEntry {
   const clock = advanceClock(state, entry);
+  const proposedAt = entry.wallTime;
   const notes = new ChangeNotes();
   const usage = new UsageLedger(state);
   const depths = new Depths(state);
@@ -177,7 +183,8 @@ export function applyEntry(
   let place = 0;
   for (const request of entry.requests) {
     const meter: RequestScope["meter"] = { budget: undefined };
-    outcomes.push(serve({ state, index, clock, notes, usage, depths, place, meter }, request));
+    const scope = { state, index, clock, proposedAt, notes, usage, depths, place, meter };
+    outcomes.push(serve(scope, request));
     rows.push(meter.budget?.spent ?? 0);
     place += request.commands.length;
   }
@@ -187,6 +194,7 @@ export function applyEntry(
     positions: outcomes.map((outcome) => outcome.position),
     replayed: outcomes.map((outcome) => outcome.replayed),
     blockedBy: outcomes.map((outcome) => outcome.blockedBy),
+    postponedMs: outcomes.map((outcome) => outcome.postponedMs),
     rows,
     changes: notes.changes,
     events: notes.events,
@@ -208,6 +216,7 @@ interface Outcome {
   readonly position: Position;
   readonly replayed: boolean;
   readonly blockedBy?: readonly LeaseRecall[];
+  readonly postponedMs?: number;
 }
 
 /** The per-entry context in which a request is applied. */
@@ -215,6 +224,8 @@ interface RequestScope {
   readonly state: TransactionalState;
   readonly index: number;
   readonly clock: StateClock;
+  /** The leader's wall clock. Unlike `clock`, it does not stand still after a leader that was ahead. */
+  readonly proposedAt: EntryPayload["wallTime"];
   readonly notes: ChangeNotes;
   readonly usage: UsageLedger;
   readonly depths: Depths;
@@ -244,11 +255,9 @@ function serve(scope: RequestScope, request: Request): Outcome {
     case "replay":
       return { results: admission.results, position: admission.position, replayed: true };
     case "execute": {
-      const results = hasOtherHolders(scope.state, request.session)
-        ? executeUnlessLeased(scope, request)
-        : executeAll(scope, request);
+      const results = executeUnlessEarly(scope, request);
       if (!Array.isArray(results)) {
-        return { ...results, results: forAll(commands, leased), position, replayed: false };
+        return { ...results, results: forAll(commands, blocked), position, replayed: false };
       }
       if (commands.some((command, i) => affectsCreates(command, results[i]!))) {
         reviewOwnLeases(contextOf(scope, request, 0));
@@ -263,11 +272,33 @@ function forAll(commands: readonly Command[], result: CommandResult): CommandRes
   return commands.map(() => result);
 }
 
-const leased: CommandResult = {
+const blocked: CommandResult = {
   ok: false,
   code: "Busy",
-  detail: "a directory lease is being recalled",
+  detail: "the request must be proposed again",
 };
+
+/** Executes a request, and rolls it back if it turns out to change an object that is too recent. */
+function executeUnlessEarly(
+  scope: RequestScope,
+  request: Request,
+): CommandResult[] | Pick<Outcome, "blockedBy" | "postponedMs"> {
+  const { state, notes, proposedAt } = scope;
+  const savepoint = state.savepoint();
+  const undo = markOf(scope);
+  const eventCount = notes.events.length;
+  const results = hasOtherHolders(state, request.session)
+    ? executeUnlessLeased(scope, request)
+    : executeAll(scope, request);
+  const postponedMs = postponementMs(state, notes.events.slice(eventCount), proposedAt);
+  if (postponedMs === 0) {
+    savepoint.commit();
+    return results;
+  }
+  savepoint.rollback();
+  undo();
+  return { postponedMs };
+}
 
 /**
  * Executes a request. If it turns out to conflict with other sessions' directory leases, rolls it

@@ -38,7 +38,7 @@ import { hasPendingWriteback } from "../state/writeback/conditional-writes.ts";
 import { mayReplaceUnloaded } from "../state/writeback/observed-objects.ts";
 import { isReserved } from "../state/writeback/reserved-entries.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
-import { ambiguityMs } from "../writeback/object-times.ts";
+import { ambiguityMs } from "../state/writeback/recent-objects.ts";
 import type { DirectoryLoader } from "./directory-loader.ts";
 import type { Revalidation } from "./revalidation.ts";
 import { failureOf, isMissing, pageLength } from "./ufs-lister.ts";

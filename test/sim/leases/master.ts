@@ -122,7 +122,6 @@ export class Master {
     const withoutUfs = {
       revalidation: { namesFor: () => [] },
       attributes: { load: () => undefined },
-      recentObjects: { waitMs: () => 0 },
     };
     const leading = () =>
       this.#leases && { ...withoutUfs, leases: this.#leases, leaderTerm: leadership.leaderTerm };

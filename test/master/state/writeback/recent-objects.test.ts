@@ -1,0 +1,66 @@
+import assert from "node:assert/strict";
+import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
+import type { Command } from "../../../../src/rpc/protocol/commands.ts";
+import { turn } from "../../../support/manual-clock.ts";
+import { ProposerFixture } from "../../support/proposer-fixture.ts";
+import { entryOf, Machine, pageOf, requestOf } from "../machine-fixture.ts";
+
+describe("a change of a bucket's object during the second of its writing", () => {
+  const sec = 1_800_000_000;
+  let machine: Machine;
+  let parent: InodeId;
+
+  beforeEach(() => {
+    machine = Machine.make();
+    const mount = { parent: rootInodeId, name: "m", uri: "s3://bucket", readOnly: false };
+    parent = machine.done({ kind: "mount", ...mount, options: {} }).status!.inode;
+    machine.done(pageOf(parent, [{ ...entryOf("new"), mtime: { sec, nsec: 0 } }, entryOf("old")]));
+  });
+
+  const unlink = (name: string): Command => ({ kind: "unlink", parent, name, held: false });
+  const rename = (sourceName: string, targetName: string): Command => {
+    const parents = { sourceParent: parent, targetParent: parent };
+    return { kind: "rename", ...parents, sourceName, targetName, noReplace: false };
+  };
+  const at = (ms: number) => ({
+    clusterTimeMs: machine.clusterTimeMs,
+    wallTime: { sec: sec + Math.floor(ms / 1000), nsec: (ms % 1000) * 1_000_000 },
+  });
+
+  const changes: Record<string, () => Command> = {
+    unlink: () => unlink("new"),
+    rename: () => rename("new", "other"),
+    replacement: () => rename("old", "new"),
+    truncation: () => ({ kind: "truncate", inode: machine.at("/m/new").id, size: 1 }),
+  };
+  for (const [name, change] of Object.entries(changes)) {
+    it(`has no effect until the second is over (${name})`, () => {
+      const before = machine.at("/m/new");
+      const requests = [requestOf([change()], { session: machine.openSession() })];
+      assert.deepEqual(machine.applyEntry({ ...at(300), requests }).postponedMs, [700]);
+      assert.deepEqual([machine.at("/m/new"), machine.pending()], [before, []]);
+      const { results, replayed } = machine.applyEntry({ ...at(1000), requests });
+      assert.deepEqual([results[0]![0]!.ok, replayed], [true, [false]]);
+      assert.notDeepEqual(machine.pending(), []);
+    });
+  }
+
+  it("is proposed again, while other requests go ahead", async () => {
+    const { proposer, log, clock } = new ProposerFixture();
+    const [recent, other] = ["new", "old"].map((name) =>
+      proposer.enqueue(requestOf([unlink(name)]), { aborted: false }),
+    );
+    const applyLast = async (ms: number) => {
+      await turn();
+      const entry = log.at(-1)!;
+      proposer.applied({ ...entry, applied: machine.applyEntry({ ...entry.payload, ...at(ms) }) });
+    };
+    await applyLast(300);
+    await other;
+    assert.deepEqual([machine.exists("/m/new"), machine.exists("/m/old")], [true, false]);
+    clock.advance(700);
+    await applyLast(1000);
+    await recent;
+    assert.equal(machine.exists("/m/new"), false);
+  });
+});

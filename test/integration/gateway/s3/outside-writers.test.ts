@@ -2,7 +2,9 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { mkdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
 import { S3, type S3ServiceException } from "@aws-sdk/client-s3";
+import { notesDirectory } from "../../../../src/lib/reserved-names.ts";
 import { masterApi } from "../../../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { startGateway } from "../../../support/gateway.ts";
@@ -591,12 +593,84 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       const options = { endpoint: tap.endpoint, accessKey, secretKey, pathStyle: "true" };
       await parts.admin.mounts.add(`/${name}`, `s3://${bucket}`, { options });
       await parts.admin.stat(`/${name}/${objects[0]}`);
-      return async () => {
-        await drained();
-        const { Contents = [] } = await direct.listObjectsV2({ Bucket: bucket });
-        return Contents.map(({ Key }) => Key!).filter((key) => !key.endsWith("/"));
-      };
+      return Object.assign(() => finalKeysOf(bucket), { bucket });
     }
+
+    async function finalKeysOf(bucket: string) {
+      await drained();
+      const { Contents = [] } = await direct.listObjectsV2({ Bucket: bucket });
+      const all = Contents.map(({ Key }) => Key!);
+      return all.filter((key) => !key.endsWith("/") && !key.startsWith(notesDirectory));
+    }
+
+    it("spares the same bytes after the removal of a tree with an object of this second", async () => {
+      await parts.admin.mkdir(pathOf("tree"));
+      await drained();
+      // Start with a new second, so that the steps below are likely to fit into it.
+      await sleep(1000 - (Date.now() % 1000));
+      await put(direct, "tree/a", "same");
+      await assertS3Error(put(weir, "tree/a", "", exclusive), 412);
+      refuseChanges();
+      await parts.admin.remove(pathOf("tree"), { recursive: true });
+      await rewrite("tree/a");
+      await drained();
+      assert.equal(await get(direct, "tree/a"), "same");
+    });
+
+    for (const kind of ["unreadable tags", "full metadata"]) {
+      it(`tells its copies from later writes of the same bytes (${kind})`, async () => {
+        const name = `retimed-${kind.slice(0, 4)}`;
+        const finalKeys = await mountNew(name, ["d/a", "d/b", "d/c", "other"]);
+        const again = (Key: string) => put(direct, Key, "same", { Bucket: finalKeys.bucket });
+        const { beforeCall } = tap;
+        let isHeld = true;
+        tap.beforeCall = async (request) => {
+          const { method, path, query, headers } = request;
+          const isRemoval = method === "DELETE" && /\/(f\/|other)/.test(path);
+          if (isRemoval && isHeld) return { status: 403, code: "AccessDenied" };
+          if (kind === "full metadata" && headers["x-amz-meta-weir-mtime"] !== undefined)
+            return { status: 400, code: "MetadataTooLarge" };
+          if (kind === "unreadable tags" && method === "GET" && query.includes("tagging"))
+            return { status: 403, code: "AccessDenied" };
+          return beforeCall(request);
+        };
+        try {
+          refuseChanges();
+          await parts.admin.rename(`/${name}/d`, `/${name}/e`);
+          await parts.admin.rename(`/${name}/e`, `/${name}/f`);
+          for (const key of ["f/a", "f/b", "other"]) await parts.admin.remove(`/${name}/${key}`);
+          await again("other");
+          // Refusing batches makes each delete name its key in the path.
+          refused = /^POST /;
+          await eventually("the renames to end", async () => {
+            const queued = await parts.admin.writeback.list({ onlyFailed: false });
+            return queued.every(({ kind: each }) => each !== "rename");
+          });
+          const timeOf = async () =>
+            (await direct.headObject({ Bucket: finalKeys.bucket, Key: "f/b" })).LastModified!;
+          const copiedAt = await timeOf();
+          await eventually("a later time", async () => {
+            await again("f/b");
+            return (await timeOf()) > copiedAt;
+          });
+          isHeld = false;
+          assert.deepEqual(await finalKeys(), ["f/b", "f/c", "other"]);
+        } finally {
+          tap.beforeCall = beforeCall;
+        }
+      });
+    }
+
+    it("spares and reports a copy whose time it could not record", async () => {
+      const finalKeys = await mountNew("unnoted", ["a"]);
+      refused = /^GET .*tagging|^PUT /;
+      await parts.admin.rename("/unnoted/a", "/unnoted/b");
+      await parts.admin.remove("/unnoted/b");
+      refused = new RegExp(`^GET .*tagging|^PUT .*${notesDirectory}`);
+      assert.deepEqual(await finalKeys(), ["b"]);
+      const conflicts = await parts.admin.writeback.conflicts();
+      assert.equal(conflicts.find(({ path }) => path === "/unnoted/b")?.kind, "notDeleted");
+    });
 
     it("replaces and moves listed objects whose stored mtime is in the near future", async () => {
       const Metadata = { "weir-mtime": `${Math.floor(Date.now() / 1000) + 600}.000000000` };
@@ -678,10 +752,7 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
         await parts.admin.rename(`/${prefix}/from`, `/${prefix}/to`);
         await parts.admin.remove(`/${prefix}/to/a`);
         refused = kind === "unreadable tags" ? /^GET .*tagging/ : undefined;
-        await drained();
-        const { Contents = [] } = await direct.listObjectsV2({ Bucket: bucket });
-        const left = Contents.map(({ Key }) => Key!).filter((key) => !key.endsWith("/"));
-        assert.deepEqual(left, ["to/b", "to/c"]);
+        assert.deepEqual(await finalKeysOf(bucket), ["to/b", "to/c"]);
       });
     }
   });

@@ -40,6 +40,40 @@ const localFile = struct({
   fileId: appended(unsigned()),
 });
 
+/** Bytes [offset, offset + length) of a block, within one stripe. */
+const pageRange = struct({
+  blockFile,
+  blockIndex: unsigned(),
+  blockLength: unsigned(),
+  offset: unsigned(),
+  length: unsigned(),
+  /** Where to load missing pages from. Without it, nothing is loaded. */
+  ufs: optional(
+    struct({
+      mountId: unsigned<MountId>(),
+      path: name,
+      fingerprint: text,
+      blockOffset: unsigned(),
+    }),
+  ),
+  /** Workers to copy missing pages from before falling back to the UFS. */
+  from: optional(list(unsigned<WorkerId>())),
+});
+export type PageRange = Infer<typeof pageRange>;
+
+/** Bytes [offset, offset + length) of a block, which cover a `pageRange`. They start at a page. */
+const pagePlace = struct({
+  /** An index in the response's `paths`. */
+  file: unsigned(),
+  /** Where the bytes start in that file. */
+  position: unsigned(),
+  offset: unsigned(),
+  length: unsigned(),
+  /** The CRC-32 of each 64 KiB. The last may cover less. */
+  crcs: list(unsigned()),
+});
+export type PagePlace = Infer<typeof pagePlace>;
+
 /** Handle of a short-circuit write. Random, so that it is unique across worker restarts. */
 const writer = unsigned();
 /**
@@ -111,6 +145,16 @@ export const workerApi = {
       promote: appended(boolean),
     }),
     struct({ address: optional(localFile) }),
+  ),
+  /**
+   * Returns where ranges of blocks are in the tier files, in the order asked. Missing pages are
+   * loaded first. There is no lease, so data can move at any time, and the client must verify each
+   * read. A range has no place if it is not cached and the worker does not admit or cannot load it.
+   */
+  locatePages: method(
+    "locatePages",
+    struct({ ranges: list(pageRange), promote: optional(boolean) }),
+    struct({ paths: list(text), places: list(optional(pagePlace)) }),
   ),
   /** Returns a block's checksums, unless it is missing or the client cannot access its directory. */
   blockChecksums: method(

@@ -227,6 +227,13 @@ export class BlockStore {
     if (usedMs !== undefined) this.#noteRead(blockFile, false);
   }
 
+  /**
+   * Decides, before the fetch, whether to cache `bytes` more of a block file. Call it once per miss.
+   */
+  admits(_id: BlockFileId, bytes: number, reason: "read" | "prefetch" | "load"): boolean {
+    return reason === "load" || this.tiers.some((tier) => bytes <= tier.limitBytes);
+  }
+
   /** Queues a block file for background promotion to the fastest tier. */
   promoteSoon(blockFile: BlockFile): void {
     this.#noteRead(blockFile, true);

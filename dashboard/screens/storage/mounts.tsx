@@ -17,8 +17,8 @@ const columns: Column<Mount>[] = [
   },
   {
     title: "Access",
-    cell: ({ readOnly, shared }) =>
-      `${readOnly ? "Read-only" : "Read-write"}${shared ? "" : ", private"}`,
+    cell: ({ immutable, readOnly, shared }) =>
+      `${immutable ? "Immutable" : readOnly ? "Read-only" : "Read-write"}${shared ? "" : ", private"}`,
   },
   {
     title: "Write-back",

@@ -4,6 +4,11 @@ import type { CommandOf } from "../../rpc/protocol/commands.ts";
 export interface MountOptions {
   /** Reject all modifications under the mount. Default: false. */
   readonly readOnly?: boolean;
+  /**
+   * Declare a data set: a UFS whose changes Weir picks up only on an explicit sync, so that clients
+   * can cache all of it. Implies `readOnly`. Default: false.
+   */
+  readonly immutable?: boolean;
   /** UFS-specific options. Credentials among them cannot be read back. Default: none. */
   readonly options?: Readonly<Record<string, string>>;
   /** If false, only `owner` and the superuser can access the mount. Default: true. */
@@ -35,6 +40,8 @@ export interface UnionOptions extends MountOptions {
 /** Changes to a mount's `MountOptions`. Omitted settings are unchanged. */
 export interface MountChanges {
   readonly readOnly?: boolean | undefined;
+  /** Turning this off leaves the mount read-only. */
+  readonly immutable?: boolean | undefined;
   readonly shared?: boolean | undefined;
   readonly overlap?: boolean | undefined;
   /**
@@ -65,9 +72,10 @@ export interface LayerChange {
 type Fields = Omit<CommandOf<"mount">, "kind" | "parent" | "name">;
 
 export function mountFields(uri: string, mountOptions: MountOptions): Fields {
-  const { readOnly = false, options = {}, shared, owner, overlap } = mountOptions;
+  const { readOnly = false, immutable, options = {}, shared, owner, overlap } = mountOptions;
+  const changes = immutable === true ? { readOnly: true, immutable } : { readOnly };
   const access = shared === false && { shared, ...(owner && { owner }) };
-  return { uri, readOnly, options, ...access, ...(overlap === true && { overlap }) };
+  return { uri, ...changes, options, ...access, ...(overlap === true && { overlap }) };
 }
 
 export function unionFields({ layers, writeLayer, ...mountOptions }: UnionOptions): Fields {
@@ -83,9 +91,10 @@ export function unionFields({ layers, writeLayer, ...mountOptions }: UnionOption
 export function changeFields(
   changes: MountChanges,
 ): Omit<CommandOf<"updateMount">, "kind" | "mount"> {
-  const { readOnly, shared, overlap, acceptDisks, set = {}, unset = [], layers } = changes;
+  const { immutable, shared, overlap, acceptDisks, set = {}, unset = [], layers } = changes;
   const fields = {
-    readOnly,
+    readOnly: changes.readOnly ?? (immutable === true || undefined),
+    ...(immutable !== undefined && { immutable }),
     shared,
     overlap,
     set,

@@ -389,6 +389,8 @@ export const clientCommands = {
     rootRights: appended(rights),
     /** The new local disks that the check of the UFS found. Set by the leader. */
     disks: appended(localDisks),
+    /** Makes the mount a data set, which only an explicit sync changes. Needs `readOnly`. */
+    immutable: appended(boolean),
   },
   /**
    * Removes a mount. Fails if it has unpersisted data, unless `force` lists the write-back
@@ -420,6 +422,7 @@ export const clientCommands = {
         }),
       ),
     ),
+    immutable: appended(boolean),
   },
   /** Creates or updates a data policy and restarts its schedule. Result: `id` is the policy. */
   setDataPolicy: { name: text, inode, migration, everyMs: optional(unsigned()) },

@@ -252,7 +252,7 @@ export const fileStatus = struct({
   placement: appended(unsigned()),
   /** The parent of a directory; absent for the root and for other kinds. */
   parent: appended(inodeId),
-  /** The content cannot be changed through Weir. Set only in responses to opening a file. */
+  /** The content cannot be changed through Weir. Set for an open, and in a data set. */
   isImmutable: appended(boolean),
   /** Only in listings with `namesOnly`: mode, owner and mtime are placeholders until a stat. */
   attributesPending: appended(boolean),
@@ -275,6 +275,8 @@ export const fileStatus = struct({
   prefix: appended(word("marked", "implicit")),
   /** Log index at which write-back made the file a conflict copy. A rename clears it. */
   conflictIndex: appended(unsigned()),
+  /** In responses to reads: the root of the data set (immutable mount) that the inode is in. */
+  dataSet: appended(inodeId),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 
@@ -592,6 +594,8 @@ export const mountInfo = struct({
   layers: appended(list(mountLayer)),
   /** Name of the layer that receives writes. */
   writeLayer: appended(text),
+  /** Whether the mount is a data set, which only an explicit sync changes. */
+  immutable: appended(boolean),
 });
 export type MountInfo = Infer<typeof mountInfo>;
 

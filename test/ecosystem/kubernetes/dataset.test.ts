@@ -247,11 +247,12 @@ describe("A Dataset [needs: kubernetes]", function () {
     assert.match(await namespace.kubectl("delete", "pvc/photos"), /deleted/);
   });
 
-  it("can be created again, read-only and shared", async () => {
-    await namespace.apply(`${dataset}  readOnly: true\n  shared: true\n`);
+  it("can be created again, immutable and shared", async () => {
+    await namespace.apply(`${dataset}  immutable: true\n  shared: true\n`);
     await startPod("reader");
     assert.equal(await namespace.shell("reader", "cat /photos/late"), "precious\n");
     await assert.rejects(namespace.shell("reader", "touch /photos/x"), /Read-only/);
     assert.match(await weir.weir("fs", "ls", "--as=7:7", "/datasets/photos"), /late/);
+    assert.match(await weir.weir("fs", "mounts"), /photos.* immutable /);
   });
 });

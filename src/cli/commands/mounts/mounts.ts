@@ -21,6 +21,7 @@ interface UfsFlags {
 
 interface MountFlags extends CommonOptions, UfsFlags {
   readonly readOnly?: true;
+  readonly immutable?: true;
   readonly private?: true;
   readonly overlap?: true;
   readonly layer?: Record<string, string>;
@@ -31,11 +32,16 @@ interface MountFlags extends CommonOptions, UfsFlags {
 interface UpdateFlags extends CommonOptions, UfsFlags, LayerChangeFlags {
   readonly readOnly?: true;
   readonly readWrite?: true;
+  readonly immutable?: true;
+  readonly mutable?: true;
   readonly acceptDisks?: true;
   readonly shared?: true;
   readonly private?: true;
   readonly overlap?: true;
 }
+
+const immutableHelp =
+  'Declare a data set: read-only, cached without revalidation, and changed only by "weir fs sync"';
 
 export function registerMounts(command: AddCommand, context: CliContext): void {
   withUfsOptions(
@@ -44,6 +50,7 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
       "Mount a UFS (file:///directory, s3://bucket/prefix, https://host/path), or a union of several with --layer",
       [
         "mount /data file:///srv/data --read-only",
+        "mount /images s3://training/images --immutable",
         "mount /photos s3://photos --option endpoint=http://127.0.0.1:7480 --option-file photos.options",
         "mount /photos s3://photos --option accessKey=@env:ACCESS_KEY --option secretKey=@env:SECRET_KEY",
         "mount /open s3://public-data --read-only --option anonymous=true",
@@ -61,6 +68,7 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
     .option("--write <name>", "Layer of the union mount that receives writes")
     .option("--read-only-layer <name>", "Never modify this layer (repeatable)", collectNames)
     .option("--read-only", "Reject all changes under the mount")
+    .option("--immutable", immutableHelp)
     .option(
       "--private",
       "Allow access only to you and the superuser (default: file permissions apply)",
@@ -73,9 +81,10 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
       const layerNames = Object.keys(options.layer ?? {});
       const source = redactUri(uri ?? (layerNames.length === 0 ? "a UFS" : layerNames.join("+")));
       return withPaths(context, options, ["mount", source, "at", path], async (client, output) => {
-        const readOnly = options.readOnly === true;
+        const immutable = options.immutable === true;
+        const readOnly = immutable || options.readOnly === true;
         const shared = options.private !== true;
-        const rights = { readOnly, shared, overlap: options.overlap === true };
+        const rights = { readOnly, immutable, shared, overlap: options.overlap === true };
         const given = ufsOptions(context, options.option ?? {}, options.optionFile);
         if ((uri === undefined) === (options.layer === undefined)) {
           throw new WeirError(
@@ -97,7 +106,7 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         }
         printResult(
           output,
-          { path, uri, readOnly, shared, layers: options.layer },
+          { path, uri, readOnly, immutable: options.immutable, shared, layers: options.layer },
           () => `Mounted ${source} at ${path}`,
         );
       });
@@ -114,6 +123,8 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
     .option("--unset <key>", "Remove a UFS option (repeatable)", collectNames)
     .option("--read-only", "Reject all changes under the mount")
     .addOption(new Option("--read-write", "Allow changes under the mount").conflicts("readOnly"))
+    .addOption(new Option("--immutable", immutableHelp).conflicts(["mutable", "readWrite"]))
+    .option("--mutable", "Undo --immutable; the mount stays read-only without --read-write")
     .addOption(
       new Option("--shared", "Allow access to all users, subject to file permissions").conflicts(
         "private",
@@ -143,10 +154,14 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         const layers =
           mount?.layers === undefined ? undefined : layerChangesFrom(mount, options, set);
         const readOnly = options.readWrite ? false : options.readOnly;
+        const immutable = options.mutable ? false : options.immutable;
         const shared = options.private ? false : options.shared;
         const count = Object.keys(set).length + unset.length;
         const { acceptDisks } = options;
-        if ((readOnly ?? shared ?? layers ?? acceptDisks) === undefined && count === 0) {
+        if (
+          (readOnly ?? immutable ?? shared ?? layers ?? acceptDisks) === undefined &&
+          count === 0
+        ) {
           throw new WeirError(
             "InvalidArgument",
             "nothing to change, expected an option such as --read-only",
@@ -154,6 +169,7 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         }
         await client.mounts.update(at, {
           readOnly,
+          immutable,
           shared,
           layers,
           ...(acceptDisks && { acceptDisks }),
@@ -162,6 +178,7 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         });
         const changed = {
           readOnly,
+          immutable,
           shared,
           acceptDisks,
           layers: layers?.map(({ name }) => name),
@@ -224,7 +241,7 @@ function mountsText(mounts: readonly (MountInfo & { problems: readonly Problem[]
       [
         mount.path,
         mount.uri,
-        `${mount.readOnly ? "read-only" : "read-write"}${mount.shared === false ? ", private" : ""}`,
+        accessText(mount),
         healthText(mount, mount.problems),
         optionsText(mount.options),
       ],
@@ -237,6 +254,11 @@ function mountsText(mounts: readonly (MountInfo & { problems: readonly Problem[]
       ]),
     ]),
   );
+}
+
+function accessText({ immutable, readOnly, shared }: MountInfo): string {
+  const changes = immutable === true ? "immutable" : readOnly ? "read-only" : "read-write";
+  return shared === false ? `${changes}, private` : changes;
 }
 
 function optionsText(options: MountInfo["options"]): string {

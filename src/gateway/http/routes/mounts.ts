@@ -93,6 +93,7 @@ function mountOf(mount: MountInfo): schemas.Mount {
   return {
     ...mount,
     path: toApiPath(mount.path),
+    immutable: mount.immutable ?? false,
     shared: mount.shared ?? true,
     pendingWriteback: mount.pendingOps ?? 0,
     unhealthy: [...(mount.unhealthy ?? [])],

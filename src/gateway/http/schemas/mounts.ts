@@ -14,6 +14,7 @@ export const mount = z.object({
   id: count,
   path: shownPath,
   ...shownUfs,
+  immutable: z.boolean().describe("A data set: read-only, and changed only by an explicit sync"),
   shared: z.boolean().describe("If false, only its owner and admins have access"),
   pendingWriteback: count.describe("Queued and running write-back operations"),
   unhealthy: z
@@ -44,6 +45,7 @@ export const newMount = z.strictObject({
   path: apiPath,
   uri: uri.optional(),
   ...givenUfs,
+  immutable: mount.shape.immutable.default(false),
   shared: mount.shape.shared.default(true),
   overlap: overlap.default(false),
   layers: z
@@ -63,6 +65,7 @@ const ufsChanges = {
 /** Body of `PATCH /mounts?path=`, which returns the `Mount` */
 export const mountChanges = z.strictObject({
   ...ufsChanges,
+  immutable: mount.shape.immutable.optional(),
   shared: mount.shape.shared.optional(),
   overlap: overlap.optional(),
   acceptDisks: z.boolean().describe("Accept the disks that a local UFS is on now").optional(),

@@ -12,7 +12,14 @@ import {
   requireAllowedUri,
 } from "./policy.ts";
 import { runningJobs } from "./preload.ts";
-import { type Dataset, type DatasetPass, datasetsDirectory, pathOf, warn } from "./resource.ts";
+import {
+  type Dataset,
+  type DatasetPass,
+  datasetsDirectory,
+  isReadOnly,
+  pathOf,
+  warn,
+} from "./resource.ts";
 
 /**
  * Only Secrets of this type are used. Otherwise the right to create a Dataset would be enough to
@@ -45,7 +52,8 @@ export async function findMount(
 export async function ensureMount(pass: DatasetPass, admin: Admin): Promise<void> {
   const { client, datasets } = admin;
   const { resource, status } = pass;
-  const { uri, readOnly, shared, owner } = resource.spec;
+  const { uri, immutable = false, shared, owner } = resource.spec;
+  const readOnly = isReadOnly(resource.spec);
   const path = pathOf(resource);
   const { credentials, version } = await readCredentials(pass);
   // Objects that other programs wrote would otherwise be root's, and pods could not change them.
@@ -61,7 +69,7 @@ export async function ensureMount(pass: DatasetPass, admin: Admin): Promise<void
     await client.mkdir(datasetsDirectory, { parents: true });
     // Create the mount as private, because only a private mount accepts an owner. It keeps that
     // owner if the update below makes it shared.
-    await client.mounts.add(path, uri, { readOnly, options, shared: false, owner });
+    await client.mounts.add(path, uri, { readOnly, immutable, options, shared: false, owner });
     await pass.event("Normal", "Mounted", `Mounted ${uri} at ${path}`);
     delete status.preload;
     mount = await client.mounts.get(path);
@@ -71,11 +79,12 @@ export async function ensureMount(pass: DatasetPass, admin: Admin): Promise<void
   const isCurrent = status.mount?.id === mount.id && status.mount.revision === revision;
   // Also update an unhealthy mount, because its credentials may be outdated, for example after a
   // backup was restored.
-  if (!isCurrent || trouble !== undefined || mount.shared !== shared) {
+  const hasDrifted = mount.shared !== shared || (mount.immutable ?? false) !== immutable;
+  if (!isCurrent || trouble !== undefined || hasDrifted) {
     const unset = [...hiddenOptions, ...Object.keys(mount.options)].filter(
       (key) => !(key in options),
     );
-    await client.mounts.update(path, { readOnly, shared, set: options, unset });
+    await client.mounts.update(path, { readOnly, immutable, shared, set: options, unset });
     status.mount = { id: mount.id, revision };
     status.path = path;
   }

@@ -8,6 +8,7 @@ export interface DatasetSpec {
   readonly options?: Readonly<Record<string, string>>;
   readonly secretName?: string;
   readonly readOnly: boolean;
+  readonly immutable?: boolean;
   readonly shared: boolean;
   readonly owner: { readonly uid: number; readonly gid: number };
   readonly preload?: { readonly pattern?: string; readonly bytesPerSecond?: number };
@@ -47,4 +48,9 @@ export async function warn(
   { code, message }: { readonly code: string; readonly message: string },
 ): Promise<void> {
   if (pass.condition(type, false, code, message)) await pass.event("Warning", code, message);
+}
+
+/** Returns whether the mount, the token and the claim are read-only. This never changes. */
+export function isReadOnly(spec: Dataset["spec"]): boolean {
+  return spec.readOnly || spec.immutable === true;
 }

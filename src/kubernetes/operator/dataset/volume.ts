@@ -13,7 +13,7 @@ import { dayMs } from "../../../security/tls/certificates.ts";
 import { secretText, undefinedIfNotFound } from "../../client.ts";
 import type { Admin } from "../admin.ts";
 import { requireAllowedOwner } from "./policy.ts";
-import { type Dataset, type DatasetPass, pathOf } from "./resource.ts";
+import { type Dataset, type DatasetPass, isReadOnly, pathOf } from "./resource.ts";
 
 const datasetLabel = "weir.io/dataset";
 const tokenIdAnnotation = "weir.io/token-id";
@@ -53,7 +53,7 @@ function nameTaken(what: string): WeirError {
 }
 
 function userOf({ metadata, spec }: Dataset): User {
-  const role = spec.readOnly ? "read-only" : "user";
+  const role = isReadOnly(spec) ? "read-only" : "user";
   return { name: `dataset-${metadata.name}`, role, ...spec.owner, groups: [] };
 }
 
@@ -127,7 +127,8 @@ export async function ensureClaim(
     await core.deletePersistentVolume(names.volume).catch(undefinedIfNotFound);
     return false;
   }
-  const { readOnly, mountOptions = [] } = resource.spec;
+  const { mountOptions = [] } = resource.spec;
+  const readOnly = isReadOnly(resource.spec);
   const common = {
     accessModes: [readOnly ? "ReadOnlyMany" : "ReadWriteMany"],
     storageClassName: "",

@@ -637,6 +637,8 @@ export const mount = struct({
   expiredAtMs: appended(unsigned()),
   /** The user for whom the mount was created as a private one. */
   owner: appended(struct({ uid: unsigned(), gid: unsigned() })),
+  /** Set for a data set (mounts/data-sets.ts). */
+  immutable: appended(boolean),
 });
 export type Mount = Infer<typeof mount>;
 

@@ -217,6 +217,7 @@ export function statusOf(inode: Inode): FileStatus {
       inode.isImplicit === true ? "implicit" : inode.hasMarker === true ? "marked" : undefined,
     draft: inode.pendingRestore === undefined ? inode.draft?.kind : "overwrite",
     conflictIndex: inode.conflictIndex,
+    dataSet: undefined,
   };
 }
 
@@ -422,6 +423,7 @@ export function mountInfoOf(reader: PointReader, mount: Mount): MountInfo {
           writeLayer: mount.writeLayer,
         }),
     shared: mount.sharedMode === undefined,
+    immutable: mount.immutable === true,
     pendingOps: mount.pendingOps,
   };
 }

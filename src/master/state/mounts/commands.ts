@@ -147,6 +147,7 @@ export function mount(context: Context, command: CommandOf<"mount">): CommandRes
   requireValidName(command.name);
   const spec = ufsSpecOfCommand(command);
   requireValid(validateLayers(spec));
+  const immutable = requireReadOnlyIf(command.immutable, spec);
   requireInTree(context, parent.id);
   const name: Link = { parent: parent.id, name: command.name };
   const covered = cover(context, name);
@@ -182,6 +183,7 @@ export function mount(context: Context, command: CommandOf<"mount">): CommandRes
     covered,
     sharedMode: isPrivate ? above.mode : undefined,
     owner: isPrivate ? command.owner : undefined,
+    immutable,
   });
   if (command.rootRights !== undefined) {
     const rights = pickRights(command.rootRights);
@@ -189,6 +191,13 @@ export function mount(context: Context, command: CommandOf<"mount">): CommandRes
     setBaseRights(context, root, { link: name, rights, index: context.index });
   }
   return { ...statusResult(context, root.id), id } as CommandResult;
+}
+
+/** Returns the value of `Mount.immutable`. */
+function requireReadOnlyIf(immutable: boolean | undefined, spec: UfsSpec): true | undefined {
+  if (immutable !== true) return undefined;
+  if (!spec.readOnly) refuse("InvalidArgument", "an immutable mount cannot be writable");
+  return true;
 }
 
 /**
@@ -227,6 +236,7 @@ export function updateMount(context: Context, command: CommandOf<"updateMount">)
   }
   const spec = ufsSpecAfter(mount, command);
   requireValid(validateLayers(spec));
+  const immutable = requireReadOnlyIf(command.immutable ?? mount.immutable, spec);
   if (spec.readOnly && !mount.readOnly) requireNoPendingWrites(context, mount);
   if (command.overlap !== true && widensAccess(spec, mount)) {
     requireNoOverlap(context, spec, mount.id);
@@ -235,6 +245,7 @@ export function updateMount(context: Context, command: CommandOf<"updateMount">)
   patchMount(context, mount.id, {
     ...spec,
     disks: disksWith({ ...spec, disks: kept }, command.disks),
+    immutable,
   });
   if (command.acceptDisks === true) forgetDirectoryId(context, mount.root);
   noteSyncOption(context, spec);

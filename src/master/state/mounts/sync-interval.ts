@@ -1,6 +1,7 @@
 /**
  * The sync interval is the maximum age of cached UFS metadata: -1 never refreshes and 0 always
- * does. The nearest directory policy or mount option applies, and otherwise the cluster default.
+ * does. The nearest directory policy or mount option applies, and otherwise the cluster default. A
+ * data set is never refreshed, whatever those say.
  *
  * Invariant: the marker `syncIntervalsKey` exists once any interval has been set or cached metadata
  * has been expired. While the marker is absent, lookups can use the default and skip the ancestor
@@ -14,6 +15,7 @@ import { syncIntervalsKey } from "../core/keys.ts";
 import { type Inode, type Mount, presence } from "../core/model.ts";
 import { ownPolicy } from "../policies/path-policies.ts";
 import { ancestorsOf, inodeOf, mountOf, mountsOf } from "../core/queries.ts";
+import { dataSetOf } from "./data-sets.ts";
 
 /** Returns the interval from a mount's options, or undefined if it is missing or invalid. */
 export function syncIntervalOfMount(mount: Pick<Mount, "options">): number | undefined {
@@ -33,6 +35,8 @@ export function syncIntervalOf(
   directory: InodeId,
   clusterMs: number,
 ): SyncInterval {
+  const dataSet = dataSetOf(reader, inodeOf(reader, directory));
+  if (dataSet !== undefined) return { intervalMs: -1, from: dataSet };
   if (reader.get(syncIntervalsKey) === undefined) return { intervalMs: clusterMs, from: undefined };
   for (const id of ancestorsOf(reader, directory)) {
     const inode = inodeOf(reader, id);
@@ -74,6 +78,7 @@ export function freshSinceMs(
   clusterIntervalMs: number,
   nowMs: number,
 ): number {
+  if (dataSetOf(reader, directory) !== undefined) return -Infinity;
   const { intervalMs } = syncIntervalOf(reader, directory.id, clusterIntervalMs);
   const expiredAtMs = mountOf(reader, directory.mountId)?.expiredAtMs ?? -Infinity;
   return Math.max(intervalMs < 0 ? -Infinity : nowMs - intervalMs, expiredAtMs + 1);

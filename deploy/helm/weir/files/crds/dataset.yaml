@@ -34,6 +34,10 @@ spec:
             spec:
               type: object
               required: [cluster, uri]
+              x-kubernetes-validations:
+                # The claim's access mode is fixed.
+                - rule: self.readOnly || self.immutable == oldSelf.immutable
+                  message: immutable can be changed only on a Dataset with readOnly
               properties:
                 cluster:
                   description: The WeirCluster or Helm release in this namespace.
@@ -73,6 +77,10 @@ spec:
                   type: boolean
                   default: false
                   x-kubernetes-validations: [*immutable]
+                immutable:
+                  description: Declares that the storage does not change, so that pods can cache all its metadata. Implies readOnly.
+                  type: boolean
+                  default: false
                 shared:
                   description: Lets other Weir users in, as far as the files' modes allow.
                   type: boolean

@@ -75,6 +75,7 @@ export const suites: readonly Suite[] = [
     isRequired: true,
     speed: "slow",
   },
+  { name: "large-data-set", summary: "a cached epoch over 300,000 files" },
   { name: "monitoring", summary: "metrics, health checks and alerts, with a real Prometheus" },
   { name: "python", summary: "the Python package with fsspec, pandas, zarr and Dask" },
   { name: "s3-api", summary: "the AWS CLI, boto3, rclone, DuckDB and Delta Lake on the S3 API" },
@@ -139,6 +140,7 @@ function suiteOf(file: string): string {
   if (file.startsWith("test/python/")) return "python";
   if (file.startsWith("test/scripts/")) return "tooling";
   if (file.startsWith("test/scenarios/")) return "scenarios";
+  if (file === "test/integration/reads/large-data-set.test.ts") return "large-data-set";
   if (file.startsWith("test/integration/gateway/")) return "api";
   if (file.startsWith("test/integration/security/permissions/")) return "mount";
   if (text.includes("[needs: ") && file.includes("/engine")) return "engines";

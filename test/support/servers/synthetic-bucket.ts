@@ -6,7 +6,7 @@
  * The bucket of a `DataSet` holds the keys `d0000000/f000000000` and so on. Every 4 KiB of an object
  * start with the file's number and their own number (two little-endian uint32).
  */
-import { randomBytes } from "node:crypto";
+import { createHash } from "node:crypto";
 import { once } from "node:events";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
@@ -44,7 +44,8 @@ export interface BucketOptions {
 
 const stampEveryBytes = 4096;
 const chunkBytes = 64 * stampEveryBytes;
-const filler = Buffer.alloc(chunkBytes, randomBytes(stampEveryBytes));
+/** read-costs/reader.py computes the same bytes. */
+const filler = createHash("shake128", { outputLength: stampEveryBytes }).digest();
 const modified = new Date("2024-01-01T00:00:00Z");
 
 export class SyntheticBucket {
@@ -161,7 +162,7 @@ export function keyOf({ perDirectory }: Pick<DataSet, "perDirectory">, file: num
   return `d${padded(Math.floor(file / perDirectory), 7)}/f${padded(file, 9)}`;
 }
 
-/** Returns `length` bytes of a computed object. They differ from one process to the next. */
+/** Returns `length` bytes of a computed object. */
 export function contentOf(file: number, offset: number, length: number): Buffer {
   const skipped = offset % stampEveryBytes;
   const units = Math.ceil((skipped + length) / stampEveryBytes);

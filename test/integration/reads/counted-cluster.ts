@@ -1,0 +1,117 @@
+/** A cluster with a FUSE mount in front of a synthetic bucket, for tests that count requests. */
+import assert from "node:assert/strict";
+import { chmod, mkdtemp, rm, statfs } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
+import {
+  type ControlledProcess,
+  LocalCluster,
+  type LocalClusterOptions,
+} from "../../support/local-cluster.ts";
+import { type ReadCase, shuffled, wholeFiles } from "../../support/read-costs/cases.ts";
+import { runPass, settledCounts } from "../../support/read-costs/pass.ts";
+import {
+  type BucketCounts,
+  type DataSet,
+  SyntheticBucket,
+} from "../../support/servers/synthetic-bucket.ts";
+import { weir } from "../support/weir-command.ts";
+
+interface Options extends Omit<LocalClusterOptions, "directory"> {
+  readonly latencyMs: number;
+}
+
+export class CountedCluster {
+  cluster!: LocalCluster;
+  #bucket!: SyntheticBucket;
+  #mount!: ControlledProcess;
+  #passes = 0;
+
+  /** Registers the hooks that start and stop the cluster for the enclosing `describe`. */
+  constructor({ latencyMs, ...options }: Options) {
+    let directory: string;
+    before(async () => {
+      directory = await mkdtemp(join(tmpdir(), "weir-reads-"));
+      await chmod(directory, 0o755);
+      this.#bucket = await SyntheticBucket.start({ latencyMs, bytesPerSecond: 50e6 });
+      this.cluster = await LocalCluster.start({
+        directory,
+        masters: 1,
+        beside: (cluster) => [
+          (this.#mount = cluster.process("fuse", "fuse", ["-o", "allow_other"])),
+        ],
+        ...options,
+      });
+    });
+    after(async () => {
+      await this.#mount?.kill();
+      const point = join(directory, "mnt");
+      if ((await mountedAt(point)) !== undefined) await unmount(point, { lazy: true });
+      await Promise.all([this.#bucket.close(), this.cluster?.close()]);
+      await rm(directory, { recursive: true });
+    });
+  }
+
+  async command(...args: string[]): Promise<void> {
+    const { status, stderr } = await weir(this.cluster.configPath, ...args);
+    assert.equal(status, 0, stderr);
+  }
+
+  /** Mounts a new bucket at the top-level directory of the same name, and returns the name. */
+  async attach(set: DataSet, flag = "--read-only"): Promise<string> {
+    const name = this.#bucket.add(set);
+    const options = Object.entries(this.#bucket.mountOptions).flatMap((o) => ["-o", o.join("=")]);
+    await this.command("fs", "mount", `/${name}`, `s3://${name}`, flag, ...options);
+    await this.takeCounts();
+    return name;
+  }
+
+  /** Reads through the FUSE mount in a new order, and returns the requests that this caused. */
+  async read(name: string, { set, reads }: ReadCase, uid?: number): Promise<BucketCounts> {
+    const root = join(this.cluster.config.fuse.mountPoint, name);
+    const { count } = await runPass({ root, set, uid, reads: shuffled(reads, this.#passes++) });
+    assert.equal(count, reads.length);
+    return this.takeCounts();
+  }
+
+  takeCounts(): Promise<BucketCounts> {
+    const roundTrip = () =>
+      Promise.all([
+        statfs(this.cluster.config.fuse.mountPoint),
+        ...this.cluster.workers.map(metricsOf),
+      ]);
+    return settledCounts(this.#bucket, roundTrip);
+  }
+
+  /** Asserts that an epoch over a loaded immutable data set reaches neither the UFS nor the log. */
+  async assertFreeEpoch(files: number): Promise<void> {
+    const epoch = wholeFiles({ files, perDirectory: 100, fileBytes: 512 });
+    const name = await this.attach(epoch.set, "--immutable");
+    await this.command("fs", "load", `/${name}`);
+    // The first use takes the mount's lease, which is a log entry.
+    await this.read(name, wholeFiles(epoch.set, 100));
+
+    // A renewal is counted after its entry is applied, so the count of renewals spans more time.
+    const { renewals: renewalsBefore } = await this.#progress();
+    const { entries: entriesBefore } = await this.#progress();
+    const counts = await this.read(name, epoch);
+    const entries = (await this.#progress()).entries - entriesBefore;
+    assert.equal(counts.requests, 0, JSON.stringify(counts));
+    await this.takeCounts();
+    const renewals = (await this.#progress()).renewals - renewalsBefore;
+    assert.ok(entries <= renewals, `${entries} log entries, ${renewals} session renewals`);
+  }
+
+  async #progress(): Promise<{ entries: number; renewals: number }> {
+    const text = await metricsOf(this.cluster.masters[0]!);
+    const renewals = /^weir_rpc_duration_seconds_count\{.*"keepSession".*\} (\d+)$/m.exec(text);
+    const entries = /^weir_raft_applied_index\S* (\d+)$/m.exec(text)!;
+    return { entries: Number(entries[1]), renewals: Number(renewals?.[1] ?? 0) };
+  }
+}
+
+async function metricsOf(server: ControlledProcess): Promise<string> {
+  const { metricsUrl } = await server.ready();
+  return (await fetch(new URL("/metrics", metricsUrl as string))).text();
+}

@@ -1,0 +1,134 @@
+/** Limits the requests and bytes that typical reads cost a bucket, with default settings. */
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { GetObjectCommand, type S3Client } from "@aws-sdk/client-s3";
+import pMap from "p-map";
+import { startGateway, type TestGateway } from "../../support/gateway.ts";
+import {
+  bytesOf,
+  oversizedCacheBytes,
+  type Read,
+  type ReadCase,
+  readCases,
+} from "../../support/read-costs/cases.ts";
+import { s3ClientOf, s3KeyOf } from "../../support/s3-api.ts";
+import { type BucketCounts, contentOf, keyOf } from "../../support/servers/synthetic-bucket.ts";
+import { CountedCluster } from "./counted-cluster.ts";
+
+const { headers, ranges, sample, flat, epoch, scan, oversized } = readCases;
+/** Long enough that concurrent misses overlap. */
+const latencyMs = 10;
+
+function assertBytes(counts: BucketCounts, { reads }: ReadCase, limit: number): void {
+  const ratio = counts.bytes / bytesOf(reads);
+  const message = `fetched ${ratio.toFixed(2)} bytes per byte read: ${JSON.stringify(counts)}`;
+  assert.ok(ratio > 0 && ratio <= limit, message);
+}
+
+function assertRequests(counts: BucketCounts, { reads }: ReadCase, limit: number): void {
+  const ratio = counts.requests / reads.length;
+  const message = `made ${ratio.toFixed(2)} requests per file: ${JSON.stringify(counts)}`;
+  assert.ok(ratio >= 1 && ratio <= limit, message);
+}
+
+/** Ignores requests for metadata, which are due whenever the sync interval ends. */
+function assertCached(counts: BucketCounts): void {
+  assert.equal(counts.get, 0, `fetched again: ${JSON.stringify(counts)}`);
+}
+
+for (const shortCircuit of [true, false]) {
+  const side = shortCircuit ? "local" : "remote";
+  const overrides = { client: { shortCircuit } };
+
+  describe(`the cost of ${side} reads [needs: fuse] [needs: root]`, function () {
+    this.timeout(600_000);
+    const world = new CountedCluster({ latencyMs, overrides });
+
+    for (const [title, each, limit] of [
+      ["headers", headers, 10],
+      ["ranges", ranges, 4],
+      ["scan", scan, 1.05],
+    ] as const) {
+      it(`${title}: fetches at most ${limit} bytes per byte, and nothing again`, async () => {
+        const name = await world.attach(each.set);
+        assertBytes(await world.read(name, each), each, limit);
+        assertCached(await world.read(name, each));
+      });
+    }
+
+    for (const [title, each, limit, uid] of [
+      ["sample", sample, 3.2, 0],
+      ["flat", flat, 2.1, 0],
+      ["epoch as root", epoch, 1.1, 0],
+      ["epoch as another user", epoch, 1.1, 4321],
+    ] as const) {
+      it(`${title}: makes at most ${limit} requests per file, and fetches nothing again`, async () => {
+        const name = await world.attach(each.set);
+        assertRequests(await world.read(name, each, uid), each, limit);
+        assertCached(await world.read(name, each, uid));
+      });
+    }
+
+    it("immutable: a cached epoch costs no UFS request and no log entry", () =>
+      world.assertFreeEpoch(1000));
+
+    describe("through the S3 API", () => {
+      let gateway: TestGateway;
+      let s3: S3Client;
+      before(async () => {
+        gateway = await startGateway(world.cluster);
+        s3 = s3ClientOf(gateway, await s3KeyOf(world.cluster));
+      });
+      after(async () => {
+        s3?.destroy();
+        await gateway?.stop();
+      });
+
+      async function getAll(Bucket: string, { set, reads }: ReadCase): Promise<BucketCounts> {
+        const get = async ({ file, offset, length }: Read) => {
+          const Range = `bytes=${offset}-${offset + length - 1}`;
+          const { Body } = await s3.send(
+            new GetObjectCommand({ Bucket, Key: keyOf(set, file), Range }),
+          );
+          const isIntact = contentOf(file, offset, length).equals(
+            await Body!.transformToByteArray(),
+          );
+          assert.ok(isIntact, `wrong bytes in file ${file} at ${offset}`);
+        };
+        await pMap(reads, get, { concurrency: 8 });
+        return world.takeCounts();
+      }
+
+      for (const [title, each, limit] of [
+        ["headers", headers, 10],
+        ["ranges", ranges, 4],
+      ] as const) {
+        it(`${title}: fetches at most ${limit} bytes per byte, and nothing again`, async () => {
+          const name = await world.attach(each.set);
+          assertBytes(await getAll(name, each), each, limit);
+          assertCached(await getAll(name, each));
+        });
+      }
+    });
+  });
+
+  describe(`the cost of ${side} reads with a small cache [needs: fuse] [needs: root]`, function () {
+    this.timeout(600_000);
+    const world = new CountedCluster({
+      latencyMs,
+      overrides,
+      environmentOf: (name, { fuse }) => {
+        const directories = [join(fuse.mountPoint, "..", name, "ssd")];
+        const tiers = [{ medium: "SSD", directories, quotaBytes: oversizedCacheBytes / 2 }];
+        return { WEIR_WORKER_TIERS: JSON.stringify(tiers) };
+      },
+    });
+
+    it("oversized: the third epoch fetches at most 60 % of data twice the cache", async () => {
+      const name = await world.attach(oversized.set);
+      await world.read(name, oversized);
+      await world.read(name, oversized);
+      assertBytes(await world.read(name, oversized), oversized, 0.6);
+    });
+  });
+}

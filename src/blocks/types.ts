@@ -10,11 +10,13 @@ import type { BlockToken } from "../security/block-tokens.ts";
 export interface BlockFileId {
   readonly inode: InodeId;
   readonly writeId: WriteId;
+  /** Names one cached stripe of the block file, by its byte offset. Never leaves the worker. */
+  readonly stripe?: number | undefined;
 }
 
 /** The file name of a block file, as used for keys and in logs. */
-export function blockFileName(blockFile: BlockFileId): string {
-  return `${blockFile.inode}.${blockFile.writeId}`;
+export function blockFileName({ inode, writeId, stripe }: BlockFileId): string {
+  return stripe === undefined ? `${inode}.${writeId}` : `${inode}.${writeId}.${stripe}`;
 }
 
 /** The UFS object to read a block from on a cache miss. */
@@ -35,7 +37,7 @@ export interface BlockRead {
   readonly offset: number;
   readonly length: number;
   readonly ufs?: UfsSource | undefined;
-  /** Whether the worker caches the block after a miss. */
+  /** Whether the worker caches the missing pages. */
   readonly cache: boolean;
   /** Whether even a small read caches its whole block. Has no effect if `cache` is false. */
   readonly eager?: boolean | undefined;

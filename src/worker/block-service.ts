@@ -80,35 +80,11 @@ export class WorkerBlockService implements BlockService {
         `Cannot read block ${request.blockIndex} of "${blockFileName(request.blockFile)}" up to ${end}: the requested block length is ${request.blockLength} and the block size is ${this.#blockStore.blockSizeBytes}`,
       );
     }
-    let at = request.offset;
-    let source = request.ufs;
-    try {
-      const range = { offset: at, length: request.length };
-      const { blockFile, blockIndex } = request;
-      for await (const piece of this.#blockStore.read(blockFile, blockIndex, range, demand)) {
-        signal.throwIfAborted();
-        at += piece.length;
-        this.#streamedBytes += piece.length;
-        yield piece;
-      }
-      this.#promote(request);
-      return;
-    } catch (error) {
-      signal.throwIfAborted();
-      // Any failure of the local replica falls back to the UFS.
-      source ??= await this.#stagedSource(request, signal);
-      if (source === undefined) throw error;
-    }
-    // Cache the block only if the reader supplied its UFS location. If this worker had to ask the
-    // masters for the location, the reader's metadata is outdated and the block length that it sent
-    // may be too short.
-    const cache = request.cache && source === request.ufs;
-    const rest = { ...request, offset: at, length: end - at, cache };
-    for await (const piece of this.#loader.read(rest, source, signal, demand)) {
+    const staged = () => this.#stagedSource(request, signal);
+    for await (const piece of this.#loader.read(request, signal, { demand, staged })) {
       this.#streamedBytes += piece.length;
       yield piece;
     }
-    this.#promote(request);
   }
 
   /**
@@ -121,12 +97,6 @@ export class WorkerBlockService implements BlockService {
   ): Promise<BlockRead["ufs"]> {
     const staged = await this.#findStaged?.(blockFile, signal).catch(() => undefined);
     return staged && { ...staged, blockOffset: blockIndex * this.#blockStore.blockSizeBytes };
-  }
-
-  /** Schedules promotion to the fastest tier if the reader requested it. */
-  #promote({ blockFile, promote }: BlockRead): void {
-    const here = promote === true ? this.#blockStore.peek(blockFile) : undefined;
-    if (here !== undefined) this.#blockStore.promoteSoon(here);
   }
 
   async putWhole({ files }: BlockPut): Promise<void> {

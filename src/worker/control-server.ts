@@ -5,7 +5,6 @@
  */
 import { timingSafeEqual } from "node:crypto";
 import pMap from "p-map";
-import { stat } from "node:fs/promises";
 import { type BlockClient, blockFileName } from "../blocks/types.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
@@ -15,7 +14,6 @@ import { workerApi } from "../rpc/protocol/worker-api.ts";
 import type { BlockLoader } from "./ufs-load/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
-import { readReplicas } from "./read/layout-source.ts";
 import { crcsOf, serveChecksums } from "./short-circuit/checksums.ts";
 import type { BlockLeases } from "./short-circuit/leases.ts";
 import { serveLocations } from "./read/locations.ts";
@@ -44,7 +42,7 @@ export interface ControlOptions {
 }
 
 export function serveControl(server: RpcServer, options: ControlOptions): void {
-  const { blockStore, loader, leases, client } = options;
+  const { blockStore, leases } = options;
   const directories = blockStore.tiers.flatMap((tier) => tier.directories);
   /** Connection id → the tier directories that the client has proved it can access. */
   const proved = new Map<number, Set<TierDirectory>>();
@@ -95,37 +93,9 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     return { address: { path, offset, length, leaseMs, blockSizeBytes, firstBlock } };
   });
 
-  server.handle(workerApi.leaseBlock, async (request, { connection }) => {
-    const { end, ufs, from = [], promote, ...block } = request;
-    const none = { address: undefined };
-    const directories = proved.get(connection.id);
-    if (!isKnown() || directories === undefined || directories.size === 0 || blockStore.isFull)
-      return none;
-    if (block.blockLength > blockStore.blockSizeBytes) return none;
-    await blockStore.lookUp(block.blockFile);
-    // Ignore load errors. The client then reads through the worker, and gets the error that way.
-    const others = from.length > 0 ? readReplicas(block, from, client) : undefined;
-    const loaded = await loader.lead(block, ufs, end, others).catch(() => undefined);
-    const blockFile = blockStore.peek(block.blockFile);
-    if (loaded === undefined || blockFile === undefined) return none;
-    if (blockFile.damaged.has(block.blockIndex)) return none;
-    const { path, directory, blockSizeBytes } = blockFile;
-    const file = await directory.call(() => stat(path)).catch(() => undefined);
-    // The block file may have been moved or dropped during the stat.
-    const isHere = !blockFile.dropped && blockFile.path === path && directories.has(directory);
-    if (file === undefined || !isHere) return none;
-    blockStore.touch(blockFile);
-    if (promote === true) blockStore.promoteSoon(blockFile);
-    leases.take(connection.id, blockFile);
-    const offset = blockFile.offset + block.blockIndex * blockSizeBytes;
-    const { length } = loaded;
-    const firstBlock = crcsOf(loaded);
-    return {
-      address: { path, offset, length, leaseMs, blockSizeBytes, firstBlock, fileId: file.ino },
-    };
-  });
+  server.handle(workerApi.leaseBlock, async () => ({ address: undefined }));
 
-  serveLocations(server, blockStore, shared);
+  serveLocations(server, options, shared);
   serveChecksums(server, blockStore, shared);
 
   serveLocalWrites(server, {

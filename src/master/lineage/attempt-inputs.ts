@@ -1,4 +1,5 @@
 /** Locates the recorded versions of a job's input files for an attempt. */
+import { cachedByWorker } from "../../rpc/protocol/cached-bytes.ts";
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { InputFile } from "../../rpc/protocol/lineage/inputs.ts";
@@ -65,8 +66,8 @@ export class AttemptInputs {
     for (const input of inputFilesOf(this.#options.reader, record)) {
       const layout = await this.layoutOf(record, input, extentsPerInput(record));
       if (layout === undefined) return undefined;
-      for (const { length, locations } of layout.segments) {
-        for (const worker of locations) held.set(worker, (held.get(worker) ?? 0) + length);
+      for (const [worker, bytes] of layout.segments.flatMap(cachedByWorker)) {
+        held.set(worker, (held.get(worker) ?? 0) + bytes);
       }
     }
     return [...held.keys()].sort((a, b) => held.get(b)! - held.get(a)! || a - b);

@@ -2,6 +2,7 @@
 import type { Infer } from "../../lib/codec/schema.ts";
 import { undefinedOn } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import { cachedBytesIn, cachedByWorker } from "../../rpc/protocol/cached-bytes.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { CacheState, FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { PointReader, StateReader } from "../metastore/types.ts";
@@ -70,8 +71,8 @@ export async function cacheUsageOf(
     if (layout === undefined) continue;
     sum.bytes = saturatingAdd(sum.bytes, layout.status.size);
     sum.cachedBytes = saturatingAdd(sum.cachedBytes, cachedBytesOf(layout));
-    for (const { locations, length } of layout.segments) {
-      for (const worker of locations) byWorker.set(worker, (byWorker.get(worker) ?? 0) + length);
+    for (const [worker, bytes] of layout.segments.flatMap(cachedByWorker)) {
+      byWorker.set(worker, (byWorker.get(worker) ?? 0) + bytes);
     }
     extentsLeft -= layout.segments.length;
     if (extentsLeft > 0) continue;
@@ -89,8 +90,6 @@ export async function cacheUsageOf(
  * part of the file, the result is extrapolated.
  */
 function cachedBytesOf({ segments, status, end }: FileLayout): number {
-  const bytes = segments
-    .filter(({ block, locations }) => block === undefined || locations.length > 0)
-    .reduce((sum, { length }) => sum + length, 0);
+  const bytes = segments.reduce((sum, segment) => sum + cachedBytesIn(segment), 0);
   return end === undefined ? bytes : Math.floor((bytes / end) * status.size);
 }

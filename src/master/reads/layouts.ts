@@ -264,6 +264,9 @@ export class Layouts {
       blockFileSizes.set(writeId, size);
       const blockStart = blockIndex * blockSizeBytes;
       const staged = blockFileOf(this.#reader, file.id, writeId)?.staged;
+      const locations = this.#workersWith(file.id, extent, blockStart);
+      const isInUfs = staged !== undefined || file.source?.writeId === writeId;
+      const partial = isInUfs ? this.#workersWithPart(file.id, extent, locations) : [];
       segments.push({
         fileOffset: extent.fileOffset,
         length: extent.length,
@@ -277,7 +280,8 @@ export class Layouts {
           ),
           ...(staged === undefined ? {} : { staged }),
         },
-        locations: this.#workersWith(file.id, extent, blockStart),
+        locations,
+        ...(partial.length > 0 && { partial }),
       });
       at = extent.fileOffset + extent.length;
     }
@@ -332,6 +336,17 @@ export class Layouts {
   #sizeOf(file: Inode, writeId: WriteId): number {
     if (file.source?.writeId === writeId) return file.source.size;
     return blockFileOf(this.#reader, file.id, writeId)?.size ?? 0;
+  }
+
+  #workersWithPart(inode: InodeId, { writeId, blockIndex }: Extent, whole: readonly WorkerId[]) {
+    const isUseful = (worker: WorkerId) =>
+      !whole.includes(worker) &&
+      workerOf(this.#reader, worker)?.state === "live" &&
+      this.#silentMs(worker) <= silentAfterMs;
+    return this.#locations
+      .workersWithPart({ inode, writeId }, blockIndex)
+      .filter(({ worker }) => isUseful(worker))
+      .sort((a, b) => b.bytes - a.bytes);
   }
 
   /**

@@ -399,7 +399,8 @@ export class BlockFileCopier {
     if (isStored) {
       // Record the replica without waiting for the worker's next block report.
       const all = { from: 0, to: Math.ceil(size / clusterOf(reader)!.blockSizeBytes) };
-      locations.add(worker, inode, writeId, range ?? all);
+      if (result.striped === undefined) locations.add(worker, inode, writeId, range ?? all);
+      else locations.addStriped(worker, { inode, writeId }, result.striped);
       return;
     }
     const blockFiles = [{ inode, writeId, size }];

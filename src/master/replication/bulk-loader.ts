@@ -42,6 +42,8 @@ export interface BulkLoad {
   readonly signal: AbortSignal;
   /** Larger files are skipped. Default: `maxBulkFileBytes`. */
   readonly maxFileBytes?: number;
+  /** Nobody asked for the files yet, so the worker may decline to cache them. */
+  readonly isPrefetch?: boolean;
 }
 
 export class BulkLoader {
@@ -132,7 +134,7 @@ export class BulkLoader {
   async #run(
     inodes: readonly InodeId[],
     worker: WorkerId,
-    { caller, signal, maxFileBytes }: BulkLoad,
+    { caller, signal, maxFileBytes, isPrefetch }: BulkLoad,
   ): Promise<Inode[]> {
     const { reader, locations, layouts, dispatcher, propose, loadAttributes } = this.#options;
     signal.throwIfAborted();
@@ -147,7 +149,7 @@ export class BulkLoader {
     });
     if (objects.length === 0) return [];
     const result = await dispatcher.run(
-      { kind: "loadObjects", objects },
+      { kind: "loadObjects", objects, isPrefetch },
       { only: worker, urgent: false, cancel: signal },
       timeoutSignal(taskTimeoutMs),
     );
@@ -156,7 +158,8 @@ export class BulkLoader {
       const [file, outcome] = [inodeOf(reader, inode), result.objects[index]];
       if (outcome === undefined || file?.source?.writeId !== writeId) return [];
       // Record the replica without waiting for the worker's next block report.
-      locations.add(worker, inode, writeId, { from: 0, to: 1 });
+      if (result.striped?.includes(index)) locations.addStriped(worker, { inode, writeId }, [0]);
+      else locations.add(worker, inode, writeId, { from: 0, to: 1 });
       return [{ file, attributes: outcome.attributes }];
     });
     const found = loaded.flatMap(({ file, attributes }) =>

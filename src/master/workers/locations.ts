@@ -10,8 +10,11 @@
  * 2. Each replica is tagged with its worker's current generation (`Life`). Removing a worker just
  *    ends that generation, in constant time. Lookups skip the slots of ended generations, which are
  *    freed later.
+ * 3. A worker's stripes of a block file have a row of their own, which changes one block at a time.
+ *    Partly cached blocks never count as replicas.
  */
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import { AtRiskReplicas } from "./at-risk-replicas.ts";
 import { LocationIndex } from "./location-index.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
@@ -23,6 +26,8 @@ const none = -1;
  * replica are stored in `#scattered`.
  */
 const scattered = -1;
+/** Special value in the `lengths` column for a row that describes stripes. */
+const striped = -2;
 /** Number of table rows that each `put` checks for leftover replicas of removed workers. */
 const sweptPerPut = 8;
 /** If an inode has more replicas than this, its replica list is split into one per block file. */
@@ -52,6 +57,8 @@ interface Chunk {
   readonly nexts: Int32Array;
 }
 
+type CachedPages = NonNullable<BlockFileReport["pages"]>;
+
 interface Life {
   readonly id: number;
   readonly worker: WorkerId;
@@ -73,6 +80,8 @@ export class Locations {
   /** For inodes with very many replicas: the head of each block file's own replica list. */
   readonly #crowded = new Map<InodeId, Map<WriteId, number>>();
   readonly #scattered = new Map<number, Set<number>>();
+  /** For rows that describe stripes: the cached bytes of each partly cached block. */
+  readonly #partial = new Map<number, Map<number, number>>();
   readonly #lives = new Map<number, Life>();
   readonly #lifeOf = new Map<WorkerId, Life>();
   #lastLife = 0;
@@ -91,21 +100,7 @@ export class Locations {
     blocks: readonly number[],
     length?: number,
   ): void {
-    this.#sweep();
-    const life = this.#lifeOfWorker(worker);
-    let last = none;
-    let listed = 0;
-    let slot = this.#firstOf(inode, writeId);
-    for (; slot !== none && !this.#isReplica(slot, life.id, writeId); listed++) {
-      last = slot;
-      slot = this.#nextOf(slot);
-    }
-    if (slot === none) {
-      slot = this.#allocate(inode, writeId, life);
-      if (last === none) this.#setFirst(inode, writeId, slot);
-      else this.#setNext(last, slot);
-      if (listed >= maxListed && !this.#crowded.has(inode)) this.#split(inode);
-    }
+    const slot = this.#rowFor(worker, { inode, writeId }, false);
     const { chunk, row } = this.#at(slot);
     chunk.lengths[row] = length ?? -1;
     if (blocks.every((block, i) => block === i)) {
@@ -117,6 +112,59 @@ export class Locations {
     }
   }
 
+  /** Records how much of one block a worker has in stripes. */
+  putPages(worker: WorkerId, blockFile: BlockFileName, pages: CachedPages): void {
+    const { blockIndex, bytes, isWhole } = pages;
+    const slot = this.#rowFor(worker, blockFile, true);
+    const { chunk, row } = this.#at(slot);
+    const count = chunk.blocks[row]!;
+    if (isWhole && blockIndex === count) chunk.blocks[row] = count + 1;
+    else if (isWhole !== this.#includes(slot, blockIndex)) {
+      const blocks = this.#scattered.get(slot) ?? new Set(Array(count).keys());
+      this.#scattered.set(slot, blocks);
+      chunk.blocks[row] = scattered;
+      if (isWhole) blocks.add(blockIndex);
+      else blocks.delete(blockIndex);
+    }
+    const partial = this.#partial.get(slot) ?? new Map<number, number>();
+    if (isWhole || bytes === 0) partial.delete(blockIndex);
+    else partial.set(blockIndex, bytes);
+    if (partial.size > 0) this.#partial.set(slot, partial);
+    else this.#partial.delete(slot);
+    const whole = this.#scattered.get(slot)?.size ?? chunk.blocks[row]!;
+    if (whole + partial.size > 0) return;
+    this.#drop(blockFile.inode, blockFile.writeId, (each) => each === slot);
+  }
+
+  /** Records that a worker has all of these blocks in stripes. */
+  addStriped(worker: WorkerId, blockFile: BlockFileName, blocks: readonly number[]): void {
+    for (const blockIndex of blocks) {
+      this.putPages(worker, blockFile, { blockIndex, bytes: 0, isWhole: true });
+    }
+  }
+
+  /** Returns the row of a worker's block file or of its stripes, adding an empty one if needed. */
+  #rowFor(worker: WorkerId, { inode, writeId }: BlockFileName, isStriped: boolean): number {
+    this.#sweep();
+    const life = this.#lifeOfWorker(worker);
+    const isWanted = (slot: number) =>
+      this.#isReplica(slot, life.id, writeId) && this.#isStriped(slot) === isStriped;
+    let last = none;
+    let listed = 0;
+    let slot = this.#firstOf(inode, writeId);
+    for (; slot !== none && !isWanted(slot); listed++) {
+      last = slot;
+      slot = this.#nextOf(slot);
+    }
+    if (slot === none) {
+      slot = this.#allocate(inode, writeId, life, isStriped);
+      if (last === none) this.#setFirst(inode, writeId, slot);
+      else this.#setNext(last, slot);
+      if (listed >= maxListed && !this.#crowded.has(inode)) this.#split(inode);
+    }
+    return slot;
+  }
+
   /** Adds blocks [from, to) to those that the worker has reported for a block file. */
   add(
     worker: WorkerId,
@@ -124,7 +172,9 @@ export class Locations {
     writeId: WriteId,
     { from, to }: { readonly from: number; readonly to: number },
   ): void {
-    const replica = [...this.#replicasOf(inode, writeId)].find((each) => each.worker === worker);
+    const replica = [...this.#replicasOf(inode, writeId)].find(
+      (each) => each.worker === worker && !this.#isStriped(each.slot),
+    );
     const at = replica && this.#at(replica.slot);
     const known = replica && this.#scattered.get(replica.slot);
     if (at !== undefined && known !== undefined) {
@@ -137,11 +187,16 @@ export class Locations {
     this.put(worker, inode, writeId, all);
   }
 
-  remove(worker: WorkerId, inode: InodeId, writeId: WriteId): void {
+  /** Forgets a worker's block file and, unless `keepsStripes` is set, its stripes of it. */
+  remove(worker: WorkerId, inode: InodeId, writeId: WriteId, { keepsStripes = false } = {}): void {
     this.atRisk.note(worker, { inode, writeId }, false);
     const life = this.#lifeOf.get(worker);
     if (life === undefined) return;
-    this.#drop(inode, writeId, (slot) => this.#isReplica(slot, life.id, writeId));
+    this.#drop(
+      inode,
+      writeId,
+      (slot) => this.#isReplica(slot, life.id, writeId) && !(keepsStripes && this.#isStriped(slot)),
+    );
   }
 
   /** Returns true if a worker's dirty replica is, or may be, on a failing or hung disk. */
@@ -152,7 +207,7 @@ export class Locations {
 
   /** Returns the workers that reported any part of a block file. */
   workersOf({ inode, writeId }: BlockFileName): WorkerId[] {
-    return Array.from(this.#replicasOf(inode, writeId), ({ worker }) => worker);
+    return [...new Set(Array.from(this.#replicasOf(inode, writeId), ({ worker }) => worker))];
   }
 
   /** Forgets all of a worker's replicas. */
@@ -172,37 +227,62 @@ export class Locations {
   workersWith(inode: InodeId, writeId: WriteId, blockIndex: number, reach = 0): WorkerId[] {
     const found: WorkerId[] = [];
     for (const { slot, worker } of this.#replicasOf(inode, writeId)) {
-      const { chunk, row } = this.#at(slot);
-      if (!this.#includes(slot, blockIndex)) continue;
-      const length = chunk.lengths[row]!;
-      if (length < 0 || length >= reach) found.push(worker);
+      if (this.#reaches(slot, blockIndex, reach) && !found.includes(worker)) found.push(worker);
     }
     return found;
   }
 
-  /** Returns true if the worker has reported bytes [0, size) of a block file. */
-  holds(worker: WorkerId, blockFile: BlockFileName, size: number, blockSizeBytes: number): boolean {
-    for (const replica of this.#replicasOf(blockFile.inode, blockFile.writeId)) {
-      const { chunk, row } = this.#at(replica.slot);
-      if (replica.worker !== worker) continue;
-      if (chunk.lengths[row]! >= 0) return chunk.lengths[row]! >= size;
-      const count = Math.ceil(size / blockSizeBytes);
-      for (let block = 0; block < count; block++) {
-        if (!this.#includes(replica.slot, block)) return false;
-      }
-      return true;
+  /** Returns the workers that have only some pages of a block, with the bytes that each has. */
+  workersWithPart({ inode, writeId }: BlockFileName, blockIndex: number) {
+    const found: { readonly worker: WorkerId; readonly bytes: number }[] = [];
+    for (const { slot, worker } of this.#replicasOf(inode, writeId)) {
+      const bytes = this.#partial.get(slot)?.get(blockIndex);
+      if (bytes !== undefined) found.push({ worker, bytes });
     }
-    return size === 0;
+    return found;
   }
 
-  /** Returns every known replica of an inode's block files. */
+  /** Returns true if the worker has reported stripes of a block file, but not the file itself. */
+  hasOnlyStripes(worker: WorkerId, blockFile: BlockFileName): boolean {
+    const slots = this.#slotsOf(worker, blockFile);
+    return slots.length === 1 && this.#isStriped(slots[0]!);
+  }
+
+  /** Returns true if the worker has reported bytes [0, size) of a block file. */
+  holds(worker: WorkerId, blockFile: BlockFileName, size: number, blockSizeBytes: number): boolean {
+    const slots = this.#slotsOf(worker, blockFile);
+    const count = Math.ceil(size / blockSizeBytes);
+    let known = 0;
+    for (const slot of slots) {
+      const { chunk, row } = this.#at(slot);
+      const length = chunk.lengths[row]!;
+      if (length >= size || (length < 0 && chunk.blocks[row]! >= count)) return true;
+      known += this.#scattered.get(slot)?.size ?? chunk.blocks[row]!;
+    }
+    if (known < count) return false;
+    for (let block = 0; block < count; block++) {
+      const reach = Math.min(size, (block + 1) * blockSizeBytes);
+      if (!slots.some((slot) => this.#reaches(slot, block, reach))) return false;
+    }
+    return true;
+  }
+
+  #slotsOf(worker: WorkerId, { inode, writeId }: BlockFileName): number[] {
+    const own = [...this.#replicasOf(inode, writeId)].filter((each) => each.worker === worker);
+    return own.map(({ slot }) => slot);
+  }
+
+  /** Returns every known replica of an inode's block files, including partial ones. */
   blockFilesOf(
     inode: InodeId,
   ): readonly { readonly worker: WorkerId; readonly writeId: WriteId }[] {
-    return Array.from(this.#allReplicasOf(inode), ({ slot, worker }) => ({
-      worker,
-      writeId: this.#writeIdAt(slot),
-    }));
+    const found = [];
+    for (const { slot, worker } of this.#allReplicasOf(inode)) {
+      const writeId = this.#writeIdAt(slot);
+      const isSecond = this.#isStriped(slot) && !this.hasOnlyStripes(worker, { inode, writeId });
+      if (!isSecond) found.push({ worker, writeId });
+    }
+    return found;
   }
 
   /**
@@ -295,6 +375,18 @@ export class Locations {
     return chunk.lives[row] === life && chunk.writeIds[row] === writeId;
   }
 
+  #isStriped(slot: number): boolean {
+    const { chunk, row } = this.#at(slot);
+    return chunk.lengths[row] === striped;
+  }
+
+  /** Whether a row has the block, and is not known to end before byte `reach` of the block file. */
+  #reaches(slot: number, blockIndex: number, reach: number): boolean {
+    const { chunk, row } = this.#at(slot);
+    const length = chunk.lengths[row]!;
+    return this.#includes(slot, blockIndex) && (length < 0 || length >= reach);
+  }
+
   #includes(slot: number, blockIndex: number): boolean {
     const { chunk, row } = this.#at(slot);
     const blocks = chunk.blocks[row]!;
@@ -302,7 +394,7 @@ export class Locations {
   }
 
   /** Allocates a table row for a replica without linking it into a list. */
-  #allocate(inode: InodeId, writeId: WriteId, life: Life): number {
+  #allocate(inode: InodeId, writeId: WriteId, life: Life, isStriped: boolean): number {
     let slot = this.#firstFree;
     if (slot !== none) this.#firstFree = this.#nextOf(slot);
     else {
@@ -313,6 +405,8 @@ export class Locations {
     chunk.inodes[row] = inode;
     chunk.writeIds[row] = writeId;
     chunk.lives[row] = life.id;
+    chunk.lengths[row] = isStriped ? striped : -1;
+    chunk.blocks[row] = 0;
     chunk.nexts[row] = none;
     life.replicas++;
     return slot;
@@ -341,6 +435,7 @@ export class Locations {
     if (life === undefined) this.#stale--;
     else life.replicas--;
     this.#scattered.delete(slot);
+    this.#partial.delete(slot);
     chunk.lives[row] = 0;
     chunk.nexts[row] = this.#firstFree;
     this.#firstFree = slot;

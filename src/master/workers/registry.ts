@@ -140,12 +140,16 @@ export class WorkerRegistry {
       state.completeSequence = beat.sequence;
       state.completeTerm = beat.term;
     }
-    for (const { inode, writeId, blocks, length, isEndangered = false } of changed) {
+    for (const { inode, writeId, blocks, length, isEndangered = false, pages } of changed) {
+      if (pages !== undefined) {
+        this.#locations.putPages(beat.worker, { inode, writeId }, pages);
+        continue;
+      }
       this.#locations.put(beat.worker, inode, writeId, blocks, length);
       this.#locations.atRisk.note(beat.worker, { inode, writeId }, isEndangered);
     }
     for (const { inode, writeId } of removed) {
-      this.#locations.remove(beat.worker, inode, writeId);
+      this.#locations.remove(beat.worker, inode, writeId, { keepsStripes: true });
     }
     const hangs = beat.disks?.failing.some((each) => each.hangs) === true;
     const { incompleteWorkers } = this.#locations.atRisk;

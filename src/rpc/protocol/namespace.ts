@@ -444,6 +444,11 @@ export const segment = struct({
    * known to have it cached.
    */
   locations: list(workerId),
+  /**
+   * Workers that cache only `bytes` of a block that is in the UFS, those with the most first. They
+   * are hints for readers and never count as replicas.
+   */
+  partial: appended(list(struct({ worker: workerId, bytes: unsigned() }))),
 });
 export type Segment = Infer<typeof segment>;
 

@@ -331,6 +331,8 @@ export const task = union({
   loadObjects: {
     taskId: unsigned(),
     objects: list(struct({ inode: inodeId, size: unsigned(), ufs: ufsObject })),
+    /** Nobody asked for the objects yet, so the worker skips those that it does not admit. */
+    isPrefetch: appended(boolean),
   },
   /** Deletes abandoned hidden files in a UFS directory. See `SweepOptions` in ufs/types.ts. */
   sweep: {
@@ -441,7 +443,8 @@ export const taskResult = union({
   },
   dropped: { taskId: unsigned() },
   /** The worker now has the replica, and retains it if it is dirty. */
-  copied: { taskId: unsigned() },
+  /** `striped` lists the copied blocks that are in stripes, unless one block file has them all. */
+  copied: { taskId: unsigned(), striped: appended(list(unsigned())) },
   /**
    * The compaction succeeded. `holders` are the workers that have the complete new block file and
    * must keep it.
@@ -458,7 +461,12 @@ export const taskResult = union({
     isStillRunning: appended(boolean),
   },
   /** One outcome per object of `loadObjects`; absent if the task did not load that object. */
-  objectsLoaded: { taskId: unsigned(), objects: list(optional(loadedObject)) },
+  objectsLoaded: {
+    taskId: unsigned(),
+    objects: list(optional(loadedObject)),
+    /** Indexes of the objects that are cached in stripes. */
+    striped: appended(list(unsigned())),
+  },
   swept: { taskId: unsigned(), candidates: list(name), after: optional(name) },
 });
 export type TaskResult = Infer<typeof taskResult>;
@@ -475,6 +483,11 @@ export const blockFileReport = struct({
   length: optional(unsigned()),
   /** The dirty replica is stuck on a failed or hung disk and must be copied to another worker. */
   isEndangered: appended(boolean),
+  /**
+   * If set, the report is about one block's stripes instead: `bytes` of it are cached, perhaps none.
+   * It leaves the state of other blocks and of the ordinary block file unchanged.
+   */
+  pages: appended(struct({ blockIndex: unsigned(), bytes: unsigned(), isWhole: boolean })),
 });
 export type BlockFileReport = Infer<typeof blockFileReport>;
 

@@ -153,7 +153,12 @@ export const workerApi = {
    */
   locatePages: method(
     "locatePages",
-    struct({ ranges: list(pageRange), promote: optional(boolean) }),
+    struct({
+      ranges: list(pageRange),
+      promote: optional(boolean),
+      /** Nothing is loaded for an ordinary user, unless one of these allows the read. */
+      tokens: appended(list(blockToken)),
+    }),
     struct({ paths: list(text), places: list(optional(pagePlace)) }),
   ),
   /** Returns a block's checksums, unless it is missing or the client cannot access its directory. */

@@ -80,11 +80,11 @@ export class Reporter {
     for (const { blockFile } of changes) {
       const report = this.#blockStore.report(blockFile);
       if (report === undefined) removed.push(blockFile);
-      else changed.set(`${report.inode}.${report.writeId}`, report);
+      else changed.set(keyOf(report), report);
     }
     if (!more && repeatsDirty) {
       for (const report of this.#nextDirty()) {
-        changed.set(`${report.inode}.${report.writeId}`, report);
+        changed.set(keyOf(report), report);
       }
     }
     const slot = more && this.#hasSlot ? "held" : undefined;
@@ -132,4 +132,8 @@ export class Reporter {
     this.#acknowledged = 0;
     this.#sequence = 0;
   }
+}
+
+function keyOf({ inode, writeId, pages }: BlockFileReport): string {
+  return `${inode}.${writeId}.${pages?.blockIndex ?? ""}`;
 }

@@ -10,6 +10,7 @@ import type { WorkerId, WriteId } from "../../lib/ids.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
 import { type AskForLayout, layoutPages } from "./layout-pages.ts";
+import type { Others } from "../ufs-load/block-loader.ts";
 import { shareEventLoop } from "../../lib/event-loop.ts";
 
 export interface LayoutSourceOptions {
@@ -23,6 +24,8 @@ export interface LayoutSourceOptions {
 
 /** Maximum chunk size for local reads. */
 const pieceBytes = 4 * 1024 * 1024;
+/** Pieces of a UFS object that are requested before the reader needs them. */
+const piecesAhead = 3;
 /**
  * Number of 64 KiB ranges to cache for small reads. Each checksum covers 64 KiB, so without a cache
  * every tiny read would fetch and verify that much again.
@@ -131,6 +134,26 @@ export async function* readRangeOf(
     readHere(request, options, signal, (error) => {
       failure = error;
     });
+  const ahead = lru<string, Promise<Uint8Array | undefined>>(2 * piecesAhead);
+  /** Reads the first piece of a range. The worker fetches only what it is asked for, so ask early. */
+  const firstPiece = (request: BlockRead) => {
+    const { blockFile, blockIndex, offset, length, ufs } = request;
+    const nameAt = (at: number) => `${blockFile.writeId}.${blockIndex}.${at}.${offset + length}`;
+    const count = ufs === undefined ? 0 : piecesAhead;
+    for (let at = offset, i = 0; at < offset + length && i <= count; i++) {
+      const size = Math.min(offset + length - at, pieceBytes - (at % pieceBytes));
+      if (!ahead.has(nameAt(at))) {
+        const piece = here({ ...request, offset: at, length: size });
+        // The reader gets the error when it reaches this piece.
+        piece.catch(() => undefined);
+        ahead.set(nameAt(at), piece);
+      }
+      at += size;
+    }
+    const first = ahead.get(nameAt(offset))!;
+    ahead.delete(nameAt(offset));
+    return first;
+  };
   const bytes = readLayout(others, range, {
     client: options.client,
     anyWorker: () => [],
@@ -143,9 +166,7 @@ export async function* readRangeOf(
       const blockLength = found.length;
       const source = sourceOf(layout, found);
       const base = { blockFile, blockIndex, blockLength, ufs: source, cache: true };
-      if (length >= unitBytes) {
-        return here({ ...base, offset, length: Math.min(length, pieceBytes) });
-      }
+      if (length >= unitBytes) return firstPiece({ ...base, offset, length });
       const start = offset - (offset % unitBytes);
       const name = `${block}.${start}`;
       let unit = units.get(name);
@@ -191,12 +212,16 @@ async function readHere(
   return parts.length === 0 ? undefined : Buffer.concat(parts);
 }
 
-/** Returns a function that reads a whole block from other workers' replicas. */
+/** Returns a function that reads ranges of a block from other workers' replicas. */
 export function readReplicas(
-  { blockFile, blockIndex, blockLength: length }: Omit<BlockRead, "offset" | "length" | "cache">,
+  {
+    blockFile,
+    blockIndex,
+    blockLength: length,
+  }: Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength">,
   locations: readonly WorkerId[],
   client: Pick<BlockClient, "read">,
-): (signal: AbortSignal) => AsyncIterable<Uint8Array> {
+): Others {
   const { inode, writeId } = blockFile;
   const block = { writeId, blockIndex, offset: 0, length };
   const layout: Layout = {
@@ -204,7 +229,6 @@ export function readReplicas(
     blockSizeBytes: length,
     segments: [{ fileOffset: 0, length, block, locations }],
   };
-  const range = { offset: 0, length };
-  return (signal) =>
+  return (range, signal) =>
     readLayout(layout, range, { client, anyWorker: () => [], signal, cache: false });
 }

@@ -1,15 +1,29 @@
 /**
- * Tells clients on this machine the path and offset of many small block files at once, so that they
- * can read them directly. No lease is taken, so a block file may move afterwards.
+ * Tells clients on this machine where ranges of blocks are in the tier files, so that they can read
+ * them directly. No lease is taken, so the data may move afterwards.
  */
-import type { BlockFileId } from "../../blocks/types.ts";
-import { checksumOfChecksums } from "../../lib/codec/chunk-checksums.ts";
+import { setMaxListeners } from "node:events";
+import { allowsRead } from "../../blocks/access.ts";
+import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
+import type { BlockClient, BlockFileId } from "../../blocks/types.ts";
+import { checksumOfChecksums, unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { maxBulkFileBytes, maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
-import { workerApi } from "../../rpc/protocol/worker-api.ts";
+import { type PageRange, workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
+import type { BlockToken, BlockTokens } from "../../security/block-tokens.ts";
+import { maySeeTiers } from "../auth/control-access.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
+import type { BlockLoader } from "../ufs-load/block-loader.ts";
+import { readReplicas } from "./layout-source.ts";
+
+interface LocationOptions {
+  readonly blockStore: BlockStore;
+  readonly loader: BlockLoader;
+  readonly client: Pick<BlockClient, "read">;
+  readonly tokens?: BlockTokens | undefined;
+}
 
 /**
  * Registers the RPC handlers. `shared` returns the tier directories that the client on a connection
@@ -17,17 +31,58 @@ import type { TierDirectory } from "../tiers/directory.ts";
  */
 export function serveLocations(
   server: RpcServer,
-  blockStore: BlockStore,
+  { blockStore, loader, client, tokens }: LocationOptions,
   shared: (connection: number) => ReadonlySet<TierDirectory> | undefined,
 ): void {
-  const find = (ids: readonly BlockFileId[], connection: number) => {
-    if (ids.length > maxLocatedFiles) {
-      const reason = `expected at most ${maxLocatedFiles}`;
-      throw new WeirError("InvalidArgument", `Cannot look up ${ids.length} block files: ${reason}`);
+  const { blockSizeBytes } = blockStore;
+  const isValid = (token: BlockToken) => {
+    try {
+      return tokens?.verify(token) !== undefined;
+    } catch {
+      return false;
     }
+  };
+
+  server.handle(workerApi.locatePages, async (request, { connection, principal, signal }) => {
+    const { ranges, promote } = request;
+    requireFew(ranges.length);
+    for (const range of ranges) requireValid(range, blockSizeBytes);
+    const directories = shared(connection.id) ?? new Set();
+    // Loaded pages are served to everybody, and the worker reads the UFS with its own rights.
+    const valid = maySeeTiers(principal) ? undefined : (request.tokens ?? []).filter(isValid);
+    setMaxListeners(0, signal);
+    const load = async (range: PageRange) => {
+      const { ufs, from = [] } = range;
+      const read = { ...range, cache: true };
+      // While writers wait for space, the pages would be fetched and then not stored.
+      if (ufs === undefined || directories.size === 0 || blockStore.isFull) return;
+      if (valid?.some((token) => allowsRead(token, read, blockSizeBytes)) === false) return;
+      const others = from.length > 0 ? readReplicas(range, from, client) : undefined;
+      await loader.hold(range, ufs, { reason: "read", others, signal });
+    };
+    // After an error the client reads through the worker, and gets the error that way.
+    await Promise.allSettled(ranges.map(load));
+    const paths = new Map<string, number>();
+    const places = ranges.map((range) => {
+      const found = placeOf(blockStore, range);
+      if (found === undefined) return undefined;
+      const { blockFile, ...place } = found;
+      const { directory, path } = blockFile;
+      // Reading a hung disk would block the client's I/O threads too.
+      if (!directories.has(directory) || directory.hangs) return undefined;
+      if (range.ufs !== undefined) blockStore.touch(blockFile);
+      if (promote === true) blockStore.promoteSoon(blockFile);
+      if (!paths.has(path)) paths.set(path, paths.size);
+      return { file: paths.get(path)!, ...place };
+    });
+    return { paths: [...paths.keys()], places };
+  });
+
+  const find = (ids: readonly BlockFileId[], connection: number) => {
+    requireFew(ids.length);
     const directories = shared(connection);
     return ids.map((id) => {
-      const found = blockStore.peek(id);
+      const found = blockStore.peek(id) ?? blockStore.peek({ ...id, stripe: 0 });
       return found && directories?.has(found.directory) === true ? found : undefined;
     });
   };
@@ -36,7 +91,8 @@ export function serveLocations(
     const paths = new Map<string, number>();
     const places = find(blockFiles, connection.id).map((blockFile) => {
       const block = blockFile?.blocks.get(0);
-      if (blockFile === undefined || block === undefined) return undefined;
+      if (blockFile?.id.stripe !== undefined || blockFile === undefined || block === undefined)
+        return undefined;
       if (block.length > maxBulkFileBytes || blockFile.directory.hangs) return undefined;
       const { path, offset } = blockFile;
       if (!paths.has(path)) paths.set(path, paths.size);
@@ -52,4 +108,42 @@ export function serveLocations(
     }
     return {};
   });
+}
+
+/** Returns where the pages that cover a range are, if one file has them all. */
+function placeOf(blockStore: BlockStore, range: PageRange) {
+  const offset = range.offset - (range.offset % pageBytes);
+  const end = range.offset + range.length;
+  const found = blockStore.stripes.find(range, offset, end);
+  if (found === undefined || found.end < end) return undefined;
+  const { blockFile, index } = found;
+  const crcs: number[] = [];
+  let length = 0;
+  for (let at = found.offset, i = index; offset + length < end; at = 0, i++) {
+    const block = blockFile.blocks.get(i);
+    if (block === undefined || blockFile.damaged.has(i)) return undefined;
+    const wanted = Math.ceil((end - offset - length) / pageBytes) * pageBytes;
+    const to = Math.min(block.length, at + wanted);
+    crcs.push(...block.crcs.subarray(at / unitBytes, Math.ceil(to / unitBytes)));
+    length += to - at;
+  }
+  const position = blockFile.offset + index * blockFile.blockSizeBytes + found.offset;
+  return { blockFile, position, offset, length, crcs };
+}
+
+function requireFew(count: number): void {
+  if (count <= maxLocatedFiles) return;
+  const reason = `expected at most ${maxLocatedFiles}`;
+  throw new WeirError("InvalidArgument", `Cannot look up ${count} block files: ${reason}`);
+}
+
+function requireValid(range: PageRange, blockSizeBytes: number): void {
+  const { blockIndex, blockLength, offset, length, ufs } = range;
+  const isInBlock = length > 0 && offset + length <= blockLength && blockLength <= blockSizeBytes;
+  const isInPlace = ufs === undefined || ufs.blockOffset === blockIndex * blockSizeBytes;
+  if (isInBlock && isInPlace && (offset % stripeBytes) + length <= stripeBytes) return;
+  throw new WeirError(
+    "InvalidArgument",
+    `Cannot locate ${length} bytes at ${offset} of block ${blockIndex}: expected a range within one stripe of that block`,
+  );
 }

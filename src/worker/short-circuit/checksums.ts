@@ -33,10 +33,12 @@ export function serveChecksums(
   });
 
   server.handle(workerApi.verifyBlock, async (request, { connection }) => {
-    if (find(request, connection.id) === undefined) return {};
-    const { blockFile, blockIndex, offset } = request;
+    const { offset } = request;
+    const found = blockStore.stripes.find(request, offset, offset + 1);
+    if (found === undefined || !shared(connection.id)?.has(found.blockFile.directory)) return {};
     // The read itself verifies the whole unit and records any corruption.
-    await buffer(blockStore.read(blockFile, blockIndex, { offset, length: 1 })).catch(
+    const range = { offset: found.offset, length: 1 };
+    await buffer(blockStore.read(found.blockFile.id, found.index, range)).catch(
       undefinedOn("Corrupt", "NotFound"),
     );
     return {};

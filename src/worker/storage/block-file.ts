@@ -58,11 +58,21 @@ export interface FormerFile {
   readonly bytes: number;
 }
 
+export interface NewBlockFile {
+  readonly loaded: boolean;
+  readonly kept: boolean;
+  /** The space to reserve. */
+  readonly bytes: number;
+  readonly blockLength?: number;
+}
+
 export class BlockFile {
   readonly id: BlockFileId;
   readonly key: string;
   readonly blockSizeBytes: number;
-  /** True if loaded block by block from a UFS; false if written sequentially by a client or job. */
+  /** For a stripe, whose own "blocks" are pages: the length of the block that it is part of. */
+  readonly blockLength: number | undefined;
+  /** True if loaded from a UFS; false if written sequentially by a client or job. */
   loaded: boolean;
   directory: TierDirectory;
   /** The tier that contains `directory`. */
@@ -118,8 +128,11 @@ export class BlockFile {
   syncedRevision = 0;
 
   constructor(
-    options: Pick<BlockFile, "id" | "blockSizeBytes" | "loaded" | "kept" | "directory" | "tier">,
+    options: Pick<BlockFile, "id" | "blockSizeBytes" | "loaded" | "kept" | "directory" | "tier"> & {
+      readonly blockLength?: number | undefined;
+    },
   ) {
+    this.blockLength = options.blockLength;
     this.id = options.id;
     this.key = blockFileName(options.id);
     this.blockSizeBytes = options.blockSizeBytes;
@@ -222,6 +235,8 @@ export const sidecar = struct({
    * machine has rebooted and the data must be verified.
    */
   run: appended(unsigned()),
+  stripe: appended(unsigned()),
+  blockLength: appended(unsigned()),
 });
 
 /**
@@ -247,6 +262,7 @@ export function encodeSidecar(blockFile: BlockFile, { synced }: { synced: boolea
       length,
       crcs: new Uint8Array(crcs.buffer, crcs.byteOffset, crcs.byteLength),
     })),
+    blockLength: blockFile.blockLength,
     revision: blockFile.revision,
     run: synced ? undefined : blockFile.directory.bootId,
   });
@@ -264,8 +280,13 @@ export function decodeSidecar(
   if (encoded.length < 4 || crc32(body) !== encoded.readUInt32BE(body.length)) {
     throw new WeirError("Corrupt", "Cannot read a block file's metadata file: checksum mismatch");
   }
-  const { inode, writeId, blocks, revision, run, ...rest } = decode(sidecar, body, "sidecar");
-  const blockFile = new BlockFile({ id: { inode, writeId }, ...rest, ...place });
+  const { inode, writeId, stripe, blocks, revision, run, ...rest } = decode(
+    sidecar,
+    body,
+    "sidecar",
+  );
+  const id = stripe === undefined ? { inode, writeId } : { inode, writeId, stripe };
+  const blockFile = new BlockFile({ id, ...rest, ...place });
   blockFile.revision = revision;
   for (const { index, length, crcs } of blocks) {
     if (crcs.length !== 4 * Math.ceil(length / crcUnitBytes)) {

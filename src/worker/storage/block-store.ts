@@ -9,6 +9,7 @@
  * 3. `#blockFiles` holds exactly the block files that are readable or being created. Their bytes
  *    count toward their tiers' usage.
  */
+import { pageBytes } from "../../blocks/pages.ts";
 import { type BlockFileId, blockFileName, type Demand } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
@@ -18,10 +19,11 @@ import type { DiskTrouble, TierUsage } from "../../rpc/protocol/namespace.ts";
 import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import { ChangeLog } from "../heartbeat/change-log.ts";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
-import { BlockFile, maxPackedBytes, type Tier } from "./block-file.ts";
+import { BlockFile, maxPackedBytes, type NewBlockFile, type Tier } from "./block-file.ts";
 import { readBlockFile } from "./block-reader.ts";
 import { blockOf, discard, syncData, writeSidecar, writeWhole } from "./data-files.ts";
 import { BlockFileMoves } from "./moves.ts";
+import { Stripes } from "./stripes.ts";
 import { BlockFileScan } from "./startup-scan.ts";
 import { ReplicaChecks, type Opened, type ReadOthers } from "../integrity/replica-checks.ts";
 import { isFullDisk } from "../integrity/disk-errors.ts";
@@ -55,6 +57,7 @@ const fullForMs = 3000;
 export class BlockStore {
   readonly blockSizeBytes: number;
   readonly changes = new ChangeLog();
+  readonly stripes: Stripes = new Stripes(this);
   readonly checks: ReplicaChecks;
   readonly space: Capacity;
   readonly placement: Placement;
@@ -81,7 +84,10 @@ export class BlockStore {
       removals: this.#removals,
       open,
       noteDamage: (blockFile, blocks) => this.checks.noteAll(blockFile, blocks),
-      grown: (blockFile, bytes) => this.#dirty.charged(blockFile, bytes),
+      grown: (blockFile, bytes) => {
+        this.#dirty.charged(blockFile, bytes);
+        this.stripes.charged(blockFile, bytes);
+      },
     });
     this.checks = new ReplicaChecks({
       open,
@@ -258,7 +264,7 @@ export class BlockStore {
 
   /**
    * Reads a range of a block and verifies its checksums. `demand` returns how many bytes the reader
-   * can accept, which caps each chunk.
+   * can accept, which caps each chunk. In a stripe, the range may continue into later pages.
    * @throws WeirError `NotFound` if the range is missing; `Corrupt` if it is corrupt or unreadable
    */
   async *read(
@@ -268,14 +274,24 @@ export class BlockStore {
     demand?: Demand,
   ): AsyncIterable<Uint8Array> {
     const blockFile = await this.lookUp(id);
-    const block = this.find(id, blockIndex, range.offset + range.length);
+    const end = range.offset + range.length;
+    const step = id.stripe === undefined ? end : pageBytes;
+    let block = this.find(id, blockIndex, Math.min(end, step));
     if (blockFile === undefined || block === undefined) throw notHere(id, blockIndex);
     let opened: Opened<ReadableFile> | undefined;
     try {
       opened = await this.#open(blockFile, (directory, path) => directory.openForPieces(path, "r"));
       const source = { file: opened.file, inMemory: !blockFile.directory.persistent };
-      const position = opened.offset + blockIndex * blockFile.blockSizeBytes;
-      yield* readBlockFile(source, position, block, range, demand);
+      for (let offset = range.offset, left = end; ; offset = 0) {
+        const position = opened.offset + blockIndex * blockFile.blockSizeBytes;
+        const length = Math.min(left, step) - offset;
+        yield* readBlockFile(source, position, block, { offset, length }, demand);
+        left -= step;
+        if (left <= 0) return;
+        const next = blockFile.blocks.get(++blockIndex);
+        if (next === undefined || next.length < Math.min(left, step)) throw notHere(id, blockIndex);
+        block = next;
+      }
     } catch (error) {
       // If the block file has moved, corruption in the old file is irrelevant.
       const isItsFile = opened === undefined || opened.path === blockFile.path;
@@ -314,10 +330,7 @@ export class BlockStore {
    * Creates an empty block file in the tier that `Capacity.find` selects.
    * @throws WeirError `NoSpace`
    */
-  async create(
-    id: BlockFileId,
-    options: { loaded: boolean; kept: boolean; bytes: number },
-  ): Promise<BlockFile> {
+  async create(id: BlockFileId, options: NewBlockFile): Promise<BlockFile> {
     return await this.#afterRemovals(id, () => this.#create(id, options));
   }
 
@@ -327,14 +340,16 @@ export class BlockStore {
   }
 
   /**
-   * Stores a complete small block file in a shared pack file, without fsync. It is clean if it was
+   * Stores a block file of one block, in a pack if it is small, without fsync. It is clean if it was
    * `loaded` from a UFS, and dirty otherwise. Returns false and stores nothing if the write fails.
    * @throws WeirError `NoSpace`; `AlreadyExists`
    */
   put(id: BlockFileId, bytes: Uint8Array, { loaded }: { loaded: boolean }): Promise<boolean> {
     return this.#afterRemovals(id, async () => {
       const blockFile = this.#create(id, { loaded, kept: !loaded, bytes: bytes.length });
-      blockFile.record = blockFile.tier.reserveRecord(blockFile.directory, blockFile);
+      if (bytes.length <= maxPackedBytes) {
+        blockFile.record = blockFile.tier.reserveRecord(blockFile.directory, blockFile);
+      }
       try {
         await this.placement.exclusively(blockFile, async () => {
           await writeWhole(blockFile, bytes, { sync: false });
@@ -357,17 +372,25 @@ export class BlockStore {
     return await action();
   }
 
-  #create(id: BlockFileId, options: { loaded: boolean; kept: boolean; bytes: number }): BlockFile {
+  #create(id: BlockFileId, options: NewBlockFile): BlockFile {
     const key = blockFileName(id);
     if (this.#blockFiles.has(key)) {
       throw new WeirError("AlreadyExists", `Cannot create block file "${key}": it already exists`);
     }
-    const { loaded, kept, bytes } = options;
+    const { loaded, kept, bytes, blockLength } = options;
     const tier = this.space.find(id.inode, options);
     if (tier === undefined) throw this.#full({ key, loaded });
     const directory = tier.directoryFor()!;
-    const { blockSizeBytes } = this;
-    const blockFile = new BlockFile({ id, blockSizeBytes, loaded, kept, directory, tier });
+    const blockSizeBytes = id.stripe === undefined ? this.blockSizeBytes : pageBytes;
+    const blockFile = new BlockFile({
+      id,
+      blockSizeBytes,
+      blockLength,
+      loaded,
+      kept,
+      directory,
+      tier,
+    });
     // Start the metadata revision at the current time in microseconds. A deleted block file of the
     // same name may reappear when a hung disk recovers, and recovery keeps the higher revision.
     blockFile.revision = 1000 * Math.floor(this.#options.clock.wallMs());
@@ -531,6 +554,7 @@ export class BlockStore {
     blockFile.dropped = true;
     this.#blockFiles.delete(blockFile.key);
     this.#dirty.delete(blockFile);
+    this.stripes.delete(blockFile);
     blockFile.tier.blockFiles.delete(blockFile);
     this.changes.note(blockFile.key, blockFile.id, true);
     this.#charge(blockFile, -blockFile.bytes);
@@ -548,6 +572,7 @@ export class BlockStore {
 
   /** Returns a block file's heartbeat report, or undefined if it is missing or empty. */
   report(id: BlockFileId): BlockFileReport | undefined {
+    if (id.stripe !== undefined) return this.stripes.report(id);
     const blockFile = this.peek(id);
     if (blockFile === undefined || blockFile.blocks.size === 0) return undefined;
     const { kept, loaded, damaged, isEndangered } = blockFile;
@@ -600,12 +625,14 @@ export class BlockStore {
     const { order, clock } = this.#options;
     this.#blockFiles.set(blockFile.key, blockFile);
     if (blockFile.kept) this.#dirty.add(blockFile);
+    this.stripes.add(blockFile);
     const score = evictionScoreOfUse(order, clock.monotonicMs() - ageMs);
     blockFile.tier.blockFiles.set(blockFile, score);
   }
 
   #charge(blockFile: BlockFile, bytes: number): void {
     this.#dirty.charged(blockFile, bytes);
+    this.stripes.charged(blockFile, bytes);
     blockFile.bytes += bytes;
     blockFile.directory.usedBytes += bytes;
   }

@@ -10,6 +10,7 @@ import type { Dir } from "node:fs";
 import { opendir } from "node:fs/promises";
 import { join } from "node:path";
 import pMap from "p-map";
+import { pageBytes } from "../../blocks/pages.ts";
 import { sleep } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
@@ -46,7 +47,7 @@ const bulkScanThreshold = 1000;
 /**
  * Matches a block file's data and metadata files. Anything else, except a pack file, is deleted.
  */
-const fileName = /^(\d+\.\d+)(?:\.meta|(\.unsynced))?$/;
+const fileName = /^(\d+\.\d+(?:\.\d+)?)(?:\.meta|(\.unsynced))?$/;
 
 export interface BlockFileScanOptions {
   readonly tiers: readonly Tier[];
@@ -327,8 +328,8 @@ function createdMs({ revision }: BlockFile): number {
 }
 
 /** Whether a replica was loaded from the UFS with another block size, and can be discarded. */
-function isOfOtherSize({ loaded, blockSizeBytes }: BlockFile, now: number): boolean {
-  return loaded && blockSizeBytes !== now;
+function isOfOtherSize({ id, loaded, blockSizeBytes }: BlockFile, now: number): boolean {
+  return loaded && blockSizeBytes !== (id.stripe === undefined ? now : pageBytes);
 }
 
 async function* namesIn(directory: TierDirectory): AsyncIterable<readonly string[]> {

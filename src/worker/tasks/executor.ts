@@ -128,6 +128,7 @@ export class TaskExecutor {
       case "dropBlockFiles": {
         const { blockStore } = this.#options;
         for (const id of task.blockFiles) {
+          await blockStore.stripes.drop(id);
           const blockFile = await blockStore.lookUp(id);
           if (blockFile === undefined || (blockFile.kept && !task.kept)) continue;
           blockStore.drop(blockFile);
@@ -139,8 +140,7 @@ export class TaskExecutor {
       case "compact":
         return compact(task, this.#options, signal);
       case "copyBlockFile":
-        await copyBlockFile(task, this.#options, signal);
-        return { kind: "copied", taskId };
+        return { kind: "copied", taskId, ...(await copyBlockFile(task, this.#options, signal)) };
     }
   }
 

@@ -11,11 +11,12 @@ type LoadTask = Extract<Task, { kind: "loadObjects" }>;
  * Caches the objects. An object that fails is reported as not loaded, and does not stop the others.
  */
 export async function loadObjects(
-  { taskId, objects }: LoadTask,
+  { taskId, objects, isPrefetch }: LoadTask,
   { blockStore, loader }: Pick<CopyOptions, "blockStore" | "loader">,
   signal: AbortSignal,
 ): Promise<TaskResult> {
-  const load = async ({ inode, size, ufs }: LoadTask["objects"][number]) => {
+  const striped: number[] = [];
+  const load = async ({ inode, size, ufs }: LoadTask["objects"][number], index: number) => {
     signal.throwIfAborted();
     const blockFile = { inode, writeId: ufs.writeId };
     if ((await blockStore.lookUp(blockFile)) !== undefined) return undefined;
@@ -24,13 +25,20 @@ export async function loadObjects(
       attributes = { mode, uid, gid, mtime };
     };
     await loader.hold(
-      { blockFile, blockIndex: 0, blockLength: size, offset: 0, length: size, cache: true },
+      { blockFile, blockIndex: 0, blockLength: size, offset: 0, length: size },
       { blockOffset: 0, onAttributes, ...ufs },
+      { reason: isPrefetch === true ? "prefetch" : "load", signal },
     );
+    if (blockStore.peek(blockFile) === undefined) striped.push(index);
     return { attributes };
   };
-  const outcomes = await pMap(objects, (object) => load(object).catch(() => undefined), {
+  const outcomes = await pMap(objects, (object, i) => load(object, i).catch(() => undefined), {
     concurrency: bulkLoadConcurrency,
   });
-  return { kind: "objectsLoaded", taskId, objects: outcomes };
+  return {
+    kind: "objectsLoaded",
+    taskId,
+    objects: outcomes,
+    ...(striped.length > 0 && { striped }),
+  };
 }

@@ -2,17 +2,23 @@
  * Replicates a block file to this worker: as a dirty replica if it is unpersisted, otherwise as
  * cache. Only missing or corrupt data is fetched.
  */
+import pMap from "p-map";
+import { maxJoinedBytes, stripeBytes } from "../../blocks/pages.ts";
 import { type Layout, readLayout } from "../../blocks/read/layout-reader.ts";
-import type { BlockClient, BlockRead } from "../../blocks/types.ts";
+import type { BlockClient } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { Task } from "../../rpc/protocol/tasks.ts";
+import { readReplicas } from "../read/layout-source.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockFile } from "../storage/block-file.ts";
 import type { BlockFileWriters } from "../storage/sink.ts";
 
 export type CopyTask = Extract<Task, { kind: "copyBlockFile" }>;
+
+/** Stripes that one task loads at a time. */
+const stripesAtOnce = 8;
 
 export interface CopyOptions {
   readonly blockStore: BlockStore;
@@ -22,18 +28,20 @@ export interface CopyOptions {
 }
 
 /**
- * Creates the replica and, if it is dirty and in a disk tier, syncs it.
+ * Creates the replica and, if it is dirty and in a disk tier, syncs it. Returns the copied blocks
+ * that are in stripes, unless one block file has them all.
  * @throws WeirError if no source has the data or no tier has space
  */
 export async function copyBlockFile(
   task: CopyTask,
   options: CopyOptions,
   signal: AbortSignal,
-): Promise<void> {
+): Promise<{ readonly striped?: readonly number[] }> {
   // Record the pin now, so that the new replica is created in the medium it is pinned to.
   if (task.medium !== undefined) options.blockStore.space.pinned.set(task.inode, task.medium);
-  if (task.ufs === undefined) await copyDirty(task, options, signal);
-  else await cache(task, task.ufs, options, signal);
+  if (task.ufs !== undefined) return await cache(task, task.ufs, options, signal);
+  await copyDirty(task, options, signal);
+  return {};
 }
 
 async function copyDirty(task: CopyTask, options: CopyOptions, signal: AbortSignal): Promise<void> {
@@ -84,43 +92,54 @@ async function verifyAndRepair(
 async function cache(
   task: CopyTask,
   ufs: NonNullable<CopyTask["ufs"]>,
-  options: CopyOptions,
+  { blockStore, loader, client }: CopyOptions,
   signal: AbortSignal,
-): Promise<void> {
-  const { blockStore, loader } = options;
-  const { inode, writeId, size } = task;
+): Promise<{ readonly striped?: readonly number[] }> {
+  const { inode, writeId, size, bytesPerSecond } = task;
   const blockFile = { inode, writeId };
-  const { blockSizeBytes } = blockStore;
+  const { blockSizeBytes, stripes } = blockStore;
   const found = await blockStore.lookUp(blockFile);
-  // A replica written by a client cannot be completed from the UFS. If it is partial, drop it and
-  // load it again.
-  const isPart = found?.loaded === false && found.prefixLength < size;
-  const mustDrop = isPart && !found.kept && found.writers === 0;
+  const isSmall = size <= maxJoinedBytes;
+  // A partial block file cannot be completed, and would keep a whole one from being made.
+  const mustDrop =
+    isSmall && found?.kept === false && found.writers === 0 && found.soundLength < size;
   if (mustDrop) blockStore.drop(found);
-  const beganMs = performance.now();
-  const { from = 0, to = Infinity } = task.blocks ?? {};
-  // If the partial replica was just dropped, load from block 0 instead of `from`. The leader asked
-  // only for the missing blocks, and expects the earlier blocks to be on this worker too.
-  const begin = mustDrop ? 0 : from * blockSizeBytes;
-  const end = Math.min(size, to * blockSizeBytes);
-  for (let offset = begin; offset < end; offset += blockSizeBytes) {
-    signal.throwIfAborted();
-    if (task.bytesPerSecond !== undefined) {
-      const dueMs = beganMs + ((offset - begin) / task.bytesPerSecond) * 1000;
-      await sleep(Math.max(0, dueMs - performance.now()), signal);
+  // The leader asks only for the missing blocks, and expects the dropped ones to be here too.
+  const { from = 0, to = Infinity } = (mustDrop ? undefined : task.blocks) ?? {};
+  const end = Math.min(to, Math.ceil(size / blockSizeBytes));
+  const blocks = Array.from({ length: end - from }, (_, i) => {
+    const blockLength = Math.min(blockSizeBytes, size - (from + i) * blockSizeBytes);
+    return { blockFile, blockIndex: from + i, blockLength };
+  });
+  const ranges = function* () {
+    for (const block of blocks) {
+      for (let offset = 0; offset < block.blockLength; offset += stripeBytes) {
+        yield { ...block, offset, length: Math.min(stripeBytes, block.blockLength - offset) };
+      }
     }
-    const length = Math.min(blockSizeBytes, size - offset);
-    const block: BlockRead = {
-      ...{ blockFile, blockIndex: offset / blockSizeBytes, blockLength: length },
-      ...{ offset: 0, length, cache: true },
-    };
-    const source = { ...ufs, blockOffset: offset };
-    const others = (ending: AbortSignal) => {
-      const either = AbortSignal.any([signal, ending]);
-      return readOthers(task, { offset, length }, options, either);
-    };
-    await loader.hold(block, source, task.from.length > 0 ? others : undefined);
-  }
+  };
+  let dueMs = performance.now();
+  await pMap(
+    ranges(),
+    async (range) => {
+      if (bytesPerSecond !== undefined) {
+        const waitMs = dueMs - performance.now();
+        dueMs += (range.length / bytesPerSecond) * 1000;
+        await sleep(Math.max(0, waitMs), signal);
+      }
+      signal.throwIfAborted();
+      const source = { ...ufs, blockOffset: range.blockIndex * blockSizeBytes };
+      const others = task.from.length > 0 ? readReplicas(range, task.from, client) : undefined;
+      await loader.hold(range, source, { reason: "load", others, signal });
+    },
+    { concurrency: stripesAtOnce },
+  );
+  // If the stripes cannot be joined, the file is still cached. It only lacks passthrough.
+  if (isSmall) await stripes.join(blockFile, size).catch(() => undefined);
+  const whole = blockStore.peek(blockFile)?.blocks;
+  if (blocks.every((each) => whole?.get(each.blockIndex)?.length === each.blockLength)) return {};
+  const indexes = blocks.map(({ blockIndex }) => blockIndex);
+  return { striped: indexes.filter((index) => stripes.pagesOf(blockFile, index).isWhole) };
 }
 
 /** Reads a range of the block file from the source workers. */

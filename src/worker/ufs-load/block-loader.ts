@@ -1,25 +1,25 @@
 /**
- * Handles cache misses: reads blocks from the UFS and caches them while serving readers. Small
- * reads of a large block bypass the cache (see `BlockDemand`), unless they are `eager`.
+ * Reads blocks through the cache. A miss fetches the requested range, rounded out to pages, and
+ * nothing more: read-ahead is the reader's job.
  *
  * Invariants
- * 1. All readers of a block share one load and read its file. Only small blocks stay in memory.
- * 2. A block is published only when complete and the UFS has confirmed the object's version.
+ * 1. A page is part of at most one fetch, which all its readers share. A fetch covers adjacent
+ *    missing pages of one stripe.
+ * 2. Bytes can be served as they arrive, because a UFS read fails rather than return another version
+ *    of the object. They are stored only after the read has ended without an error.
+ * 3. A disk that is full, failing or hung never fails a read of data that is in the UFS.
  */
-import { once, setMaxListeners } from "node:events";
-import { timeoutSignal } from "../../lib/clock.ts";
-import type { BlockInfo } from "../../blocks/block-checksums.ts";
-import { type BlockRead, blockFileName, type Demand } from "../../blocks/types.ts";
+import { setMaxListeners } from "node:events";
+import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
+import { type BlockRead, blockFileName, type Demand, type UfsSource } from "../../blocks/types.ts";
+import { waitAtMost } from "../../lib/clock.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { unlinkedPath } from "../../lib/reserved-names.ts";
 import type { ReadOptions, UnderFileSystem } from "../../ufs/types.ts";
-import { BlockDemand } from "./block-demand.ts";
-import { Load, smallBlockBytes } from "./block-load.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import type { BlockFile } from "../storage/block-file.ts";
-import { isDiskError } from "../integrity/disk-errors.ts";
+import { Fetch, FetchQueue } from "./fetch.ts";
 
 export interface BlockLoaderOptions {
   readonly blockStore: BlockStore;
@@ -28,43 +28,32 @@ export interface BlockLoaderOptions {
   readonly logger: Logger;
 }
 
-/** Limits on concurrent loads of large and small blocks. Further reads bypass the cache. */
-const maxLoads = 16;
-const maxSmallLoads = 64;
-const smallBytes = 1024 * 1024;
-/**
- * Prefetches start only while less than this fraction of the limit on concurrent loads is in use.
- */
-const aheadShare = 1 / 2;
-/**
- * If a reader's offset is more than this many bytes beyond the part of the block loaded so far, it
- * reads from the UFS directly instead of waiting.
- */
-const followBytes = 4 * 1024 * 1024;
-/** Maximum time that a short-circuit reader waits for a load. */
-const leadMs = 1000;
+/** How long a short-circuit reader waits for the disk. It then gets the pages from memory. */
+const storeWaitMs = 3000;
+/** The largest chunk that is copied out of a fetch. */
+const pieceBytes = 512 * 1024;
 
-/**
- * Where to read a block in the UFS. `isPreload` is set if no client is reading the block, so that
- * the load is not counted as a cache miss.
- */
-type Source = NonNullable<BlockRead["ufs"]> &
-  Pick<ReadOptions, "onAttributes"> & { readonly isPreload?: true };
-type Block = Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength" | "promote">;
-/** Reads a block from other workers. The stream may end early. */
-type Others = (signal: AbortSignal) => AsyncIterable<Uint8Array>;
+/** `isPreload` is set if no client is reading, so that the fetch does not count as a cache miss. */
+type Source = UfsSource & Pick<ReadOptions, "onAttributes"> & { readonly isPreload?: boolean };
+type Range = Pick<BlockRead, "offset" | "length">;
+type Block = Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength">;
+/** Reads a range of a block from other workers. The stream may end early. */
+export type Others = (range: Range, signal: AbortSignal) => AsyncIterable<Uint8Array>;
+
+interface Miss {
+  readonly reason: Parameters<BlockStore["admits"]>[2];
+  readonly others?: Others | undefined;
+  readonly signal: AbortSignal;
+  /** The reader takes the bytes from the fetch, not from the disk. */
+  readonly isStreamed?: boolean;
+}
 
 export class BlockLoader {
   readonly #options: BlockLoaderOptions;
-  readonly #loads = new Map<string, Load>();
-  /** Fraction of the limit on concurrent loads that is in use. */
-  #share = 0;
-  readonly #demand = new BlockDemand();
-  /**
-   * Makes loads into the same block file start one at a time, because reserving space for a block
-   * may move the file.
-   */
-  readonly #beginnings = new Map<string, Promise<unknown>>();
+  /** The fetches in flight, by stripe. */
+  readonly #fetches = new Map<string, Set<Fetch>>();
+  readonly #running = new Set<Promise<void>>();
+  readonly #queue = new FetchQueue();
   readonly #closing = new AbortController();
   #ufsBytes = 0;
   #missBytes = 0;
@@ -84,308 +73,257 @@ export class BlockLoader {
     return this.#missBytes;
   }
 
-  /** Reads a range of a block. @throws WeirError UFS errors; `Stale` if the object changed */
+  /**
+   * Reads a range of a block. `staged` looks for a source if the request has none.
+   * @throws WeirError UFS errors; `Stale` if the object changed; without a source, `NotFound` or the
+   *   error of the local replica
+   */
   async *read(
     request: BlockRead,
-    source: Source,
     signal: AbortSignal,
-    demand?: Demand,
+    options: { demand?: Demand | undefined; staged?: () => Promise<UfsSource | undefined> } = {},
   ): AsyncIterable<Uint8Array> {
-    const load = this.#isToLoad(request) ? await this.#loadToFollow(request, source) : undefined;
-    if (load === undefined || request.offset > load.written + followBytes) {
-      load?.release();
-      const range = { offset: source.blockOffset + request.offset, length: request.length };
-      yield* this.#fromUfs(request.blockFile.inode, source, range, signal);
-      return;
-    }
-    let got = 0;
-    try {
-      for await (const piece of load.follow(request, signal, demand)) {
-        got += piece.length;
-        yield piece;
-      }
-      return;
-    } catch (error) {
-      signal.throwIfAborted();
-      const hangs = this.#options.blockStore.peek(request.blockFile)?.directory.hangs === true;
-      const isDamaged = isDiskError(error) || hasCode(error, "Corrupt");
-      if (load.refusal === undefined && !isDamaged && !hangs) throw error;
-    } finally {
-      load.release();
-    }
-    // The local disk is full, failing or hung. That must not fail the read, so get the remaining
-    // bytes directly from the UFS.
-    const offset = source.blockOffset + request.offset + got;
-    const rest = { offset, length: request.length - got };
-    yield* this.#fromUfs(request.blockFile.inode, source, rest, signal);
-  }
-
-  /**
-   * Caches a whole block, reading from `others` first and the remainder from the UFS.
-   * @throws WeirError `NoSpace` if the tiers are full, `Busy` at the load limit, or UFS errors
-   */
-  async hold(request: BlockRead, source: Source, others?: Others): Promise<void> {
     const { blockStore } = this.#options;
-    const { blockFile, blockIndex } = request;
-    const isHere = () => blockStore.peek(blockFile)?.blocks.has(blockIndex) === true;
-    if (isHere()) return;
-    const operation = `Cannot cache block ${blockIndex} of "${blockFileName(blockFile)}"`;
-    if (!this.#canStartLoad) {
-      throw new WeirError(
-        "Busy",
-        `${operation}: too many blocks are being loaded at once (${this.#loads.size})`,
-      );
-    }
-    const load = await this.#loadOf(request, { ...source, isPreload: true }, others);
-    if (load === undefined) {
-      if (isHere()) return;
-      throw new WeirError("NoSpace", `${operation}: the tiers have no space for it`);
-    }
-    try {
-      await load.whole();
-    } finally {
-      load.release();
+    const { ufs } = request;
+    const end = request.offset + request.length;
+    let at = request.offset;
+    let source = ufs;
+    /** The last error of the cache, and the offset at which it cannot be used. */
+    let failure: Error | undefined;
+    let failedAt = -1;
+    /** Misses before this offset were already fetched or refused once, and now bypass the cache. */
+    let triedUpTo = 0;
+    const isCaching = request.cache && ufs !== undefined;
+    while (at < end) {
+      const stop = Math.min(end, at - (at % stripeBytes) + stripeBytes);
+      try {
+        if (!blockStore.isScanned) await this.#lookUp(request, at);
+      } catch (error) {
+        [failure, failedAt] = [error as Error, at];
+      }
+      if (isCaching && at >= triedUpTo && failedAt !== at) {
+        this.#start(request, { from: at, to: stop }, ufs, {
+          reason: "read",
+          signal,
+          isStreamed: true,
+        });
+        triedUpTo = stop;
+      }
+      const cached = failedAt === at ? undefined : blockStore.stripes.find(request, at, end);
+      const fetch = this.#fetchAt(request, at);
+      let pieces: AsyncIterable<Uint8Array>;
+      if (cached !== undefined) {
+        const range = { offset: cached.offset, length: cached.end - at };
+        pieces = blockStore.read(cached.blockFile.id, cached.index, range, options.demand);
+        if (request.promote === true) blockStore.promoteSoon(cached.blockFile);
+      } else if (fetch !== undefined) {
+        pieces = follow(fetch, { from: at, to: Math.min(end, fetch.to) }, signal, options.demand);
+        void this.#noteRead(request, fetch);
+      } else {
+        // A source that the reader did not know of is not cached: its block length may be outdated.
+        source ??= await options.staged?.();
+        if (source === undefined) throw failure ?? notHere(request);
+        const to = failedAt === at ? stop : this.#missingUpTo(request, at, isCaching ? stop : end);
+        const range = { offset: source.blockOffset + at, length: to - at };
+        pieces = this.#fromUfs(request.blockFile.inode, source, range, signal);
+      }
+      try {
+        for await (const piece of pieces) {
+          signal.throwIfAborted();
+          at += piece.length;
+          yield piece;
+        }
+      } catch (error) {
+        signal.throwIfAborted();
+        if (cached === undefined) throw error;
+        // A corrupt page has been dropped, so fetch it again. Do that only once for each read.
+        if (failure === undefined && !blockStore.stripes.find(request, at, end)) triedUpTo = 0;
+        else failedAt = at;
+        failure = error as Error;
+      }
     }
   }
 
   /**
-   * Starts caching a block for a client that reads the worker's files directly, and waits up to a
-   * second for bytes [0, end). An `end` of 0 is a prefetch, which is skipped if the worker is busy.
-   * Returns the length and checksums of the available part, or undefined if nothing is being cached.
-   *
-   * @throws WeirError as `read`
+   * Caches a range of a block, reading from `others` first and the remainder from the UFS.
+   * @throws WeirError `NoSpace` if the range is not admitted or does not fit; UFS and disk errors
    */
-  async lead(
-    block: Block,
-    source: Source,
-    end: number,
-    others?: Others,
-  ): Promise<BlockInfo | undefined> {
-    const { blockFile, blockIndex } = block;
-    const blockHere = () => this.#options.blockStore.peek(blockFile)?.blocks.get(blockIndex);
-    const attemptTimeout = timeoutSignal(leadMs);
-    let load: Load | undefined;
-    if (blockHere() === undefined) {
-      if (end === 0 && this.#share >= aheadShare) return undefined;
-      const beginning = this.#loadOf(block, source, others);
-      const late = once(attemptTimeout, "abort").then(() => "late" as const);
-      const begun = await Promise.race([beginning, late]);
-      if (begun === "late") {
-        // The load has not started in time, perhaps because the file is moving between tiers. The
-        // client falls back to reading over the network.
-        void beginning.then((each) => each?.release());
-        return undefined;
-      }
-      load = begun;
+  async hold(block: Block & Range, source: Source, miss: Miss): Promise<void> {
+    const { reason, signal } = miss;
+    const counted = { ...source, isPreload: reason !== "read" };
+    const end = block.offset + block.length;
+    const fetches: Fetch[] = [];
+    for (let from = block.offset; from < end; ) {
+      const to = Math.min(end, from - (from % stripeBytes) + stripeBytes);
+      await this.#lookUp(block, from);
+      const started = this.#start(block, { from, to }, counted, miss);
+      if (started === undefined) throw noSpace(block);
+      fetches.push(...started);
+      from = to;
     }
-    if (load === undefined) {
-      const here = blockHere();
-      // Check that the stored block reaches `end`. A block that a client wrote to this worker may
-      // be partial, and its remainder is never loaded from the UFS.
-      return here !== undefined && here.length >= end ? here : undefined;
+    for (const fetch of fetches) {
+      await fetch.until(() => fetch.state !== "running", signal);
+      const stored = fetch.until(() => fetch.state === "over", signal);
+      await (reason === "read" ? waitAtMost(storeWaitMs, stored) : stored);
+      if (fetch.refusal !== undefined) throw fetch.refusal;
     }
-    try {
-      await load.reaches(end, attemptTimeout);
-    } catch (error) {
-      if (!attemptTimeout.aborted) throw error;
-    } finally {
-      load.release();
-    }
-    return load.stored;
   }
 
   async close(): Promise<void> {
     this.#closing.abort(new WeirError("Unavailable", "The worker is stopping"));
-    await Promise.all([...this.#loads.values()].map((load) => load.ended));
+    await Promise.all(this.#running);
   }
 
-  get #canStartLoad(): boolean {
-    return this.#share < 1;
+  /** Makes the startup scan find the files that may have byte `offset` of a block. */
+  async #lookUp(block: Block, offset: number): Promise<void> {
+    const { blockStore } = this.#options;
+    await blockStore.lookUp(block.blockFile);
+    await blockStore.lookUp(blockStore.stripes.idOf(block, offset));
   }
 
-  #isToLoad(request: BlockRead): boolean {
-    if (!request.cache) return false;
-    if (request.eager === true) return true;
-    const name = blockName(request);
-    return this.#loads.has(name) || this.#demand.isWorthwhile(name, request);
+  /** Records an access to the pages of a fetch, once they are stored. */
+  async #noteRead(request: BlockRead, fetch: Fetch): Promise<void> {
+    const { blockStore } = this.#options;
+    await fetch.until(() => fetch.state === "over", this.#closing.signal).catch(() => undefined);
+    const stored = blockStore.stripes.find(request, fetch.from, fetch.to)?.blockFile;
+    if (stored === undefined) return;
+    blockStore.touch(stored);
+    if (request.promote === true) blockStore.promoteSoon(stored);
   }
 
-  /**
-   * Joins or starts the load of a block, so that a reader can stream the data as it arrives.
-   * Returns undefined if the reader must go to the UFS directly, as for a large block that cannot
-   * be cached. A small block is buffered in memory, so it can be streamed even then.
-   */
-  async #loadToFollow(request: Block, source: Source): Promise<Load | undefined> {
-    const load = this.#join(request, source);
-    return load?.gathered !== undefined ? load : this.#ifCached(load);
-  }
-
-  /**
-   * Joins or starts the load of a block. The caller must release the result. Returns undefined if
-   * the block cannot be cached, or is already complete in a pack (a file shared by small blocks).
-   */
-  async #loadOf(request: Block, source: Source, others?: Others): Promise<Load | undefined> {
-    return this.#ifCached(this.#join(request, source, others));
-  }
-
-  async #ifCached(load: Load | undefined): Promise<Load | undefined> {
-    await load?.begun;
-    if (load?.isWorthAwaiting === true) return load;
-    load?.release();
+  #fetchAt(block: Block, offset: number): Fetch | undefined {
+    if (this.#fetches.size === 0) return undefined;
+    const key = blockFileName(this.#options.blockStore.stripes.idOf(block, offset));
+    for (const fetch of this.#fetches.get(key) ?? []) {
+      if (fetch.from <= offset && offset < fetch.to) return fetch;
+    }
     return undefined;
   }
 
-  /** Joins the running load, or starts one if under the limit. The caller must release it. */
-  #join(request: Block, source: Source, others?: Others): Load | undefined {
-    const key = blockName(request);
-    const known = this.#loads.get(key);
-    known?.retain();
-    if (known !== undefined || !this.#canStartLoad) return known;
-    const load = new Load();
-    const share = 1 / (request.blockLength > smallBytes ? maxLoads : maxSmallLoads);
-    this.#loads.set(key, load);
-    this.#share += share;
-    load.retain();
-    void this.#run(load, request, source, others).finally(() => {
-      this.#loads.delete(key);
-      this.#share -= share;
-    });
-    return load;
+  /** Returns where the run of pages ends that starts at `from` and is neither cached nor coming. */
+  #missingUpTo(block: Block, from: number, limit: number): number {
+    const { stripes } = this.#options.blockStore;
+    for (let at = from - (from % pageBytes) + pageBytes; at < limit; at += pageBytes) {
+      const to = Math.min(limit, at + pageBytes);
+      if (this.#fetchAt(block, at) !== undefined || stripes.find(block, at, to)?.end === to)
+        return at;
+    }
+    return limit;
   }
 
-  /** Runs a load to completion. Never rejects. */
-  async #run(load: Load, request: Block, source: Source, others?: Others): Promise<void> {
+  /**
+   * Starts to fetch the missing pages of a range within one stripe. Returns all fetches that the
+   * range waits for, or undefined if the pages are not admitted.
+   */
+  #start(block: Block, range: { from: number; to: number }, source: Source, miss: Miss) {
+    const { blockStore } = this.#options;
+    const end = Math.min(block.blockLength, Math.ceil(range.to / pageBytes) * pageBytes);
+    const joined: Fetch[] = [];
+    const missing: Fetch[] = [];
+    for (let at = range.from - (range.from % pageBytes); at < range.to; ) {
+      const cachedTo = blockStore.stripes.find(block, at, end)?.end ?? at;
+      if (cachedTo >= range.to) break;
+      if (cachedTo >= at + pageBytes) at = cachedTo - (cachedTo % pageBytes);
+      else {
+        const known = this.#fetchAt(block, at);
+        const fetch = known ?? new Fetch(at, this.#missingUpTo(block, at, end));
+        (known === undefined ? missing : joined).push(fetch);
+        fetch.signals.add(miss.signal);
+        at = Math.ceil(fetch.to / pageBytes) * pageBytes;
+      }
+    }
+    if (miss.reason === "load") for (const fetch of joined) fetch.reason = "load";
+    if (missing.length === 0) return joined;
+    const isAdmitted = this.#admits(block, missing, miss);
+    // Readers of a small block share one request even if the block is not stored.
+    if (!isAdmitted && !(miss.isStreamed === true && block.blockLength <= pageBytes))
+      return undefined;
+    for (const fetch of missing) {
+      if (isAdmitted) fetch.reason = miss.reason;
+      const running = this.#run(fetch, block, source, miss.others);
+      this.#running.add(running);
+      void running.then(() => this.#running.delete(running));
+    }
+    return [...joined, ...missing];
+  }
+
+  #admits(block: Block, missing: readonly Fetch[], { reason }: Miss): boolean {
+    const { blockStore } = this.#options;
+    const bytes = missing.reduce((sum, { from, to }) => sum + to - from, 0);
+    const first = missing[0]!;
+    const isObject = this.#isObject(block, first);
+    const id = isObject ? block.blockFile : blockStore.stripes.idOf(block, first.from);
+    return this.#fits(block, bytes, reason) && blockStore.admits(id, bytes, reason);
+  }
+
+  /** A load must fit beside the rest of its object, or it would evict that and report success. */
+  #fits({ blockFile }: Block, bytes: number, reason: Miss["reason"]): boolean {
+    const { stripes, tiers, dirtyBytes } = this.#options.blockStore;
+    const ownBytes = reason === "load" ? stripes.bytesOf(blockFile) : 0;
+    return dirtyBytes + ownBytes + bytes <= tiers.reduce((sum, tier) => sum + tier.limitBytes, 0);
+  }
+
+  /** Whether a fetch covers a whole object, which can then be stored as an ordinary block file. */
+  #isObject({ blockFile, blockIndex, blockLength }: Block, { from, to }: Fetch): boolean {
+    const { blockStore } = this.#options;
+    const isOnlyBlock = blockIndex === 0 && blockLength < blockStore.blockSizeBytes;
+    return isOnlyBlock && to - from === blockLength && blockStore.peek(blockFile) === undefined;
+  }
+
+  /** Queues a fetch, runs it and stores its pages. Never rejects. */
+  async #run(fetch: Fetch, block: Block, source: Source, others?: Others): Promise<void> {
     const { blockStore, logger } = this.#options;
-    let blockFile: BlockFile | undefined;
-    load.retain();
-    const whole = this.#wholeBlock(request, source, others);
-    // If block 0 is shorter than the block size, it is the whole file. A file that is small enough
-    // is stored in a shared pack file.
-    const isPackable = request.blockIndex === 0 && blockStore.isPackable(request.blockLength);
-    const isSmall = isPackable || request.blockLength <= smallBlockBytes;
-    const chunks = isSmall ? load.gather(whole) : whole;
-    try {
-      if (isPackable && (await this.#pack(request, await load.gathered!))) return;
-      blockFile = await this.#begin(load, request);
-      if (blockFile === undefined) {
-        await load.gathered;
-        return;
+    const { blockFile } = block;
+    const key = blockFileName(blockStore.stripes.idOf(block, fetch.from));
+    const fetches = this.#fetches.get(key) ?? new Set();
+    this.#fetches.set(key, fetches.add(fetch));
+    const length = fetch.to - fetch.from;
+    await this.#queue.run({ mountId: source.mountId, inode: blockFile.inode, length }, async () => {
+      try {
+        if ([...fetch.signals].some(({ aborted }) => !aborted)) {
+          await this.#fill(fetch, blockFile.inode, source, others);
+          fetch.state = "fetched";
+          fetch.wake();
+          await this.#store(fetch, block);
+        }
+      } catch (thrown) {
+        const err = toWeirError(thrown, `Cannot load "${key}"`);
+        logger.debug({ err }, "load failed");
+        if (fetch.state === "running") fetch.failure = err;
+        else fetch.refusal = err;
       }
-      const block = await load.fill(untilDropped(blockFile, chunks));
-      await blockStore.publish(blockFile, new Map([[request.blockIndex, block]]), { sync: false });
-      load.finish(undefined);
-    } catch (error) {
-      const known = toWeirError(error, `Cannot load "${blockFileName(request.blockFile)}"`);
-      logger.debug({ err: known }, "load failed");
-      if (load.refusal !== undefined) blockFile?.directory.noteError(load.refusal, "write");
-      // The load failed, so release its reserved space. The exception is a block that is readable
-      // because only saving its metadata failed: it stays in use until the next restart.
-      const isPresent = blockFile?.blocks.has(request.blockIndex) === true;
-      if (blockFile !== undefined && !isPresent) blockStore.shrink(blockFile, request.blockLength);
-      load.finish(known);
-    } finally {
-      load.finish(undefined);
-      if (blockFile !== undefined) {
-        blockFile.writers -= 1;
-        if (blockFile.blocks.size === 0 && blockFile.writers === 0) blockStore.drop(blockFile);
-      }
-      load.release();
-    }
+      fetches.delete(fetch);
+      if (fetches.size === 0) this.#fetches.delete(key);
+      // Slow readers continue from the disk, so that they tie up no more than a page.
+      if (length > pageBytes) fetch.chunks = [];
+      fetch.state = "over";
+      fetch.wake();
+    });
   }
 
-  /** Caches a small block file inside a shared pack file. Returns whether that succeeded. */
-  async #pack({ blockFile: id, promote }: Block, bytes: Uint8Array): Promise<boolean> {
-    const { blockStore } = this.#options;
-    const isStored = await blockStore.put(id, bytes, { loaded: true }).catch(() => false);
-    const promoted = promote === true ? blockStore.peek(id) : undefined;
-    if (promoted !== undefined) blockStore.promoteSoon(promoted);
-    return isStored;
-  }
-
-  async *#wholeBlock(
-    { blockFile, blockLength }: Block,
-    source: Source,
-    others: Others | undefined,
-  ): AsyncIterable<Uint8Array> {
+  async #fill(fetch: Fetch, inode: InodeId, source: Source, others?: Others): Promise<void> {
     const { signal } = this.#closing;
-    let at = 0;
+    signal.throwIfAborted();
     try {
-      for await (const chunk of others?.(signal) ?? []) {
-        at += chunk.length;
-        yield chunk;
-      }
-    } catch (error) {
-      signal.throwIfAborted();
-      this.#options.logger.debug(
-        { err: error, blockFile },
-        "replica read failed; reading the rest from the UFS",
-      );
-    }
-    const rest = { offset: source.blockOffset + at, length: blockLength - at };
-    yield* this.#fromUfs(blockFile.inode, source, rest, signal);
-  }
-
-  /** Reserves space and opens the file. */
-  async #begin(load: Load, request: Block): Promise<BlockFile | undefined> {
-    const key = blockFileName(request.blockFile);
-    const before = this.#beginnings.get(key) ?? Promise.resolve();
-    const beginning = before.then(() => this.#beginInTurn(load, request));
-    const settled = beginning.catch(() => undefined);
-    this.#beginnings.set(key, settled);
-    try {
-      return await beginning;
-    } finally {
-      if (this.#beginnings.get(key) === settled) this.#beginnings.delete(key);
-      load.markBegun();
-    }
-  }
-
-  async #beginInTurn(load: Load, request: Block): Promise<BlockFile | undefined> {
-    const { blockStore } = this.#options;
-    const found = blockStore.peek(request.blockFile);
-    const bytes = request.blockLength;
-    if (found !== undefined && (!found.loaded || found.blocks.has(request.blockIndex))) {
-      return undefined;
-    }
-    // The block file is being moved or repaired. Skip caching this block rather than make readers
-    // wait.
-    if (found?.exclusiveLock !== undefined) return undefined;
-    // An earlier reader gave too small a length, so this block file was stored in a shared pack
-    // file, where it cannot grow. Drop it, so that it can be cached again in full.
-    if (found?.record !== undefined) {
-      blockStore.drop(found);
-      return undefined;
-    }
-    // Register as a writer now, so that freeing space cannot evict this block file.
-    if (found !== undefined) found.writers += 1;
-    let blockFile = found;
-    try {
-      if (blockFile === undefined) {
-        blockFile = await blockStore.create(request.blockFile, {
-          loaded: true,
-          kept: false,
-          bytes,
-        });
-        blockFile.writers += 1;
-      } else if (!blockStore.grow(blockFile, bytes)) {
-        // There is no space to grow in place. Move the file, unless other loads are still writing
-        // to it.
-        if (blockFile.writers > 1) throw new WeirError("NoSpace", "The tier is full");
-        await blockStore.move(blockFile, bytes);
-      }
-      const flags = found === undefined ? "w+" : "r+";
-      const file = await blockFile.directory.openFile(blockFile.path, flags);
-      load.open(file, blockFile.blockSizeBytes * request.blockIndex);
-      return blockFile;
+      const all = { offset: fetch.from, length: fetch.to - fetch.from };
+      for await (const chunk of others?.(all, signal) ?? []) fetch.add(chunk);
     } catch (err) {
-      // The read continues uncached. Drop the block file if it cannot be opened.
-      this.#options.logger.debug({ err, blockFile: request.blockFile }, "not cached");
-      if (blockFile !== undefined) {
-        blockFile.writers -= 1;
-        if (!hasCode(err, "NoSpace")) blockStore.drop(blockFile);
-      }
-      return undefined;
+      signal.throwIfAborted();
+      this.#options.logger.debug({ err, inode }, "replica read failed; the UFS supplies the rest");
     }
+    const rest = { offset: source.blockOffset + fetch.end, length: fetch.to - fetch.end };
+    for await (const chunk of this.#fromUfs(inode, source, rest, signal)) fetch.add(chunk);
+  }
+
+  async #store(fetch: Fetch, block: Block): Promise<void> {
+    const { blockStore } = this.#options;
+    const { chunks, reason, from, to } = fetch;
+    if (reason === undefined || !this.#fits(block, to - from, reason)) throw noSpace(block);
+    if (!this.#isObject(block, fetch)) return blockStore.stripes.put(block, fetch.from, chunks);
+    const bytes = chunks.length === 1 ? chunks[0]! : Buffer.concat(chunks);
+    if (await blockStore.put(block.blockFile, bytes, { loaded: true })) return;
+    const operation = `Cannot cache "${blockFileName(block.blockFile)}"`;
+    throw new WeirError("Unavailable", `${operation}: the write to the tier failed`);
   }
 
   /**
@@ -395,13 +333,13 @@ export class BlockLoader {
   async *#fromUfs(
     inode: InodeId,
     source: Source,
-    range: { offset: number; length: number },
+    range: Range,
     signal: AbortSignal,
   ): AsyncIterable<Uint8Array> {
     if (range.length === 0) return;
     const ufs = await this.#options.mounts.get(source.mountId);
     const { fingerprint, onAttributes } = source;
-    const buffered = range.length <= smallBlockBytes;
+    const buffered = range.length <= pageBytes;
     const options = { fingerprint, signal, buffered, onAttributes, ...range };
     let got = 0;
     const count = (bytes: number) => {
@@ -436,16 +374,34 @@ export class BlockLoader {
   }
 }
 
-function blockName({ blockFile, blockIndex }: Block): string {
-  return `${blockFileName(blockFile)}.${blockIndex}`;
+function notHere({ blockFile, blockIndex }: Block): WeirError {
+  const operation = `Cannot read block ${blockIndex} of "${blockFileName(blockFile)}"`;
+  return new WeirError("NotFound", `${operation}: this worker has no replica`);
 }
 
-async function* untilDropped(
-  blockFile: BlockFile,
-  chunks: AsyncIterable<Uint8Array>,
+function noSpace({ blockFile, blockIndex }: Block): WeirError {
+  const operation = `Cannot cache block ${blockIndex} of "${blockFileName(blockFile)}"`;
+  return new WeirError("NoSpace", `${operation}: the tiers have no space for it`);
+}
+
+/** Yields bytes [from, to) of a block as they arrive. Ends early if the fetch releases them. */
+async function* follow(
+  fetch: Fetch,
+  { from, to }: { readonly from: number; readonly to: number },
+  signal: AbortSignal,
+  demand?: Demand,
 ): AsyncIterable<Uint8Array> {
-  for await (const chunk of chunks) {
-    if (blockFile.dropped) throw new WeirError("NotFound", "The block file was dropped");
-    yield chunk;
+  fetch.signals.add(signal);
+  for (let at = from; at < to; ) {
+    // A UFS sends small chunks, and each piece costs a message.
+    await fetch.until(
+      () => fetch.end >= Math.min(to, at + pageBytes) || fetch.state === "over",
+      signal,
+    );
+    const max = Math.min(pieceBytes, (await demand?.()) ?? pieceBytes);
+    const piece = fetch.copy(at, Math.min(to, fetch.end, at + max));
+    if (piece.length === 0) return;
+    at += piece.length;
+    yield piece;
   }
 }

@@ -227,7 +227,7 @@ describe("an uncached file read through a co-located worker", () => {
     await flipByte(blockStore.peek(block.blockFile)!.path, 100 * KiB);
     const request = { ...block, offset: 0, length: MiB, cache: true };
     const pieces: Uint8Array[] = [];
-    for await (const piece of loader.read(request, block.ufs, new AbortController().signal))
+    for await (const piece of loader.read(request, new AbortController().signal))
       pieces.push(piece);
     assert.ok(Buffer.concat(pieces).equals(bytes.subarray(0, MiB)));
     assert.equal(await loading!.read(Buffer.alloc(KiB), 100 * KiB), false);
@@ -258,7 +258,10 @@ describe("an uncached file read through a co-located worker", () => {
     await start([64 * MiB, MiB]);
     for (const blockIndex of [0, 1]) {
       const { ufs: source, ...block } = await blockOf(1, blockIndex);
-      await loader.hold({ ...block, offset: 0, length: blockBytes, cache: true }, source);
+      await loader.hold({ ...block, offset: 0, length: blockBytes }, source, {
+        reason: "load",
+        signal: new AbortController().signal,
+      });
     }
     for (let at = 0; at < blockBytes; at += 256 * KiB) await read(at, 256 * KiB);
     await until(() => asked.length === 3, "the third one to be asked for");

@@ -172,10 +172,12 @@ describe("a replication task", () => {
   });
 
   it("fetches only the requested blocks, and keeps existing ones", async () => {
-    await copy(true, [], undefined, { from: 2, to: 3 });
-    assert.deepEqual([loader.storeBytes, blockStore.report(id)!.blocks], [5000, [2]]);
-    await copy(true, [], undefined, { from: 0, to: 3 });
+    assert.deepEqual(await copy(true, [], undefined, { from: 2, to: 3 }), { striped: [2] });
+    assert.equal(loader.storeBytes, 5000);
+    assert.deepEqual(await copy(true, [], undefined, { from: 0, to: 2 }), {});
     assert.equal(loader.storeBytes, bytes.length);
+    // The stripes of the complete object have become one file.
+    assert.deepEqual([blockStore.count, blockStore.usage[0]!.usedBytes], [1, bytes.length]);
     assert.ok(bytes.equals(await content(id)));
   });
 

@@ -1,8 +1,11 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { setMaxListeners } from "node:events";
-import { mkdir, rm, symlink, writeFile } from "node:fs/promises";
+import { mkdir, rm, stat, symlink, truncate, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { Reporter } from "../../../src/worker/heartbeat/reporter.ts";
+import { pageBytes, stripeBytes } from "../../../src/blocks/pages.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
@@ -12,11 +15,11 @@ import { WorkerBlockService } from "../../../src/worker/block-service.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import {
-  blockSizeBytes,
   collect,
   blockFileOf,
   failToRead,
   flipByte,
+  hang,
   never,
   openStore,
   readOf,
@@ -27,6 +30,7 @@ import {
 } from "../tools.ts";
 
 const MiB = 1024 * 1024;
+const blockSizeBytes = 2 * stripeBytes;
 setMaxListeners(0, never);
 
 describe("the block loader", () => {
@@ -38,16 +42,20 @@ describe("the block loader", () => {
   let loader: BlockLoader;
   let storeReads: { offset: number; length: number }[];
   let gate: Promise<void> | undefined;
-  const bytes = randomBytes(3 * MiB + 5000);
+  /** UFS reads wait for `gate` from this offset on. */
+  let gateOffset: number;
+  const bytes = randomBytes(blockSizeBytes + 5000);
   let fingerprint: string;
 
-  const start = async (quotas: [number, number]) => {
-    ({ blockStore, writers } = await openStore(twoTiers(root.path, quotas)));
+  const start = async (quotas: [number, number] = [64 * MiB, MiB]) => {
+    ({ blockStore, writers } = await openStore(twoTiers(root.path, quotas), 1, blockSizeBytes));
     const counted: UnderFileSystem = Object.assign(Object.create(ufs) as UnderFileSystem, {
       read: async function* (path: string, options: Parameters<UnderFileSystem["read"]>[1]) {
         storeReads.push({ offset: options.offset, length: options.length });
+        let at = options.offset;
         for await (const chunk of ufs.read(path, options)) {
-          await gate;
+          if (at >= gateOffset) await gate;
+          at += chunk.length;
           yield chunk;
         }
       },
@@ -64,6 +72,7 @@ describe("the block loader", () => {
     root = await temporaryDirectory();
     storeReads = [];
     gate = undefined;
+    gateOffset = 0;
     const under = join(root.path, "under");
     await mkdir(under);
     await writeFile(join(under, "file"), bytes);
@@ -76,124 +85,134 @@ describe("the block loader", () => {
     await ufs.close();
     await root.remove();
   });
-  /** Waits until the load has fully ended. Until then, reads are served from the load's buffers. */
-  const loaded = (inode: number) => {
-    const id = blockFileOf(inode);
-    const isOver = () => blockStore.report(id) !== undefined && blockStore.peek(id)?.writers === 0;
-    return until(isOver, `block file ${inode} to be loaded`);
-  };
-  const read = (inode: number, blockIndex: number, offset: number, length: number) => {
-    const blockLength = Math.min(blockSizeBytes, bytes.length - blockIndex * blockSizeBytes);
-    const range = { blockIndex, offset, length, blockLength };
+  const requestOf = (inode: number, at: number, length: number, size = bytes.length) => {
+    const blockIndex = Math.floor(at / blockSizeBytes);
+    const blockOffset = blockIndex * blockSizeBytes;
+    const blockLength = Math.min(blockSizeBytes, size - blockOffset);
+    const range = { blockIndex, offset: at - blockOffset, length, blockLength };
     const request = readOf(blockFileOf(inode), range, { path: "file", fingerprint });
-    return collect(service.read(request, never));
+    return { ...request, ufs: { ...request.ufs!, blockOffset } };
   };
-  const expected = (blockIndex: number, offset: number, length: number) => {
-    const at = blockIndex * blockSizeBytes + offset;
-    return bytes.subarray(at, at + length);
+  const read = async (inode: number, at: number, length: number, size?: number) => {
+    const got = await collect(service.read(requestOf(inode, at, length, size), never));
+    assert.ok(got.equals(bytes.subarray(at, at + length)), `${length} bytes at ${at}`);
+  };
+  const hold = (
+    inode: number,
+    at: number,
+    length: number,
+    reason: "read" | "load" = "read",
+    size?: number,
+  ) => {
+    const request = requestOf(inode, at, length, size);
+    return loader.hold(request, request.ufs, { reason, signal: never });
+  };
+  const stripeOf = (inode: number, stripe = 0) =>
+    blockStore.peek({ ...blockFileOf(inode), stripe });
+  const pagesOf = (inode: number, index = 0) =>
+    blockStore.stripes.pagesOf(blockFileOf(inode), index);
+  const cached = (inode: number, size: number) =>
+    until(() => pagesOf(inode).bytes === size && stripeOf(inode)?.writers === 0, "the pages");
+  const closeGate = (offset = 0) => {
+    let go = (): void => undefined;
+    gate = new Promise((resolve) => (go = resolve));
+    gateOffset = offset;
+    return go;
   };
 
-  it("loads a missing block once for many concurrent readers", async () => {
-    await start([16 * MiB, MiB]);
-    const readers = Array.from({ length: 40 }, (_, i) =>
-      read(1, 1, i * 1000, 20_000).then((got) => {
-        assert.ok(got.equals(expected(1, i * 1000, 20_000)));
-      }),
-    );
-    await Promise.all(readers);
-    await until(() => blockStore.report(blockFileOf(1)) !== undefined, "the block is published");
-    assert.deepEqual(storeReads, [{ offset: MiB, length: MiB }]);
-    assert.deepEqual(blockStore.report(blockFileOf(1)), {
-      ...blockFileOf(1),
-      blocks: [1],
-      kept: false,
-      length: undefined,
-    });
-    assert.ok((await read(1, 1, 0, MiB)).equals(expected(1, 0, MiB)));
-    assert.equal(storeReads.length, 1);
+  it("fetches a missing page once for many concurrent readers, and caches it", async () => {
+    await start();
+    await Promise.all(Array.from({ length: 40 }, (_, i) => read(1, MiB + i * 1000, 20_000)));
+    await cached(1, pageBytes);
+    await read(1, MiB, pageBytes);
+    assert.deepEqual(storeReads, [{ offset: MiB, length: pageBytes }]);
+    assert.deepEqual(pagesOf(1), { blockIndex: 0, bytes: pageBytes, isWhole: false });
+    assert.deepEqual([loader.missBytes, loader.storeBytes], [pageBytes, pageBytes]);
   });
 
-  it("caches non-adjacent blocks and a short last block, and serves them after a restart", async () => {
-    await start([16 * MiB, MiB]);
-    for (const index of [3, 0]) {
-      const length = index === 3 ? 5000 : MiB;
-      assert.ok((await read(1, index, 0, length)).equals(expected(index, 0, length)));
-    }
-    await until(() => blockStore.report(blockFileOf(1))?.blocks.length === 2, "both are published");
+  it("makes one request for each run of missing pages within a stripe", async () => {
+    await start();
+    await hold(1, MiB, 1);
+    storeReads = [];
+    await read(1, 10, stripeBytes);
+    assert.deepEqual(storeReads, [
+      { offset: 0, length: MiB },
+      { offset: MiB + pageBytes, length: stripeBytes - MiB - pageBytes },
+      { offset: stripeBytes, length: pageBytes },
+    ]);
+  });
+
+  it("serves scattered pages and a short last block after a restart", async () => {
+    await start();
+    const places = [blockSizeBytes + 100, 3 * MiB, 9 * MiB, 0];
+    for (const at of places) await read(1, at, 4900);
     await loader.close();
     await blockStore.close();
-    await start([16 * MiB, MiB]);
-    assert.deepEqual(blockStore.report(blockFileOf(1))!.blocks, [0, 3]);
+    await start();
     storeReads = [];
-    assert.ok((await read(1, 3, 100, 4900)).equals(expected(3, 100, 4900)));
-    assert.equal(storeReads.length, 0);
-    assert.equal(blockStore.usage[0]!.usedBytes, MiB + 5000);
+    for (const at of places) await read(1, at, 4900);
+    assert.deepEqual(storeReads, []);
+    assert.deepEqual(pagesOf(1, 1), { blockIndex: 1, bytes: 5000, isWhole: true });
+    assert.equal(blockStore.usage[0]!.usedBytes, 3 * pageBytes + 5000);
+  });
+
+  it("serves cached pages to a reader that names no UFS object", async () => {
+    await start();
+    await hold(1, 0, MiB);
+    const request = { ...requestOf(1, 5, MiB - 5), ufs: undefined };
+    assert.ok((await collect(service.read(request, never))).equals(bytes.subarray(5, MiB)));
+  });
+
+  it("stores a small object that was fetched whole as one block file", async () => {
+    await start();
+    for (const size of [1000, 2000, MiB]) await hold(size, 0, size, "read", size);
+    const [first, second, large] = [1000, 2000, MiB].map(
+      (size) => blockStore.peek(blockFileOf(size))!,
+    );
+    assert.equal(first!.path, second!.path);
+    assert.deepEqual([large!.record, large!.soundLength], [undefined, MiB]);
   });
 
   it("reads without caching when the tiers are full of dirty data", async () => {
     await start([MiB, 1]);
     await write(writers, blockFileOf(9), randomBytes(MiB));
-    assert.ok((await read(1, 0, 10, 100)).equals(expected(0, 10, 100)));
+    await read(1, 10, 100);
     assert.deepEqual(storeReads, [{ offset: 10, length: 100 }]);
-    assert.equal(blockStore.report(blockFileOf(1)), undefined);
+    assert.equal(stripeOf(1), undefined);
   });
 
   it("reads a small block once for concurrent readers, even if no tier can cache it", async () => {
     await start([MiB, 1]);
     await write(writers, blockFileOf(9), randomBytes(MiB));
-    const readers = Array.from({ length: 10 }, (_, i) =>
-      read(1, 3, i * 100, 2000).then((got) => {
-        assert.ok(got.equals(expected(3, i * 100, 2000)));
-      }),
+    await Promise.all(
+      Array.from({ length: 10 }, (_, i) => read(1, blockSizeBytes + i * 100, 2000)),
     );
-    await Promise.all(readers);
-    assert.deepEqual(storeReads, [{ offset: 3 * MiB, length: 5000 }]);
-    assert.equal(blockStore.report(blockFileOf(1)), undefined);
+    assert.deepEqual(storeReads, [{ offset: blockSizeBytes, length: 5000 }]);
+    assert.equal(pagesOf(1, 1).bytes, 0);
   });
 
-  it("keeps a small block's buffers valid for readers after writing it to disk", async () => {
-    await start([8 * MiB, MiB]);
-    const length = 100 * 1024;
-    const range = { blockIndex: 0, offset: 0, length, blockLength: length };
-    const request = readOf(blockFileOf(1), range, { path: "file", fingerprint });
-    const pieces: Uint8Array[] = [];
-    for await (const piece of service.read(request, never)) pieces.push(piece);
-    await loaded(1);
-    assert.ok(Buffer.concat(pieces).equals(expected(0, 0, length)));
-  });
-
-  it("evicts cached replicas for newer ones, within the quota", async () => {
+  it("evicts the stripes of one object independently, within the quota", async () => {
     await start([2 * MiB, 1]);
-    for (let inode = 1; inode <= 5; inode++) {
-      assert.ok((await read(inode, 0, 0, MiB)).equals(expected(0, 0, MiB)));
-      await until(() => blockStore.report(blockFileOf(inode)) !== undefined, "it is published");
-      assert.ok(blockStore.usage[0]!.usedBytes <= 2 * MiB);
-    }
-    assert.equal(blockStore.report(blockFileOf(1)), undefined);
-    assert.equal(blockStore.space.evictions, 3);
-  });
-
-  it("does not evict a block file to make room for its own next block", async () => {
-    await start([2 * MiB, 1]);
-    for (const index of [0, 1, 2]) {
-      assert.ok((await read(1, index, 0, MiB)).equals(expected(index, 0, MiB)));
-      await until(() => blockStore.peek(blockFileOf(1))?.writers === 0, "the load has ended");
-    }
-    assert.deepEqual(blockStore.report(blockFileOf(1))!.blocks, [0, 1]);
+    await hold(1, 0, MiB, "load");
+    await hold(1, stripeBytes, MiB, "load");
+    await hold(2, 0, MiB, "load");
+    assert.deepEqual([stripeOf(1), stripeOf(1, stripeBytes)?.bytes], [undefined, MiB]);
     assert.equal(blockStore.usage[0]!.usedBytes, 2 * MiB);
   });
 
-  it("moves a cached block file to a lower tier when it outgrows its own", async () => {
+  it("fails a load that would evict the rest of its object", async () => {
+    await start([2 * MiB, 1]);
+    await hold(1, 0, 2 * MiB, "load");
+    await assert.rejects(hold(1, stripeBytes, MiB, "load"), (error) => hasCode(error, "NoSpace"));
+    assert.equal(pagesOf(1).bytes, 2 * MiB);
+  });
+
+  it("moves a stripe to a lower tier when it outgrows its own", async () => {
     await start([2 * MiB, 8 * MiB]);
-    for (const index of [0, 1, 2]) {
-      assert.ok((await read(1, index, 0, MiB)).equals(expected(index, 0, MiB)));
-      await until(() => blockStore.peek(blockFileOf(1))?.writers === 0, "the load has ended");
-    }
+    for (const at of [0, MiB, 2 * MiB]) await hold(1, at, MiB, "load");
     storeReads = [];
-    for (const index of [0, 1, 2]) {
-      assert.ok((await read(1, index, 0, MiB)).equals(expected(index, 0, MiB)));
-    }
-    assert.equal(storeReads.length, 0);
+    await read(1, 0, 3 * MiB);
+    assert.deepEqual(storeReads, []);
     assert.deepEqual(
       blockStore.usage.map(({ usedBytes }) => usedBytes),
       [0, 3 * MiB],
@@ -201,74 +220,140 @@ describe("the block loader", () => {
   });
 
   it("A14: never serves an object that was replaced by one of the same length", async () => {
-    await start([16 * MiB, MiB]);
+    await start();
     await writeFile(join(root.path, "under", "file"), randomBytes(bytes.length));
-    await assert.rejects(read(1, 0, 0, 1000), (error) => hasCode(error, "Stale"));
-    assert.equal(blockStore.report(blockFileOf(1)), undefined);
-    await until(() => blockStore.usage[0]!.usedBytes === 0, "its room is free again");
+    await assert.rejects(read(1, 0, 1000), (error) => hasCode(error, "Stale"));
+    assert.deepEqual([stripeOf(1), blockStore.usage[0]!.usedBytes], [undefined, 0]);
   });
 
-  it("serves a reader in the middle of a block as the load progresses", async () => {
-    await start([16 * MiB, MiB]);
-    let go = (): void => undefined;
-    gate = new Promise((resolve) => {
-      go = resolve;
-    });
-    const following = read(1, 0, 500_000, 1000);
-    await until(() => storeReads.length === 1, "the load has begun");
+  it("streams bytes as they arrive, and stores none if the object changes midway", async () => {
+    await start();
+    const go = closeGate(2 * MiB);
+    const whole = read(1, 0, stripeBytes);
+    await until(() => storeReads.length === 1, "the fetch to begin");
+    await read(1, 500_000, 1000);
+    await writeFile(join(root.path, "under", "file"), randomBytes(bytes.length));
     go();
-    assert.ok((await following).equals(expected(0, 500_000, 1000)));
-    assert.equal(storeReads.length, 1);
+    await assert.rejects(whole, (error) => hasCode(error, "Stale"));
+    assert.deepEqual([storeReads.length, stripeOf(1)], [1, undefined]);
   });
 
-  it("falls back to the UFS partway through a corrupt replica, returning no corrupt byte", async () => {
-    await start([16 * MiB, MiB]);
-    await read(1, 0, 0, MiB);
-    await loaded(1);
-    const { path } = blockStore.peek(blockFileOf(1))!;
-    const at = 700_000;
-    await flipByte(path, at);
-    assert.ok((await read(1, 0, 0, MiB)).equals(expected(0, 0, MiB)));
-    await loaded(1);
-    assert.ok((await read(1, 0, at - 5, 10)).equals(expected(0, at - 5, 10)));
+  it("queues misses at the limit, lets files take turns, and skips abandoned ones", async () => {
+    await start([512 * MiB, MiB]);
+    const size = 1024 ** 4;
+    await sparse(size);
+    const go = closeGate();
+    const scan = Array.from({ length: 300 }, (_, i) => hold(1, i * stripeBytes, 1, "read", size));
+    await until(() => storeReads.length === 256, "the limit to be reached");
+    const leaving = new AbortController();
+    const left = collect(service.read(requestOf(3, 2 * MiB, 1, size), leaving.signal));
+    const other = hold(2, MiB, 1, "read", size);
+    await nextTurn();
+    leaving.abort(new Error("left"));
+    await assert.rejects(left, /left/);
+    assert.equal(storeReads.length, 256);
+    go();
+    await Promise.all([...scan, other]);
+    assert.equal(
+      storeReads.findIndex(({ offset }) => offset === MiB),
+      257,
+    );
+    assert.deepEqual([storeReads.length, blockStore.count], [301, 301]);
+  });
+
+  it("reports only the changed block of a 1 TiB object, and drops all its stripes", async () => {
+    await start();
+    const size = 1024 ** 4;
+    await sparse(size);
+    const reporter = new Reporter(blockStore);
+    for (let i = 0; i < 20; i++) await hold(1, i * 2 ** 35, 1, "read", size);
+    assert.equal(reporter.next().changed.length, 20);
+    reporter.acknowledged();
+    await hold(1, size - 1, 1, "read", size);
+    const pages = { blockIndex: size / blockSizeBytes - 1, bytes: pageBytes, isWhole: false };
+    assert.deepEqual(
+      reporter.next().changed.map((each) => [each.blocks, each.pages]),
+      [[[], pages]],
+    );
+    reporter.acknowledged();
+    assert.ok((await stat(`${stripeOf(1, size - stripeBytes)!.path}.meta`)).size < 200);
+    await blockStore.stripes.drop(blockFileOf(1));
+    assert.deepEqual(
+      reporter.next().changed.map((each) => each.pages?.bytes),
+      Array(21).fill(0),
+    );
+    assert.deepEqual([blockStore.count, blockStore.stripes.bytesOf(blockFileOf(1))], [0, 0]);
+  });
+
+  it("fetches only a corrupt page again, returning no corrupt byte", async () => {
+    await start();
+    await hold(1, 0, MiB);
+    await flipByte(stripeOf(1)!.path, 700_000);
+    storeReads = [];
+    await read(1, 0, MiB);
+    await cached(1, MiB);
+    await read(1, 0, MiB);
+    assert.deepEqual(storeReads, [{ offset: 2 * pageBytes, length: pageBytes }]);
+    assert.equal(blockStore.usage[0]!.usedBytes, MiB);
   });
 
   it("serves all data even if every local disk write fails", async () => {
-    await start([16 * MiB, MiB]);
+    await start();
     const { blockFilesPath } = blockStore.tiers[0]!.directories[0]!;
-    await symlink("/dev/full", join(blockFilesPath, "1.100"));
-    assert.ok((await read(1, 0, 5, 700_000)).equals(expected(0, 5, 700_000)));
-    await until(() => blockStore.peek(blockFileOf(1)) === undefined, "the load to be given up");
-    assert.equal(blockStore.usage[0]!.usedBytes, 0);
+    await symlink("/dev/full", join(blockFilesPath, "1.100.0"));
+    await read(1, 5, 700_000);
+    await loader.close();
+    assert.deepEqual([stripeOf(1), blockStore.usage[0]!.usedBytes], [undefined, 0]);
   });
 
-  it("falls back to the UFS for an unreadable replica, and caches it again", async () => {
-    await start([16 * MiB, MiB]);
-    await read(1, 0, 0, MiB);
-    await loaded(1);
-    await failToRead(blockStore.peek(blockFileOf(1))!.path);
-    assert.ok((await read(1, 0, 5, 50)).equals(expected(0, 5, 50)));
-    await loaded(1);
-    const before = storeReads.length;
-    assert.ok((await read(1, 0, 5, 50)).equals(expected(0, 5, 50)));
-    assert.equal(storeReads.length, before);
+  it("serves all data while a write to the disk hangs", async () => {
+    await start([1, 64 * MiB]);
+    const path = join(blockStore.tiers[1]!.directories[0]!.blockFilesPath, "1.100.0");
+    await writeFile(path, "");
+    const resume = await hang(path);
+    try {
+      await read(1, 5, 700_000);
+      await until(() => stripeOf(1) !== undefined, "the write to begin");
+      await read(1, 0, 3 * pageBytes);
+      assert.equal(storeReads.length, 1);
+    } finally {
+      await resume();
+    }
   });
 
-  it("A15: falls back to the UFS when a replica is missing from disk", async () => {
-    await start([16 * MiB, MiB]);
-    await read(1, 0, 0, MiB);
-    await loaded(1);
-    await rm(blockStore.peek(blockFileOf(1))!.path);
-    assert.ok((await read(1, 0, 5, 50)).equals(expected(0, 5, 50)));
-    await loaded(1);
-    assert.ok((await read(1, 0, 5, 50)).equals(expected(0, 5, 50)));
+  for (const [name, damage] of [
+    ["an unreadable stripe", failToRead],
+    ["a stripe that is missing from disk (A15)", rm],
+  ] as const) {
+    it(`falls back to the UFS for ${name}, and caches it again`, async () => {
+      await start();
+      await hold(1, 0, 1);
+      await damage(stripeOf(1)!.path);
+      await read(1, 5, 50);
+      await cached(1, pageBytes);
+      await read(1, 5, 50);
+      assert.equal(storeReads.length, 2);
+    });
+  }
+
+  it("does not take a short page for the end of a longer block", async () => {
+    await start();
+    await hold(1, MiB, 10, "read", MiB + 1000);
+    await read(1, MiB + 500, 1000);
+    await cached(1, pageBytes);
+    assert.equal(pagesOf(1).isWhole, false);
   });
 
   it("fails with NotFound for a block that is neither local nor in a UFS", async () => {
-    await start([16 * MiB, MiB]);
+    await start();
     const request = readOf(blockFileOf(1), { length: 10 });
     await assert.rejects(collect(service.read(request, never)), (error) =>
       hasCode(error, "NotFound"),
     );
   });
+
+  async function sparse(size: number): Promise<void> {
+    await truncate(join(root.path, "under", "file"), size);
+    fingerprint = (await ufs.stat("file"))!.fingerprint;
+  }
 });

@@ -1,0 +1,284 @@
+/**
+ * Stores the cached pages of UFS objects. A stripe is a clean, sparse block file whose "blocks" are
+ * pages, so it is moved, verified, evicted and recovered like any other block file.
+ *
+ * Invariant: only `drop` visits more stripes than those of one block or of one small object.
+ */
+import { type BlockInfo, GrowingBlocks } from "../../blocks/block-checksums.ts";
+import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
+import { type BlockFileId, blockFileName, type BlockRead } from "../../blocks/types.ts";
+import { WeirError } from "../../lib/errors.ts";
+import { ownLoopIteration } from "../../lib/event-loop.ts";
+import { writeAllFully } from "../../lib/os/file-io.ts";
+import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
+import type { Placement } from "../tiers/placement.ts";
+import type { BlockFile, NewBlockFile } from "./block-file.ts";
+
+/** The part of the block store that stripes are built on. */
+interface Store {
+  readonly blockSizeBytes: number;
+  readonly placement: Pick<Placement, "exclusively">;
+  peek(id: BlockFileId): BlockFile | undefined;
+  lookUp(id: BlockFileId): Promise<BlockFile | undefined>;
+  read(
+    id: BlockFileId,
+    index: number,
+    range: { offset: number; length: number },
+  ): AsyncIterable<Uint8Array>;
+  create(id: BlockFileId, options: NewBlockFile): Promise<BlockFile>;
+  grow(blockFile: BlockFile, bytes: number): boolean;
+  shrink(blockFile: BlockFile, bytes: number): void;
+  move(blockFile: BlockFile, bytes: number): Promise<void>;
+  publish(
+    blockFile: BlockFile,
+    blocks: ReadonlyMap<number, BlockInfo>,
+    options: { sync: boolean },
+  ): Promise<void>;
+  settleLeases(blockFile: BlockFile): void;
+  drop(blockFile: BlockFile): void;
+}
+
+type Block = Pick<BlockRead, "blockFile" | "blockIndex">;
+
+/** Cached bytes that start at `offset` of block `index` of a stripe or an ordinary block file. */
+export interface Cached {
+  readonly blockFile: BlockFile;
+  readonly index: number;
+  readonly offset: number;
+  /** Where they end in the object's block. */
+  readonly end: number;
+}
+
+/** Stripes dropped per event loop iteration. */
+const perTurn = 200;
+
+export class Stripes {
+  readonly #store: Store;
+  /** The stripes of each object, and the bytes that they use. */
+  readonly #objects = new Map<string, { readonly stripes: Set<BlockFile>; bytes: number }>();
+  /** The last queued write of each stripe. Writes take turns, because growing may move the file. */
+  readonly #writes = new Map<string, Promise<unknown>>();
+
+  constructor(store: Store) {
+    this.#store = store;
+  }
+
+  /** Returns the id of the stripe that contains byte `offset` of a block. */
+  idOf({ blockFile: { inode, writeId }, blockIndex }: Block, offset: number): BlockFileId {
+    const stripe = blockIndex * this.#store.blockSizeBytes + offset - (offset % stripeBytes);
+    return { inode, writeId, stripe };
+  }
+
+  /** Returns the bytes that an object's stripes use. */
+  bytesOf(id: BlockFileId): number {
+    return this.#objects.get(objectName(id))?.bytes ?? 0;
+  }
+
+  /**
+   * Returns the longest start of bytes [from, to) of a block that one file has, without recording an
+   * access. The ordinary block file is used only if it has them all.
+   */
+  find(block: Block, from: number, to: number): Cached | undefined {
+    const whole = this.#store.peek(block.blockFile);
+    if (to <= (whole?.blocks.get(block.blockIndex)?.length ?? 0)) {
+      return { blockFile: whole!, index: block.blockIndex, offset: from, end: to };
+    }
+    const stripe = this.#store.peek(this.idOf(block, from));
+    if (stripe === undefined) return undefined;
+    const start = from - (from % stripeBytes);
+    const index = Math.floor((from - start) / pageBytes);
+    let end = start + index * pageBytes;
+    for (let i = index; end < to && end === start + i * pageBytes; i++) {
+      end += stripe.blocks.get(i)?.length ?? 0;
+    }
+    if (end <= from) return undefined;
+    return { blockFile: stripe, index, offset: from % pageBytes, end: Math.min(end, to) };
+  }
+
+  /**
+   * Stores whole pages of one stripe, which start at byte `offset` of a block.
+   * @throws WeirError `NoSpace`; disk errors
+   */
+  async put(block: Block & { blockLength: number }, offset: number, chunks: readonly Uint8Array[]) {
+    const id = this.idOf(block, offset);
+    const put = () => this.#put(id, block.blockLength, offset % stripeBytes, chunks);
+    await this.#inTurn(blockFileName(id), put);
+  }
+
+  /**
+   * Replaces the stripes of a completely cached object with one ordinary block file. Does nothing if
+   * pages are missing. @throws WeirError `NoSpace`; disk errors
+   */
+  async join(id: BlockFileId, size: number): Promise<void> {
+    await this.#inTurn(objectName(id), () => this.#join(id, size));
+  }
+
+  async #join(id: BlockFileId, size: number): Promise<void> {
+    const store = this.#store;
+    const stripes = [...(this.#objects.get(objectName(id))?.stripes ?? [])];
+    const bytes = stripes.reduce((sum, stripe) => sum + storedBytesOf(stripe), 0);
+    if (bytes !== size || store.peek(id) !== undefined) return;
+    stripes.sort((a, b) => a.id.stripe! - b.id.stripe!);
+    const chunks = async function* () {
+      for (const stripe of stripes) {
+        const range = { offset: 0, length: storedBytesOf(stripe) };
+        for await (const chunk of store.read(stripe.id, 0, range)) yield [chunk];
+      }
+    };
+    // Making space for the copy must not evict its source.
+    for (const stripe of stripes) stripe.leases += 1;
+    try {
+      const whole = await store.create(id, { loaded: true, kept: false, bytes });
+      await this.#write(whole, { position: 0, bytes }, chunks());
+    } finally {
+      for (const stripe of stripes.filter(({ dropped }) => !dropped)) {
+        stripe.leases -= 1;
+        store.settleLeases(stripe);
+      }
+    }
+    for (const stripe of stripes) store.drop(stripe);
+  }
+
+  /** Drops all stripes of an object. */
+  async drop(id: BlockFileId): Promise<void> {
+    let count = 0;
+    for (const stripe of [...(this.#objects.get(objectName(id))?.stripes ?? [])]) {
+      this.#store.drop(stripe);
+      if (++count % perTurn === 0) await ownLoopIteration();
+    }
+  }
+
+  /** Returns how much of a block is in stripes. */
+  pagesOf(blockFile: BlockFileId, blockIndex: number): NonNullable<BlockFileReport["pages"]> {
+    let bytes = 0;
+    let blockLength: number | undefined;
+    for (let at = 0; at < (blockLength ?? this.#store.blockSizeBytes); at += stripeBytes) {
+      const stripe = this.#store.peek(this.idOf({ blockFile, blockIndex }, at));
+      if (stripe === undefined) continue;
+      bytes += storedBytesOf(stripe);
+      blockLength = Math.max(blockLength ?? 0, stripe.blockLength!);
+    }
+    return { blockIndex, bytes, isWhole: bytes === blockLength };
+  }
+
+  /** Returns the heartbeat report for a changed or dropped stripe, which describes its block. */
+  report({ inode, writeId, stripe = 0 }: BlockFileId): BlockFileReport {
+    const pages = this.pagesOf({ inode, writeId }, Math.floor(stripe / this.#store.blockSizeBytes));
+    return { inode, writeId, blocks: [], kept: false, length: undefined, pages };
+  }
+
+  /** The block store calls `add`, `charged` and `delete` for all block files. */
+  add(blockFile: BlockFile): void {
+    if (blockFile.id.stripe === undefined) return;
+    const name = objectName(blockFile.id);
+    const object = this.#objects.get(name) ?? { stripes: new Set(), bytes: 0 };
+    this.#objects.set(name, object);
+    object.stripes.add(blockFile);
+    object.bytes += blockFile.bytes;
+  }
+
+  charged(blockFile: BlockFile, bytes: number): void {
+    const object = this.#objectWith(blockFile);
+    if (object !== undefined) object.bytes += bytes;
+  }
+
+  delete(blockFile: BlockFile): void {
+    const object = this.#objectWith(blockFile);
+    if (object === undefined) return;
+    object.bytes -= blockFile.bytes;
+    object.stripes.delete(blockFile);
+    if (object.stripes.size === 0) this.#objects.delete(objectName(blockFile.id));
+  }
+
+  #objectWith(blockFile: BlockFile) {
+    if (blockFile.id.stripe === undefined) return undefined;
+    const object = this.#objects.get(objectName(blockFile.id));
+    return object?.stripes.has(blockFile) === true ? object : undefined;
+  }
+
+  async #inTurn(key: string, write: () => Promise<void>): Promise<void> {
+    const writing = (this.#writes.get(key) ?? Promise.resolve()).then(write, write);
+    this.#writes.set(key, writing);
+    try {
+      await writing;
+    } finally {
+      if (this.#writes.get(key) === writing) this.#writes.delete(key);
+    }
+  }
+
+  async #put(
+    id: BlockFileId,
+    blockLength: number,
+    position: number,
+    chunks: readonly Uint8Array[],
+  ) {
+    const store = this.#store;
+    const bytes = chunks.reduce((sum, { length }) => sum + length, 0);
+    let stripe = await store.lookUp(id);
+    for (; stripe?.exclusiveLock !== undefined; stripe = store.peek(id)) await stripe.exclusiveLock;
+    // An earlier reader gave another length, so the last page may be incomplete.
+    if (stripe !== undefined && stripe.blockLength !== blockLength) store.drop(stripe);
+    if (stripe === undefined || stripe.dropped) {
+      stripe = await store.create(id, { loaded: true, kept: false, bytes, blockLength });
+    } else {
+      // Count as a writer, so that making space does not evict this stripe.
+      stripe.writers += 1;
+      try {
+        if (!store.grow(stripe, bytes)) await store.move(stripe, bytes);
+      } finally {
+        stripe.writers -= 1;
+      }
+    }
+    await this.#write(stripe, { position, bytes }, [chunks]);
+  }
+
+  /** Fills the space that was reserved in a file, and publishes it. Releases it after an error. */
+  async #write(
+    target: BlockFile,
+    { position, bytes }: { readonly position: number; readonly bytes: number },
+    batches: AsyncIterable<readonly Uint8Array[]> | Iterable<readonly Uint8Array[]>,
+  ): Promise<void> {
+    const store = this.#store;
+    while (target.exclusiveLock !== undefined) await target.exclusiveLock;
+    if (target.dropped) throw new WeirError("NotFound", `Cannot cache "${target.key}": dropped`);
+    const { directory, path, blocks } = target;
+    const fill = async (): Promise<ReadonlyMap<number, BlockInfo>> => {
+      const checksums = new GrowingBlocks(target.blockSizeBytes);
+      const file = await directory.openFile(path, blocks.size === 0 ? "w" : "r+");
+      let at = position;
+      try {
+        for await (const chunks of batches) {
+          await writeAllFully(file, chunks, at);
+          for (const chunk of chunks) {
+            checksums.add(at, chunk);
+            at += chunk.length;
+          }
+        }
+      } finally {
+        await file.close();
+      }
+      if (at - position === bytes) return checksums.infos();
+      throw new WeirError("NotFound", `Cannot cache "${target.key}": a page was dropped`);
+    };
+    await store.placement.exclusively(target, async () => {
+      const written = await fill().catch((error: unknown) => {
+        // An error of a join's source is not the fault of this disk.
+        if (!(error instanceof WeirError)) directory.noteError(error, "write");
+        store.drop(target);
+        throw error;
+      });
+      for (const index of written.keys()) store.shrink(target, blocks.get(index)?.length ?? 0);
+      await store.publish(target, written, { sync: false });
+    });
+  }
+}
+
+function objectName({ inode, writeId }: BlockFileId): string {
+  return blockFileName({ inode, writeId });
+}
+
+function storedBytesOf({ blocks }: BlockFile): number {
+  let bytes = 0;
+  for (const [, { length }] of blocks) bytes += length;
+  return bytes;
+}

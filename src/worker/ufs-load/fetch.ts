@@ -1,0 +1,125 @@
+/** Fetches of adjacent pages, and the queue that bounds their memory. */
+import type { WeirError } from "../../lib/errors.ts";
+import type { InodeId, MountId } from "../../lib/ids.ts";
+
+const MiB = 1024 * 1024;
+/** Memory for fetches in flight. One UFS gets only half, so that a slow one cannot stall the rest. */
+const maxBytes = 512 * MiB;
+const maxMountBytes = maxBytes / 2;
+/** A small fetch counts as this much, which limits the number of requests. */
+const minBytes = MiB;
+
+/** Bytes [from, to) of a block. Readers follow them in memory until the fetch releases them. */
+export class Fetch {
+  readonly from: number;
+  readonly to: number;
+  /** The signals of all who have joined. A queued fetch is skipped if they have all left. */
+  readonly signals = new Set<AbortSignal>();
+  /** Why the pages are stored. Undefined if they are not admitted. */
+  reason: "read" | "prefetch" | "load" | undefined;
+  chunks: Uint8Array[] = [];
+  /** The block offset up to which bytes have arrived. */
+  end: number;
+  /** `fetched` means that the UFS has confirmed the version; `over`, that storing has ended too. */
+  state: "running" | "fetched" | "over" = "running";
+  /** Why the bytes did not arrive, and why they were not stored. */
+  failure: WeirError | undefined;
+  refusal: WeirError | undefined;
+  readonly #waiting = new Set<() => void>();
+
+  constructor(from: number, to: number) {
+    this.from = from;
+    this.to = to;
+    this.end = from;
+  }
+
+  add(chunk: Uint8Array): void {
+    this.chunks.push(chunk);
+    this.end += chunk.length;
+    this.wake();
+  }
+
+  wake(): void {
+    for (const wake of this.#waiting) wake();
+  }
+
+  /** Waits for a condition on this fetch. Rejects if the fetch fails first, or `signal` aborts. */
+  async until(isMet: () => boolean, signal: AbortSignal): Promise<void> {
+    if (!isMet() && this.failure === undefined && !signal.aborted) {
+      await new Promise<void>((resolve) => {
+        const wake = (): void => {
+          if (!isMet() && this.failure === undefined && !signal.aborted) return;
+          this.#waiting.delete(wake);
+          signal.removeEventListener("abort", wake);
+          resolve();
+        };
+        this.#waiting.add(wake);
+        signal.addEventListener("abort", wake);
+      });
+    }
+    signal.throwIfAborted();
+    if (this.failure !== undefined) throw this.failure;
+  }
+
+  /** Copies bytes that have arrived, so that a stalled reader keeps no larger buffer alive. */
+  copy(from: number, to: number): Uint8Array {
+    const parts: Uint8Array[] = [];
+    let at = this.from;
+    for (const chunk of this.chunks) {
+      if (at >= to) break;
+      if (at + chunk.length > from) parts.push(chunk.subarray(Math.max(0, from - at), to - at));
+      at += chunk.length;
+    }
+    return Buffer.concat(parts);
+  }
+}
+
+interface Mount {
+  usedBytes: number;
+  /** The waiting fetches of each file. Files take turns, so a scan does not delay a small read. */
+  readonly files: Map<InodeId, { readonly bytes: number; readonly start: () => void }[]>;
+}
+
+export class FetchQueue {
+  readonly #mounts = new Map<MountId, Mount>();
+  #usedBytes = 0;
+
+  /** Runs `work` when there is memory for `length` bytes. A UFS can always run one fetch. */
+  async run(
+    { mountId, inode, length }: { mountId: MountId; inode: InodeId; length: number },
+    work: () => Promise<void>,
+  ): Promise<void> {
+    const bytes = Math.max(minBytes, length);
+    const mount: Mount = this.#mounts.get(mountId) ?? { usedBytes: 0, files: new Map() };
+    this.#mounts.set(mountId, mount);
+    await new Promise<void>((start) => {
+      const waiting = mount.files.get(inode) ?? [];
+      mount.files.set(inode, waiting);
+      waiting.push({ bytes, start });
+      this.#serve(mount);
+    });
+    try {
+      await work();
+    } finally {
+      this.#usedBytes -= bytes;
+      mount.usedBytes -= bytes;
+      const neediest = [...this.#mounts.values()].sort((a, b) => a.usedBytes - b.usedBytes);
+      for (const each of neediest) this.#serve(each);
+      if (mount.usedBytes === 0) this.#mounts.delete(mountId);
+    }
+  }
+
+  #serve(mount: Mount): void {
+    for (const [inode, waiting] of mount.files) {
+      const { bytes, start } = waiting[0]!;
+      const fits = mount.usedBytes + bytes <= maxMountBytes && this.#usedBytes + bytes <= maxBytes;
+      if (!fits && mount.usedBytes > 0) return;
+      this.#usedBytes += bytes;
+      mount.usedBytes += bytes;
+      waiting.shift();
+      mount.files.delete(inode);
+      if (waiting.length > 0) mount.files.set(inode, waiting);
+      start();
+    }
+  }
+}

@@ -176,7 +176,7 @@ describe("worker", () => {
     assert.ok((await get(blockFileOf(5), 2, 77)).equals(bytes.subarray(2 * MiB)));
     const report = { ...blockFileOf(5), blocks: [0, 1, 2], length: bytes.length };
     await until(() => master.holds.get("5.100")?.blocks.length === 3, "it is reported");
-    const told = { ...report, kept: true, isEndangered: undefined };
+    const told = { ...report, kept: true, isEndangered: undefined, pages: undefined };
     assert.deepEqual(master.holds.get("5.100"), told);
     master.released.add(5 as InodeId);
     await until(() => master.holds.get("5.100")?.kept === false, "it is cache now");

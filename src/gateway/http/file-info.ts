@@ -1,4 +1,5 @@
 /** Converts file attributes and block layouts to the JSON objects that the REST API returns. */
+import { cachedByWorker } from "../../rpc/protocol/cached-bytes.ts";
 import { posix } from "node:path";
 import type { FileLocations as Layout } from "../../client/admin/replicas.ts";
 import type { ReadRange } from "../../client/file-system.ts";
@@ -50,10 +51,14 @@ export function locationsOf(layout: Layout, range: ReadRange): FileLocations {
     layout.workers.map(({ id, host, address }) => [id, { id, host, address, bytes: 0 }]),
   );
   const blocks: FileLocations["blocks"] = [];
-  for (const { fileOffset: offset, length, locations } of layout.segments) {
+  for (const segment of layout.segments) {
+    const { fileOffset: offset, length, locations } = segment;
     if (offset + length <= range.offset || offset >= range.offset + range.length) continue;
     const holders = locations.flatMap((id) => workers.get(id) ?? []);
-    for (const holder of holders) holder.bytes += length;
+    for (const [id, bytes] of cachedByWorker(segment)) {
+      const worker = workers.get(id);
+      if (worker !== undefined) worker.bytes += bytes;
+    }
     const hosts = [...new Set(holders.map(({ host }) => host))];
     blocks.push({ offset, length, hosts, workers: holders.map(({ id }) => id) });
   }

@@ -10,8 +10,10 @@
  */
 import { backoffMs } from "../../lib/backoff.ts";
 import { sleepOn } from "../../lib/clock.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Medium, UfsObject } from "../../rpc/protocol/namespace.ts";
 import type { BlockSpan, TaskResult } from "../../rpc/protocol/tasks.ts";
@@ -109,6 +111,8 @@ export class BlockFileCopier {
   readonly #excludedUntil = new Map<WorkerId, number>();
   /** Total bytes that each worker was asked to load. */
   readonly #loadedBytes = new Map<WorkerId, number>();
+  /** When `joinSoon` last tried each block file, so that a full worker is not asked in a loop. */
+  readonly #joinedAtMs = lru<string, number>(maxFailures);
   /** Number of background copies in flight. */
   #count = 0;
 
@@ -209,6 +213,38 @@ export class BlockFileCopier {
     const to = { target: id, medium: undefined, bytesPerSecond, signal };
     await this.#copy(inode, part, { ...to, range });
     return id;
+  }
+
+  /**
+   * Has the workers that cache all of a small file in stripes turn those into one block file, which
+   * FUSE passthrough needs. Never rejects, because the file stays cached either way.
+   */
+  async join(
+    inode: InodeId,
+    part: Part,
+    { signal }: Pick<ReplicaCopyOptions, "signal">,
+  ): Promise<void> {
+    const join = (target: WorkerId) =>
+      this.#copy(inode, part, { target, medium: undefined, signal });
+    await Promise.allSettled(this.#stripedHolders(inode, part).map(join));
+  }
+
+  /** Like `join`, but in the background, and only while few copies are running. */
+  joinSoon(inode: InodeId, part: Part): void {
+    const nowMs = this.#options.clock.monotonicMs();
+    const name = nameOf(inode, part.writeId);
+    const isDue = nowMs >= (this.#joinedAtMs.get(name) ?? -Infinity) + maxBackoffMs;
+    if (!isDue || this.#inFlight.has(name) || this.#count >= maxConcurrent / 2) return;
+    for (const target of this.#stripedHolders(inode, part)) {
+      this.#joinedAtMs.set(name, nowMs);
+      this.#start(inode, part, { target, medium: undefined });
+    }
+  }
+
+  #stripedHolders(inode: InodeId, { writeId, size, isStored, holders }: Part): WorkerId[] {
+    if (!isStored || size > maxJoinedBytes) return [];
+    const { locations } = this.#options;
+    return holders.filter((worker) => locations.hasOnlyStripes(worker, { inode, writeId }));
   }
 
   /**

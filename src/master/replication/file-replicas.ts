@@ -23,7 +23,7 @@ const retryMs = 500;
 export interface FileReplicasOptions {
   readonly reader: StateReader;
   readonly locations: Locations;
-  readonly copier: Pick<BlockFileCopier, "load" | "addHolder">;
+  readonly copier: Pick<BlockFileCopier, "load" | "addHolder" | "join">;
 }
 
 /** How to replicate a file. The values come from the background job that is processing it. */
@@ -103,12 +103,13 @@ export async function copyFile(
 
 async function piecesOf(
   inode: InodeId,
-  { replicas, includeDirty }: ReplicationRequest,
-  { reader, locations }: FileReplicasOptions,
+  { replicas, includeDirty, signal }: ReplicationRequest,
+  { reader, locations, copier }: FileReplicasOptions,
 ): Promise<Piece[]> {
   const pieces: Piece[] = [];
   for (const part of await partsOf(reader, locations, inode)) {
     if (part.isStored) {
+      await copier.join(inode, part, { signal });
       // A worker that has only stalled still has its blocks.
       const wanted = { inode, part, replicas, countsSuspects: true };
       const ranges = await underReplicatedRanges(reader, locations, wanted);

@@ -291,7 +291,7 @@ export class Replicator {
       if (part.holders.length < min && isInformed()) {
         const reasonNow = await this.copier.copy(id, part, { min, medium: target.medium });
         reason ??= reasonNow;
-      }
+      } else if (policies.has("pin")) this.copier.joinSoon(id, part);
     }
     await this.#releaseLeaving(id, parts, target);
     this.#short.delete(id);

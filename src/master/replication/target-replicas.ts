@@ -96,8 +96,7 @@ export function pinOf(reader: PointReader, locations: Locations, inode: InodeId)
   if (pin !== undefined) return pin;
   const min = policies.get("replication")?.policy.replication?.min ?? 0;
   if (min === 0) return undefined;
-  const holders = new Set(locations.blockFilesOf(inode).map(({ worker }) => worker));
-  return holders.size <= min ? { medium: undefined } : undefined;
+  return locations.holderCount(inode) <= min ? { medium: undefined } : undefined;
 }
 
 /**

@@ -131,8 +131,7 @@ export class Locations {
     else partial.set(blockIndex, bytes);
     if (partial.size > 0) this.#partial.set(slot, partial);
     else this.#partial.delete(slot);
-    const whole = this.#scattered.get(slot)?.size ?? chunk.blocks[row]!;
-    if (whole + partial.size > 0) return;
+    if (this.#blockCount(slot) + partial.size > 0) return;
     this.#drop(blockFile.inode, blockFile.writeId, (each) => each === slot);
   }
 
@@ -248,6 +247,15 @@ export class Locations {
     return slots.length === 1 && this.#isStriped(slots[0]!);
   }
 
+  /** Returns how many workers have at least one whole block of an inode. */
+  holderCount(inode: InodeId): number {
+    const holders = new Set<WorkerId>();
+    for (const { slot, worker } of this.#allReplicasOf(inode)) {
+      if (!this.#isStriped(slot) || this.#blockCount(slot) > 0) holders.add(worker);
+    }
+    return holders.size;
+  }
+
   /** Returns true if the worker has reported bytes [0, size) of a block file. */
   holds(worker: WorkerId, blockFile: BlockFileName, size: number, blockSizeBytes: number): boolean {
     const slots = this.#slotsOf(worker, blockFile);
@@ -257,7 +265,7 @@ export class Locations {
       const { chunk, row } = this.#at(slot);
       const length = chunk.lengths[row]!;
       if (length >= size || (length < 0 && chunk.blocks[row]! >= count)) return true;
-      known += this.#scattered.get(slot)?.size ?? chunk.blocks[row]!;
+      known += this.#blockCount(slot);
     }
     if (known < count) return false;
     for (let block = 0; block < count; block++) {
@@ -373,6 +381,11 @@ export class Locations {
   #isReplica(slot: number, life: number, writeId: WriteId): boolean {
     const { chunk, row } = this.#at(slot);
     return chunk.lives[row] === life && chunk.writeIds[row] === writeId;
+  }
+
+  #blockCount(slot: number): number {
+    const { chunk, row } = this.#at(slot);
+    return this.#scattered.get(slot)?.size ?? chunk.blocks[row]!;
   }
 
   #isStriped(slot: number): boolean {

@@ -9,6 +9,12 @@ export const bulkLoadConcurrency = 16;
 /** Maximum number of block files in one `locateBlockFiles` or `touchBlockFiles` call. */
 export const maxLocatedFiles = 1024;
 
+/**
+ * An explicit load keeps an object of up to this size in one file, which FUSE passthrough needs. A
+ * mount does not verify more than this when it opens a file.
+ */
+export const maxJoinedBytes = 64 * 1024 * 1024;
+
 /** Largest file that is prefetched as a partition of a data set. */
 export const maxPartitionBytes = 16 * 1024 * 1024;
 /** Number of partitions that a client reads before it prefetches others. */

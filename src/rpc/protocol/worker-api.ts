@@ -61,7 +61,7 @@ const pageRange = struct({
 });
 export type PageRange = Infer<typeof pageRange>;
 
-/** Bytes [offset, offset + length) of a block, which cover a `pageRange`. They start at a page. */
+/** Bytes [offset, offset + length) of a block, the cached pages around a `pageRange`, in its stripe. */
 const pagePlace = struct({
   /** An index in the response's `paths`. */
   file: unsigned(),

@@ -6,6 +6,7 @@ import { maxHoleBytes } from "../holes.ts";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
 import { ObjectFileSystem } from "../object-store/file-system.ts";
 import { defaultOwnerOf, flagReader } from "../object-store/options.ts";
+import { maxSockets } from "../http/bulk-agents.ts";
 import type { UnderFileSystem, Warn } from "../types.ts";
 import { Container } from "./container.ts";
 
@@ -29,7 +30,7 @@ export async function openAzure(
   const url = new URL(`${endpoint.replace(/\/$/, "")}/${container}`);
   url.search = sasToken ?? "";
   const ca = await loadCaCertificates(options["caFile"], refuse);
-  const pool = { keepAlive: true, maxSockets: 64 };
+  const pool = { keepAlive: true, maxSockets };
   const agent = url.protocol === "http:" ? new Agent(pool) : new SecureAgent({ ...pool, ca });
 
   // These packages are slow to load, so they are imported only when they are needed.

@@ -6,6 +6,12 @@ import { Agent, type AgentOptions } from "node:http";
 import { Agent as SecureAgent, type AgentOptions as SecureAgentOptions } from "node:https";
 import type { Socket } from "node:net";
 
+/**
+ * Connections per UFS. A download keeps its connection between chunks, but counts as a request in
+ * flight only while it waits for one. With too few connections, requests that wait for a connection
+ * could use up that limit and stall the downloads.
+ */
+export const maxSockets = 1024;
 const readBytes = 1024 * 1024;
 
 export function bulkAgent(options: AgentOptions): Agent {

@@ -1,7 +1,7 @@
 /** Creates an S3 client from mount options. */
 import type { S3Client, S3ClientConfig } from "@aws-sdk/client-s3";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
-import { bulkAgent, secureBulkAgent } from "../http/bulk-agents.ts";
+import { bulkAgent, maxSockets, secureBulkAgent } from "../http/bulk-agents.ts";
 import { Retries } from "../resilience/retries.ts";
 import {
   encryptObjects,
@@ -55,7 +55,7 @@ export async function clientOf(
     throw refuse('the endpoint is not a URL such as "http://127.0.0.1:7480"');
   }
   const ca = await loadCaCertificates(caFile, refuse);
-  const agent = { keepAlive: true, maxSockets: 64 };
+  const agent = { keepAlive: true, maxSockets };
   const config: S3ClientConfig = {
     // The SDK requires a region. S3-compatible servers that have none accept "us-east-1".
     region: region ?? "us-east-1",

@@ -110,25 +110,32 @@ export function serveLocations(
   });
 }
 
-/** Returns where the pages that cover a range are, if one file has them all. */
+/** Returns where the run of cached pages is that covers a range, as far as its stripe goes. */
 function placeOf(blockStore: BlockStore, range: PageRange) {
-  const offset = range.offset - (range.offset % pageBytes);
   const end = range.offset + range.length;
-  const found = blockStore.stripes.find(range, offset, end);
+  const found = blockStore.stripes.find(range, range.offset, end);
   if (found === undefined || found.end < end) return undefined;
-  const { blockFile, index } = found;
+  const { blockFile } = found;
+  const { blocks, blockSizeBytes } = blockFile;
+  const start = range.offset - (range.offset % stripeBytes);
+  if (blockFile.id.stripe === undefined) {
+    if (blockFile.damaged.has(found.index)) return undefined;
+    const block = blocks.get(found.index)!;
+    const length = Math.min(stripeBytes, block.length - start);
+    const crcs = [...block.crcs.subarray(start / unitBytes, (start + stripeBytes) / unitBytes)];
+    const position = blockFile.offset + found.index * blockSizeBytes + start;
+    return { blockFile, position, offset: start, length, crcs };
+  }
+  let first = found.index;
+  while (blocks.has(first - 1)) first--;
   const crcs: number[] = [];
   let length = 0;
-  for (let at = found.offset, i = index; offset + length < end; at = 0, i++) {
-    const block = blockFile.blocks.get(i);
-    if (block === undefined || blockFile.damaged.has(i)) return undefined;
-    const wanted = Math.ceil((end - offset - length) / pageBytes) * pageBytes;
-    const to = Math.min(block.length, at + wanted);
-    crcs.push(...block.crcs.subarray(at / unitBytes, Math.ceil(to / unitBytes)));
-    length += to - at;
+  for (let page = first; blocks.has(page); page++) {
+    crcs.push(...blocks.get(page)!.crcs);
+    length += blocks.get(page)!.length;
   }
-  const position = blockFile.offset + index * blockFile.blockSizeBytes + found.offset;
-  return { blockFile, position, offset, length, crcs };
+  const position = first * pageBytes;
+  return { blockFile, position, offset: start + position, length, crcs };
 }
 
 function requireFew(count: number): void {

@@ -3,11 +3,12 @@
  * cache. Only missing or corrupt data is fetched.
  */
 import pMap from "p-map";
-import { maxJoinedBytes, stripeBytes } from "../../blocks/pages.ts";
+import { stripeBytes } from "../../blocks/pages.ts";
 import { type Layout, readLayout } from "../../blocks/read/layout-reader.ts";
 import type { BlockClient } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
+import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { Task } from "../../rpc/protocol/tasks.ts";
 import { readReplicas } from "../read/layout-source.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";

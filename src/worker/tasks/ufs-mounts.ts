@@ -26,8 +26,8 @@ export interface UfsMountsOptions {
   readonly limits?: Partial<GuardLimits>;
 }
 
-/** Concurrent reads and stats per remote UFS; matches its connection pool size. */
-const remoteInFlight = 64;
+/** Concurrent reads and stats per remote UFS. Its connection pool must be larger; see `maxSockets`. */
+const remoteInFlight = 256;
 /** Age at which the cached mount table is refreshed. */
 const freshMs = 2000;
 /** Call timeout for a UFS that is being checked before it is mounted. */

@@ -392,6 +392,7 @@ async function* follow(
   demand?: Demand,
 ): AsyncIterable<Uint8Array> {
   fetch.signals.add(signal);
+  let buffer = Buffer.alloc(0);
   for (let at = from; at < to; ) {
     // A UFS sends small chunks, and each piece costs a message.
     await fetch.until(
@@ -399,8 +400,12 @@ async function* follow(
       signal,
     );
     const max = Math.min(pieceBytes, (await demand?.()) ?? pieceBytes);
-    const piece = fetch.copy(at, Math.min(to, fetch.end, at + max));
-    if (piece.length === 0) return;
+    if (fetch.chunks.length === 0) return;
+    const length = Math.min(to, fetch.end, at + max) - at;
+    // With `demand`, the reader is done with a piece when it asks for the next one.
+    if (demand === undefined || buffer.length < length) buffer = Buffer.allocUnsafeSlow(length);
+    const piece = buffer.subarray(0, length);
+    fetch.copy(piece, at);
     at += piece.length;
     yield piece;
   }

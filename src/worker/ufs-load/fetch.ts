@@ -61,16 +61,16 @@ export class Fetch {
     if (this.failure !== undefined) throw this.failure;
   }
 
-  /** Copies bytes that have arrived, so that a stalled reader keeps no larger buffer alive. */
-  copy(from: number, to: number): Uint8Array {
-    const parts: Uint8Array[] = [];
+  /** Fills `target` with the bytes at `from`, so that a stalled reader keeps no chunks alive. */
+  copy(target: Uint8Array, from: number): void {
+    const to = from + target.length;
     let at = this.from;
     for (const chunk of this.chunks) {
       if (at >= to) break;
-      if (at + chunk.length > from) parts.push(chunk.subarray(Math.max(0, from - at), to - at));
+      const start = Math.max(from, at);
+      if (at + chunk.length > from) target.set(chunk.subarray(start - at, to - at), start - from);
       at += chunk.length;
     }
-    return Buffer.concat(parts);
   }
 }
 

@@ -202,3 +202,47 @@ function compare(locations: Locations, replicas: readonly Copy[]): void {
     }
   }
 }
+
+describe("locations of stripes", () => {
+  const [one, two] = [1 as WorkerId, 2 as WorkerId];
+  const id = { inode: 5 as InodeId, writeId: 7 as WriteId };
+
+  it("follows the reports of single blocks, beside an ordinary block file", () => {
+    const report = fc.record({ blockIndex: fc.nat(3), bytes: fc.constantFrom(0, 40, 100) });
+    const property = fc.property(fc.array(report), fc.nat(4), (reports, written) => {
+      const locations = new Locations();
+      const model = [0, 0, 0, 0];
+      locations.put(one, id.inode, id.writeId, [...Array(written).keys()], 100 * written);
+      for (const { blockIndex, bytes } of reports) {
+        locations.putPages(one, id, { blockIndex, bytes, isWhole: bytes === 100 });
+        model[blockIndex] = bytes;
+      }
+      const check = (prefix: number) => {
+        const whole = model.map((bytes, i) => bytes === 100 || i < prefix);
+        for (const [i, bytes] of model.entries()) {
+          assert.deepEqual(locations.workersWith(id.inode, id.writeId, i), whole[i] ? [one] : []);
+          assert.deepEqual(
+            locations.workersWithPart(id, i),
+            bytes === 40 ? [{ worker: one, bytes }] : [],
+          );
+        }
+        assert.equal(locations.holds(one, id, 400, 100), whole.every(Boolean));
+      };
+      check(written);
+      assert.deepEqual(locations.blockFilesOf(id.inode), [{ worker: one, writeId: id.writeId }]);
+      locations.remove(one, id.inode, id.writeId, { keepsStripes: true });
+      check(0);
+      assert.deepEqual(locations.workersOf(id), model.some((bytes) => bytes > 0) ? [one] : []);
+      locations.remove(one, id.inode, id.writeId);
+      assert.deepEqual(locations.blockFilesOf(id.inode), []);
+    });
+    fc.assert(property);
+  });
+
+  it("does not count a worker with a few pages as a holder", () => {
+    const locations = new Locations();
+    locations.addStriped(one, id, [0]);
+    locations.putPages(two, id, { blockIndex: 0, bytes: 1, isWhole: false });
+    assert.equal(locations.holderCount(id.inode), 1);
+  });
+});

@@ -1,4 +1,5 @@
 /** Formats the output of `weir fs ls`, `stat` and `locations`. */
+import { cachedByWorker } from "../../../rpc/protocol/cached-bytes.ts";
 import type { DirectoryEntry } from "../../../client/file-system.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import type { FileLocations } from "../../../client/admin/replicas.ts";
@@ -182,8 +183,8 @@ function isoTime({ sec, nsec }: Timestamp): string {
 /** Totals the bytes of the file that each worker holds. */
 export function locationsOf({ status, segments, ufs, workers }: FileLocations) {
   const bytesAt = new Map<number, number>();
-  for (const { length, locations } of segments) {
-    for (const worker of locations) bytesAt.set(worker, (bytesAt.get(worker) ?? 0) + length);
+  for (const [worker, bytes] of segments.flatMap(cachedByWorker)) {
+    bytesAt.set(worker, (bytesAt.get(worker) ?? 0) + bytes);
   }
   return {
     size: status.size,

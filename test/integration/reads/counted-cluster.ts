@@ -16,6 +16,7 @@ import {
   type DataSet,
   SyntheticBucket,
 } from "../../support/servers/synthetic-bucket.ts";
+import { configOfUser } from "../../support/users.ts";
 import { weir } from "../support/weir-command.ts";
 
 interface Options extends Omit<LocalClusterOptions, "directory"> {
@@ -25,7 +26,8 @@ interface Options extends Omit<LocalClusterOptions, "directory"> {
 export class CountedCluster {
   cluster!: LocalCluster;
   #bucket!: SyntheticBucket;
-  #mount!: ControlledProcess;
+  /** The FUSE mounts, by the name of their directory. */
+  readonly #mounts = new Map<string, ControlledProcess>();
   #passes = 0;
 
   /** Registers the hooks that start and stop the cluster for the enclosing `describe`. */
@@ -38,19 +40,27 @@ export class CountedCluster {
       this.cluster = await LocalCluster.start({
         directory,
         masters: 1,
-        beside: (cluster) => [
-          (this.#mount = cluster.process("fuse", "fuse", ["-o", "allow_other"])),
-        ],
+        beside: (cluster) => [this.#addMount(cluster, "mnt", ["-o", "allow_other"])],
         ...options,
       });
     });
     after(async () => {
-      await this.#mount?.kill();
-      const point = join(directory, "mnt");
-      if ((await mountedAt(point)) !== undefined) await unmount(point, { lazy: true });
+      for (const [name, mount] of this.#mounts) {
+        await mount.kill();
+        const point = join(directory, name);
+        if ((await mountedAt(point)) !== undefined) await unmount(point, { lazy: true });
+      }
       await Promise.all([this.#bucket.close(), this.cluster?.close()]);
       await rm(directory, { recursive: true });
     });
+  }
+
+  /** Starts a FUSE mount at the directory `at` that has the token of an ordinary user. */
+  async mountWithToken(at: string, uid: number): Promise<void> {
+    const { token } = (await configOfUser(this.cluster, { uid })).security;
+    const mount = this.#addMount(this.cluster, at, [], { WEIR_TOKEN: token! });
+    mount.start();
+    await mount.ready();
   }
 
   async command(...args: string[]): Promise<void> {
@@ -68,8 +78,12 @@ export class CountedCluster {
   }
 
   /** Reads through the FUSE mount in a new order, and returns the requests that this caused. */
-  async read(name: string, { set, reads }: ReadCase, uid?: number): Promise<BucketCounts> {
-    const root = join(this.cluster.config.fuse.mountPoint, name);
+  async read(
+    name: string,
+    { set, reads }: ReadCase,
+    { uid = 0, at = "mnt" } = {},
+  ): Promise<BucketCounts> {
+    const root = join(this.cluster.directory, at, name);
     const { count } = await runPass({ root, set, uid, reads: shuffled(reads, this.#passes++) });
     assert.equal(count, reads.length);
     return this.takeCounts();
@@ -101,6 +115,18 @@ export class CountedCluster {
     await this.takeCounts();
     const renewals = (await this.#progress()).renewals - renewalsBefore;
     assert.ok(entries <= renewals, `${entries} log entries, ${renewals} session renewals`);
+  }
+
+  #addMount(
+    cluster: LocalCluster,
+    at: string,
+    flags: string[],
+    environment = {},
+  ): ControlledProcess {
+    const args = ["--mount", join(cluster.directory, at), ...flags];
+    const mount = cluster.process(`fuse-${at}`, "fuse", args, environment);
+    this.#mounts.set(at, mount);
+    return mount;
   }
 
   async #progress(): Promise<{ entries: number; renewals: number }> {

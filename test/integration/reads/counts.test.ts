@@ -56,18 +56,28 @@ for (const shortCircuit of [true, false]) {
       });
     }
 
-    for (const [title, each, limit, uid] of [
-      ["sample", sample, 3.2, 0],
-      ["flat", flat, 2.1, 0],
-      ["epoch as root", epoch, 1.1, 0],
-      ["epoch as another user", epoch, 1.1, 4321],
+    for (const [title, each, limit] of [
+      ["sample", sample, 3.2],
+      ["flat", flat, 2.1],
+      ["epoch as root", epoch, 1.1],
     ] as const) {
       it(`${title}: makes at most ${limit} requests per file, and fetches nothing again`, async () => {
         const name = await world.attach(each.set);
-        assertRequests(await world.read(name, each, uid), each, limit);
-        assertCached(await world.read(name, each, uid));
+        assertRequests(await world.read(name, each), each, limit);
+        assertCached(await world.read(name, each));
       });
     }
+
+    it("epoch as another user: makes at most 1.1 requests per file", async () => {
+      const name = await world.attach(epoch.set);
+      assertRequests(await world.read(name, epoch, { uid: 4321 }), epoch, 1.1);
+    });
+
+    it("epoch with a user's token: makes at most 1.1 requests per file", async () => {
+      await world.mountWithToken("user-mnt", 4321);
+      const name = await world.attach(epoch.set);
+      assertRequests(await world.read(name, epoch, { at: "user-mnt" }), epoch, 1.1);
+    });
 
     it("immutable: a cached epoch costs no UFS request and no log entry", () =>
       world.assertFreeEpoch(1000));

@@ -69,6 +69,7 @@ services:
     command: ["-c", "/etc/weir/certs/nats.conf"]
     environment:
       GOGC: "400"
+      GODEBUG: madvdontneed=0
     depends_on: &after-certs
       certs: { condition: service_completed_successfully }
     volumes:
@@ -123,7 +124,8 @@ services:
       # Each hanging UFS call occupies a thread.
       UV_THREADPOOL_SIZE: "32"
       # Return large buffers to the operating system as soon as they are freed.
-      MALLOC_MMAP_THRESHOLD_: "131072"
+      MALLOC_MMAP_THRESHOLD_: "4194304"
+      MALLOC_TRIM_THRESHOLD_: "16777216"
     healthcheck:
       <<: *healthcheck
       test: ["CMD", "curl", "-fsS", "--noproxy", "*", "http://127.0.0.1:19310/readyz"]
@@ -143,7 +145,8 @@ services:
     environment:
       WEIR_WORKER_HOST: worker-2
       UV_THREADPOOL_SIZE: "32"
-      MALLOC_MMAP_THRESHOLD_: "131072"
+      MALLOC_MMAP_THRESHOLD_: "4194304"
+      MALLOC_TRIM_THRESHOLD_: "16777216"
     volumes:
       - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - certs-worker-2:/etc/weir/certs:ro

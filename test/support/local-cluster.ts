@@ -81,8 +81,8 @@ export class LocalCluster {
       name: "nats",
       ...on(natsHost, [natsServer(), "-c", join(options.directory, "nats.conf")]),
       logPath: join(options.directory, "nats.log"),
-      // The same setting as in `weir start`.
-      environment: { GOGC: "400" },
+      // The same settings as in `weir start`.
+      environment: { GOGC: "400", GODEBUG: "madvdontneed=0" },
     });
     this.masters = config.masters.map(({ name }) =>
       this.process(name, "master", ["--name", name], {

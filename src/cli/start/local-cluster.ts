@@ -267,7 +267,8 @@ async function prepare(from: {
         args: ["-c", layout.natsConfig],
         // Make nats-server collect garbage less often. Its heap is small compared with the data
         // that passes through it, so Go's default setting triggers frequent collections.
-        environment: { GOGC: "400" },
+        // GODEBUG lets it reuse freed memory without page faults.
+        environment: { GOGC: "400", GODEBUG: "madvdontneed=0" },
         ready: /Server is ready/,
       },
       layout,
@@ -280,8 +281,10 @@ async function prepare(from: {
       child("worker", name, [], {
         // Enlarge the thread pool, because each hung UFS call occupies a thread.
         UV_THREADPOOL_SIZE: "32",
-        // Make glibc return large buffers to the system as soon as they are freed.
-        MALLOC_MMAP_THRESHOLD_: "131072",
+        // Make glibc return large buffers to the system as soon as they are freed, but reuse those
+        // of single messages: faulting in new pages costs more than encrypting them.
+        MALLOC_MMAP_THRESHOLD_: "4194304",
+        MALLOC_TRIM_THRESHOLD_: "16777216",
         ...workerEnvironment(layout, name, config),
       }),
     ),

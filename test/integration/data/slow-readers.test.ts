@@ -32,8 +32,11 @@ describe("Slow readers", function () {
     const directory = await mkdtemp("/dev/shm/weir-slow-");
     const cluster = await LocalCluster.start({
       ...{ directory, masters: 1, workers: 1 },
-      // `weir start` uses the same setting for workers.
-      environmentOf: () => ({ MALLOC_MMAP_THRESHOLD_: "131072" }),
+      // `weir start` uses the same settings for workers.
+      environmentOf: () => ({
+        MALLOC_MMAP_THRESHOLD_: "4194304",
+        MALLOC_TRIM_THRESHOLD_: "16777216",
+      }),
     });
     const { config } = cluster;
     const client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });

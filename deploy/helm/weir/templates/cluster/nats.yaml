@@ -23,6 +23,7 @@ spec:
             - { name: POD_HOST, value: $(POD_NAME).{{ include "weir.domain" $nats }} }
             # Less garbage collection improves throughput.
             - { name: GOGC, value: "400" }
+            - { name: GODEBUG, value: madvdontneed=0 }
           ports:
             - { name: client, containerPort: 4222 }
             - { name: route, containerPort: 6222 }

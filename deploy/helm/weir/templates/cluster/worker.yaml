@@ -30,7 +30,8 @@ spec:
             # Each hanging UFS call occupies a thread.
             - { name: UV_THREADPOOL_SIZE, value: "32" }
             # Return large buffers to the operating system as soon as they are freed.
-            - { name: MALLOC_MMAP_THRESHOLD_, value: "131072" }
+            - { name: MALLOC_MMAP_THRESHOLD_, value: "4194304" }
+            - { name: MALLOC_TRIM_THRESHOLD_, value: "16777216" }
           ports:
             - { name: rpc, containerPort: 29999 }
             - { name: metrics, containerPort: 19310 }

@@ -20,6 +20,7 @@ const benches: Readonly<
   stream: () => import("./stream.ts"),
   fuse: () => import("./fuse.ts"),
   everyday: () => import("./everyday/everyday.ts"),
+  reads: () => import("./reads/reads.ts"),
   s3: () => import("./s3.ts"),
   gateway: () => import("./gateway.ts"),
   dask: () => import("./dask.ts"),
@@ -52,12 +53,18 @@ export interface BenchOptions {
   readonly filled: boolean;
   /** `scale`: give the leader a dedicated CPU while pauses are measured. */
   readonly apart: boolean;
+  /** `reads`: the systems to measure, or empty for all. */
+  readonly systems: readonly string[];
+  /** `reads`: the number of runs of which the median is reported. */
+  readonly runs: number;
+  /** `reads`: let the metadata age before the cached passes of `sample` and `epoch`. */
+  readonly aged: boolean;
 }
 
 const known = Object.keys(benches).join(", ");
 const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [--files N] [--masters N]
                                 [--filled] [--apart] [--job-kib N] [--file-mib N] [--only LIST]
-                                [--profile DIR]
+                                [--profile DIR] [--systems LIST] [--runs N] [--aged]
   NAME          one of ${known}
   --json        print one JSON object per line instead of a table
   --seconds N   length of one measurement (default: 10)
@@ -77,6 +84,11 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                 dask: zstd, raw
                 everyday: mount, cold, scale (with --files, default: 300000)
                 fuse: native, kernel, passthrough
+                reads: sample, epoch, flat, headers, ranges, scan, duckdb (no read starts after
+                  --seconds), oversized, scale (with --files, default: 300000)
+  --systems LIST reads: local, remote (Weir without short-circuit I/O), plain, rclone (default: all)
+  --runs N      reads: report the median of N runs (default: 3)
+  --aged        reads: start the cached passes of sample and epoch a minute after the cold ones
   --profile DIR metadata: write CPU profiles of the client and masters to DIR (skips etcd)
 `;
 
@@ -94,6 +106,9 @@ const { values, positionals } = readCommandLine("run a bench", usage, {
     masters: { type: "string" },
     filled: { type: "boolean", default: false },
     apart: { type: "boolean", default: false },
+    systems: { type: "string" },
+    runs: { type: "string" },
+    aged: { type: "boolean", default: false },
   },
 });
 const name = positionals[0] ?? "";
@@ -126,6 +141,10 @@ const fileMib = Number(values["file-mib"] ?? 5120);
 if (!(Number.isInteger(fileMib) && fileMib >= 1)) {
   refuse(`Cannot move "${values["file-mib"] ?? ""}" MiB: expected a positive integer`, usage);
 }
+const runs = Number(values.runs ?? 3);
+if (!(Number.isInteger(runs) && runs >= 1)) {
+  refuse(`Cannot make "${values.runs ?? ""}" runs: expected a positive integer`, usage);
+}
 try {
   const figures = await (await load()).run({
     seconds,
@@ -138,6 +157,9 @@ try {
     apart: values.apart,
     only: values.only?.split(",") ?? [],
     profile: values.profile,
+    systems: values.systems?.split(",") ?? [],
+    runs,
+    aged: values.aged,
   });
   const lines = values.json ? figures.map((row) => JSON.stringify(row)) : [table(figures)];
   process.stdout.write(`${lines.join("\n")}\n`);

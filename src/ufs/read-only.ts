@@ -25,7 +25,7 @@ export function readOnlyView(
     uri: ufs.uri,
     readOnly: true,
     list: (path, options) => ufs.list(path, options),
-    stat: (path, listedAs) => ufs.stat(path, listedAs),
+    stat: (path, hint) => ufs.stat(path, hint),
     propertiesOf: async (path) => ufs.propertiesOf?.(path),
     intendedOwnerOf: async (path, fingerprint) => ufs.intendedOwnerOf?.(path, fingerprint),
     clientPropertiesOf: async (path, of) => ufs.clientPropertiesOf?.(path, of),

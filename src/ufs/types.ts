@@ -348,6 +348,15 @@ export interface LocalDisk {
   readonly mounted: DirectoryIdentity;
 }
 
+/**
+ * Saves requests in an object store, and is ignored elsewhere.
+ * - A kind, as a listing showed it: looks for that kind first.
+ * - `likelyFile`: one request for a file, but overlooks a directory of the same name.
+ * - `unknown`: one request for a missing name or a directory without a marker, and else two.
+ * - `known`: like `unknown`, but describes a file as a listing does, with one request.
+ */
+export type StatHint = UfsStat["kind"] | "likelyFile" | "unknown" | "known";
+
 export interface UnderFileSystem {
   /** The URI for display, without credentials. */
   readonly uri: string;
@@ -358,11 +367,8 @@ export interface UnderFileSystem {
    * key, so they may appear out of order.
    */
   list(path: string, options: ListOptions): Promise<UfsPage>;
-  /**
-   * Returns a path's status, or undefined if it is missing. `listedAs` is the kind that a listing
-   * showed. An object store looks for that kind first, to save requests.
-   */
-  stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined>;
+  /** Returns a path's status, or undefined if it is missing. */
+  stat(path: string, hint?: StatHint): Promise<UfsStat | undefined>;
   /**
    * If a bucket did not let Weir store an mtime with the file that has `fingerprint`, returns the
    * mtimes that the file stands for. Returns none once another program has written it again.

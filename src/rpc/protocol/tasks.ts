@@ -216,6 +216,9 @@ export const ufsAction = union({
 });
 export type UfsAction = Infer<typeof ufsAction>;
 
+const lookupHint = word("likelyFile", "unknown", "known");
+export type LookupHint = Infer<typeof lookupHint>;
+
 export const task = union({
   /** Lists one page of a UFS directory, starting after `after`. */
   listDirectory: {
@@ -232,6 +235,8 @@ export const task = union({
     paths: appended(list(struct({ path: name, isDirectory: boolean }))),
     /** Also return the status of the directory itself. If `only` is empty, return nothing else. */
     withSelf: appended(boolean),
+    /** What to expect under `only`; see `StatHint` in ufs/types.ts. */
+    hint: appended(lookupHint),
   },
   writebackOp: {
     taskId: unsigned(),

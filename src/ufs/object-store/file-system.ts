@@ -27,7 +27,6 @@ import {
 import { requestConcurrency } from "../resilience/retries.ts";
 import {
   type Conditional,
-  defaultDirectory,
   type DirectoryAttributes,
   type FileDeleteResult,
   type FileToRemove,
@@ -41,6 +40,7 @@ import {
   type ReadOptions,
   type Removal,
   type RetainOptions,
+  type StatHint,
   type SweepOptions,
   type SweepPage,
   type UfsAttributes,
@@ -59,7 +59,6 @@ import {
   linkContent,
   linkMetadata,
   replacedKey,
-  timestampOf,
   toMetadata,
 } from "./keys.ts";
 import { listBelow } from "./listing.ts";
@@ -69,7 +68,8 @@ import { findKnown, previousFingerprints, retainHiddenCopy } from "./previous-fi
 import { fromPortable, type ObjectProperties, toPortable, userMetadataOf } from "./properties.ts";
 import { removeEmpty, removeMarker, removeObject } from "./removal.ts";
 import { renameBelow, renameObject } from "./rename.ts";
-import { objectFingerprint, statOf } from "./responses.ts";
+import { objectFingerprint } from "./responses.ts";
+import { statKey } from "./stat.ts";
 import type { ObjectStore } from "./store.ts";
 import { sweepPrefix } from "./sweep.ts";
 import { notedTimes } from "./time-notes.ts";
@@ -108,62 +108,9 @@ export class ObjectFileSystem implements UnderFileSystem {
     return { entries: [], last: true };
   }
 
-  async stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined> {
+  async stat(path: string, hint?: StatHint): Promise<UfsStat | undefined> {
     const operation = cannot(this, "stat", path);
-    const { key, isObject } = await this.#locate(path, operation);
-    if (isObject) {
-      const object = await this.#statObject(key, operation);
-      if (object === undefined || key.endsWith("/")) return object;
-      const hasDirectory = await this.#store.hasBelow(key, operation);
-      return hasDirectory ? object : { ...object, isUnlisted: true };
-    }
-    const listed = path === "" ? undefined : await this.#statAs(listedAs, key, operation);
-    if (listed !== undefined) return listed;
-    const [object, hasBelow] = await Promise.all([
-      path === "" ? undefined : this.#statObject(key, operation),
-      path === "" ? true : this.#store.hasBelow(key, operation),
-    ]);
-    // If a key is both an object and a prefix, the directory takes precedence.
-    if (!hasBelow) return object;
-    return this.#statDirectory(key, operation);
-  }
-
-  /**
-   * Stats a key whose kind the caller expects, in one round trip. Returns undefined if it is not of
-   * that kind.
-   */
-  async #statAs(
-    kind: UfsStat["kind"] | undefined,
-    key: string,
-    operation: string,
-  ): Promise<UfsStat | undefined> {
-    if (kind !== "directory") return kind && this.#statObject(key, operation);
-    const [directory, exists] = await Promise.all([
-      this.#statDirectory(key, operation),
-      this.#store.hasBelow(key, operation),
-    ]);
-    return exists ? directory : undefined;
-  }
-
-  async #statDirectory(key: string, operation: string): Promise<UfsStat> {
-    const { owner } = this.#store.options;
-    if (key === "" || !this.#store.options.attributes) return { ...defaultDirectory, ...owner };
-    const marker = await this.#store.describe(below(key), operation);
-    const attributes = fromMetadata(marker?.Metadata ?? {});
-    return {
-      ...defaultDirectory,
-      mode: attributes.mode ?? defaultDirectory.mode,
-      uid: attributes.uid ?? owner.uid,
-      gid: attributes.gid ?? owner.gid,
-      hasDefaultRights: (attributes.mode ?? attributes.uid ?? attributes.gid) === undefined,
-      mtime: attributes.mtime ?? timestampOf(marker?.LastModified),
-      hasMarker: marker !== undefined && !marker.ContentLength,
-    };
-  }
-
-  async #statObject(key: string, operation: string): Promise<UfsStat | undefined> {
-    const head = await this.#store.describe(key, operation);
-    return head && statOf(head, this.#store.options);
+    return statKey(this.#store, await this.#locate(path, operation), hint, operation);
   }
 
   async propertiesOf(path: string): Promise<PortableProperties | undefined> {

@@ -39,13 +39,7 @@ export async function listBelow(
   const page = parts.slice(0, limit + (parts[0] === "" ? 1 : 0));
   const entries = await pMap(
     entriesOf(page, found, store),
-    async ({ entry, object }) => {
-      // A final time must be the one that a HEAD shows, which has no fraction of a second.
-      const listed = store.options.attributes
-        ? { ...entry, attributesPending: true }
-        : { ...entry, mtime: { sec: entry.mtime.sec, nsec: 0 } };
-      return object === undefined ? listed : completed(store, listed, object, operation);
-    },
+    ({ entry, object }) => asListed(store, entry, object, operation),
     requestConcurrency,
   );
   const isLast = found.last && page.length === parts.length;
@@ -141,16 +135,21 @@ function entriesOf(
 }
 
 /**
- * Completes an entry with a HEAD request in two cases: the object has the fixed size of a symbolic
- * link, or it was listed with an empty ETag, as Ceph does after DeleteObjectTagging.
+ * Returns an entry as a listing shows it. That takes a HEAD request in two cases: the object has the
+ * fixed size of a symbolic link, or it was listed with an empty ETag, as Ceph does after
+ * DeleteObjectTagging.
  */
-async function completed(
+export async function asListed(
   store: ObjectStore,
   entry: UfsListEntry,
-  { key, size, etag }: ListedObject,
+  object: ListedObject | undefined,
   operation: string,
 ): Promise<UfsListEntry> {
-  if (size !== linkBytes && etag !== '""') return entry;
-  const head = await store.head(key, operation);
-  return head === undefined ? entry : { name: entry.name, ...statOf(head, store.options) };
+  const needsHead = object !== undefined && (object.size === linkBytes || object.etag === '""');
+  const head = needsHead ? await store.head(object.key, operation) : undefined;
+  if (head !== undefined) return { name: entry.name, ...statOf(head, store.options) };
+  // A final time must be the one that a HEAD shows, which has no fraction of a second.
+  return store.options.attributes
+    ? { ...entry, attributesPending: true }
+    : { ...entry, mtime: { sec: entry.mtime.sec, nsec: 0 } };
 }

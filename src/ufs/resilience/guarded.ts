@@ -32,6 +32,7 @@ import type {
   PropertyTarget,
   ReadOptions,
   Removal,
+  StatHint,
   SweepOptions,
   SweepPage,
   UfsAttributes,
@@ -123,8 +124,8 @@ export class GuardedUfs implements UnderFileSystem {
     );
   }
 
-  stat(path: string, listedAs?: UfsStat["kind"]): Promise<UfsStat | undefined> {
-    return this.#lookup(cannot(this, "stat", path), undefined, (ufs) => ufs.stat(path, listedAs));
+  stat(path: string, hint?: StatHint): Promise<UfsStat | undefined> {
+    return this.#lookup(cannot(this, "stat", path), undefined, (ufs) => ufs.stat(path, hint));
   }
 
   propertiesOf(path: string): Promise<PortableProperties | undefined> {

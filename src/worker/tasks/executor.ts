@@ -227,7 +227,7 @@ async function requireWritable(ufs: UnderFileSystem): Promise<void> {
 /** Lists a page of a UFS directory, or stats the names given in `only` or `paths`. */
 async function listIn(
   ufs: UnderFileSystem,
-  { path, after, limit, only, paths }: Extract<Task, { kind: "listDirectory" }>,
+  { path, after, limit, only, paths, hint }: Extract<Task, { kind: "listDirectory" }>,
   signal: AbortSignal,
 ): Promise<
   Pick<Extract<TaskResult, { kind: "listed" }>, "entries" | "last" | "after" | "hasMarker">
@@ -248,10 +248,10 @@ async function listIn(
     const { hasMarker } = await ufs.list(path, { limit: 1, signal });
     return { entries: [], last: false, hasMarker };
   }
-  const stat = only === "" ? undefined : await ufs.stat(joinPath(path, only));
+  const stat = only === "" ? undefined : await ufs.stat(joinPath(path, only), hint);
   // A second name would become a second inode, without the rights that were set on the first.
   const isListed = stat !== undefined && stat.isUnlisted !== true;
-  return { entries: isListed ? [{ name: only, ...stat }] : [], last: false };
+  return { entries: isListed ? [{ ...stat, name: only }] : [], last: false };
 }
 
 /** Returns a UFS's free space in bytes, or `Number.MAX_SAFE_INTEGER` if it reports no limit. */

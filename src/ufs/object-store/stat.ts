@@ -1,0 +1,117 @@
+/**
+ * Finds out whether a key is a file, a directory or neither, with few requests. If it is both an
+ * object and a prefix, the directory takes precedence.
+ */
+import { defaultDirectory, type StatHint, type UfsStat } from "../types.ts";
+import { below, compareKeys, fromMetadata, timestampOf } from "./keys.ts";
+import { asListed } from "./listing.ts";
+import type { KeyLocation } from "./locations.ts";
+import { fileEntry, type ListedObject, statOf } from "./responses.ts";
+import type { ObjectStore } from "./store.ts";
+
+/** Leaves room for siblings such as `a-1` and `a.txt`, which sort between `a` and `a/`. */
+const keysPerLookup = 8;
+
+/** Implements `UnderFileSystem.stat`. */
+export async function statKey(
+  store: ObjectStore,
+  { key, isObject }: KeyLocation,
+  hint: StatHint | undefined,
+  operation: string,
+): Promise<UfsStat | undefined> {
+  if (isObject) {
+    const object = await statObject(store, key, operation);
+    if (object === undefined || key.endsWith("/")) return object;
+    return (await store.hasBelow(key, operation)) ? object : { ...object, isUnlisted: true };
+  }
+  if (key === store.root) return statDirectory(store, key, true, operation);
+  if (hint === "likelyFile" || hint === "unknown" || hint === "known") {
+    return lookUp(store, key, hint, operation);
+  }
+  const statAs = hint === "directory" ? statPrefix : statObject;
+  const listed = hint && (await statAs(store, key, operation));
+  if (listed !== undefined) return listed;
+  const [object, hasBelow] = await Promise.all([
+    statObject(store, key, operation),
+    store.hasBelow(key, operation),
+  ]);
+  return hasBelow ? statDirectory(store, key, true, operation) : object;
+}
+
+async function lookUp(
+  store: ObjectStore,
+  key: string,
+  hint: "likelyFile" | "unknown" | "known",
+  operation: string,
+): Promise<UfsStat | undefined> {
+  if (hint === "likelyFile") {
+    const object = await statObject(store, key, operation);
+    // Some tools store an empty object beside each directory.
+    if (object !== undefined && object.size > 0) return object;
+    return (await statPrefix(store, key, operation)) ?? object;
+  }
+  const { keys, token, lastKey } = await store.list(
+    { prefix: key, limit: keysPerLookup },
+    operation,
+  );
+  const isPastPrefix = token === undefined || compareKeys(lastKey, below(key)) >= 0;
+  const directory = isPastPrefix
+    ? await directoryIn(store, key, keys, operation)
+    : await statPrefix(store, key, operation);
+  const object = keys.find((each) => each.key === key);
+  if (directory !== undefined || object === undefined) return directory;
+  if (hint === "unknown") return statObject(store, key, operation);
+  return asListed(store, fileEntry("", object, store.options), object, operation);
+}
+
+async function statPrefix(
+  store: ObjectStore,
+  key: string,
+  operation: string,
+): Promise<UfsStat | undefined> {
+  const { keys } = await store.list({ prefix: below(key), limit: 1 }, operation);
+  return directoryIn(store, key, keys, operation);
+}
+
+/** Returns the directory `key` if `listed`, which includes its first object if it has any, shows it. */
+async function directoryIn(
+  store: ObjectStore,
+  key: string,
+  listed: readonly ListedObject[],
+  operation: string,
+): Promise<UfsStat | undefined> {
+  const inside = listed.filter((each) => each.key.startsWith(below(key)));
+  if (inside.length === 0) return undefined;
+  const mayHaveMarker = inside.some((each) => each.key === below(key));
+  return statDirectory(store, key, mayHaveMarker, operation);
+}
+
+async function statDirectory(
+  store: ObjectStore,
+  key: string,
+  mayHaveMarker: boolean,
+  operation: string,
+): Promise<UfsStat> {
+  const { owner } = store.options;
+  if (key === "" || !store.options.attributes) return { ...defaultDirectory, ...owner };
+  const marker = mayHaveMarker ? await store.describe(below(key), operation) : undefined;
+  const attributes = fromMetadata(marker?.Metadata ?? {});
+  return {
+    ...defaultDirectory,
+    mode: attributes.mode ?? defaultDirectory.mode,
+    uid: attributes.uid ?? owner.uid,
+    gid: attributes.gid ?? owner.gid,
+    hasDefaultRights: (attributes.mode ?? attributes.uid ?? attributes.gid) === undefined,
+    mtime: attributes.mtime ?? timestampOf(marker?.LastModified),
+    hasMarker: marker !== undefined && !marker.ContentLength,
+  };
+}
+
+async function statObject(
+  store: ObjectStore,
+  key: string,
+  operation: string,
+): Promise<UfsStat | undefined> {
+  const head = await store.describe(key, operation);
+  return head && statOf(head, store.options);
+}

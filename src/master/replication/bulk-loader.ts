@@ -37,7 +37,7 @@ export interface BulkLoaderOptions {
 }
 
 export interface BulkLoad {
-  /** Files that this user may not read are skipped. */
+  /** Files that this user may not read are not reported, and not loaded if that is known. */
   readonly caller: Caller | undefined;
   readonly signal: AbortSignal;
   /** Larger files are skipped. Default: `maxBulkFileBytes`. */
@@ -139,12 +139,14 @@ export class BulkLoader {
     const { reader, locations, layouts, dispatcher, propose, loadAttributes } = this.#options;
     signal.throwIfAborted();
     // Load the parent directories' attributes from the UFS first, because a file's attributes can
-    // be stored only once its parent's are known. For an ordinary user, also load the files'
-    // attributes, to check read permission.
+    // be stored only once its parent's are known.
     const parents = new Set(inodes.flatMap((id) => primaryLinkOf(reader, id)?.parent ?? []));
-    await loadAttributes(caller === undefined ? [...parents] : inodes, signal);
+    await loadAttributes([...parents], signal);
+    // Unknown rights come with the content. Caching a file gives the caller no access to it.
+    const isDenied = (file: Inode) =>
+      file.attributesPending !== true && !may(reader, caller, file, permission.read);
     const objects = this.#uncached(inodes, maxFileBytes).flatMap((file) => {
-      const ufs = may(reader, caller, file, permission.read) ? layouts.objectOf(file) : undefined;
+      const ufs = isDenied(file) ? undefined : layouts.objectOf(file);
       return ufs === undefined ? [] : [{ inode: file.id, size: file.size, ufs }];
     });
     if (objects.length === 0) return [];
@@ -166,6 +168,8 @@ export class BulkLoader {
       file.attributesPending === true && attributes ? [{ inode: file.id, ...attributes }] : [],
     );
     if (found.length > 0) await propose([{ kind: "loadAttributes", inodes: found }], signal);
-    return loaded.map(({ file }) => file);
+    return loaded
+      .flatMap(({ file }) => inodeOf(reader, file.id) ?? [])
+      .filter((file) => caller === undefined || !(file.attributesPending ?? isDenied(file)));
   }
 }

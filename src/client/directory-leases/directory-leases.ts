@@ -192,16 +192,17 @@ export class DirectoryLeases {
     if (this.holds(directory, "shared") || !this.#mayList(directory)) return false;
     const listing = listings.of(directory);
     const status = listing?.self.status ?? this.#options.cache.status(directory);
-    // Do not lease a directory that the masters have not listed from the UFS yet. Listing all of it
-    // would cost too much for a few lookups.
-    if (status?.loaded !== true) return false;
-    // Renewing an outdated listing syncs the whole directory with the UFS, which costs far more
-    // than a single lookup. So wait for one cache miss per page of the directory first.
-    const needed = this.table.freshMs(directory) === 0 ? status.size / pageSize : undefined;
+    // The masters decide when a directory is worth listing in the UFS. For one that has turned out
+    // to be large, that takes too many lookups to keep asking.
+    if (status?.loaded === false && status.size >= pageSize) return false;
+    // Likewise, ask for the renewal of an outdated listing only after one miss per page.
+    const isOutdated = listing !== undefined && this.table.freshMs(directory) === 0;
+    const needed = isOutdated ? listing.entries.size / pageSize : undefined;
+    const isFirst = listing === undefined && status?.loaded === true;
     const isDue =
       loading.has(directory) ||
-      (listing === undefined ? demand.firstMiss(status) : demand.miss(directory, needed));
-    return isDue && this.#loader.advance(directory);
+      (isFirst ? demand.firstMiss(status) : demand.miss(directory, needed));
+    return isDue && this.#loader.advance(directory, "shared", { ifCached: true });
   }
 
   /**

@@ -8,7 +8,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { hasCode } from "../../lib/errors.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import type { InodeId, Position } from "../../lib/ids.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { LeaseMode } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -27,6 +27,8 @@ const renewAgainMs = 500;
 
 interface PageRequest {
   readonly lease?: LeaseMode;
+  readonly renews?: Position | undefined;
+  readonly ifCached?: boolean;
   readonly after: string | undefined;
   readonly limit: number;
   readonly namesOnly: boolean;
@@ -51,10 +53,15 @@ export class PageLoader {
 
   /**
    * Takes one step towards a complete listing: acquires or renews the lease, or fetches the next
-   * page. Returns false if the caller should proceed without a lease.
+   * page. Returns false if the caller should proceed without a lease. With `ifCached`, the
+   * masters do not list the UFS for it.
    * @throws WeirError if the masters do not respond
    */
-  async advance(directory: InodeId, mode: LeaseMode = "shared"): Promise<boolean> {
+  async advance(
+    directory: InodeId,
+    mode: LeaseMode = "shared",
+    { ifCached = false } = {},
+  ): Promise<boolean> {
     const { table, listings, demand } = this.#holder;
     const listing = listings.of(directory);
     if (listing !== undefined && this.isHeld(directory, mode)) {
@@ -67,7 +74,8 @@ export class PageLoader {
     // When renewing, request only one entry, because the cached listing is still valid. If the
     // leader finds that the directory has changed in the UFS, it recalls the lease.
     const limit = listing === undefined ? pageSize : 1;
-    return this.load(directory, { lease: mode, after: undefined, limit, namesOnly: true });
+    const lease = { lease: mode, renews: table.idOf(directory, mode), ifCached };
+    return this.load(directory, { ...lease, after: undefined, limit, namesOnly: true });
   }
 
   /** Returns whether the lease is still valid and the directory is not yet due for a UFS sync. */
@@ -118,6 +126,8 @@ export class PageLoader {
       { deadlineMs: config.client.operationTimeoutMs, idempotent: true },
     );
     if (holder !== session.current) return false;
+    // This is no refusal: the masters list the directory once it has had enough lookups.
+    if (request.ifCached === true && page.status === undefined) return false;
     const position = positionOfRead(page.appliedIndex);
     if (request.lease !== undefined) {
       const isGranted = page.lease !== undefined && table.onGrant(page.lease, requestedAtMs);

@@ -105,6 +105,11 @@ export class LeaseTable {
     return this.#leases.has(directory);
   }
 
+  /** Returns the id of a lease that can be trusted. */
+  idOf(directory: InodeId, mode: LeaseMode): Position | undefined {
+    return this.remainingMs(directory, mode) > 0 ? this.#leases.get(directory)!.id : undefined;
+  }
+
   /** Returns how long the lease is certain to last, or 0. Counts as a use of the lease. */
   remainingMs(directory: InodeId, mode: LeaseMode = "shared"): number {
     const lease = this.#leases.get(directory);

@@ -7,8 +7,9 @@ import type { RaftNode } from "../../raft/host/node.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { syncIntervalsKey } from "../state/core/keys.ts";
-import { clusterOf, inodeOf } from "../state/core/queries.ts";
+import { clockOf, clusterOf, inodeOf } from "../state/core/queries.ts";
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
+import { isFreshSince } from "../ufs-sync/freshness.ts";
 import type { Metastore } from "../metastore/types.ts";
 import type { ChangeFeed } from "../reads/change-feed.ts";
 import type { LeaderServices } from "../runtime/leader-services.ts";
@@ -142,30 +143,41 @@ export async function freshen(
   name: string | undefined,
   signal: AbortSignal,
 ): Promise<void> {
-  const sinceMs = syncNeededSinceMs(parts, directory);
+  const sinceMs = syncNeededSinceMs(parts, directory, name);
   if (sinceMs === undefined) return;
   const { loader } = await parts.leader(signal);
   const maxAgeMs = parts.leadership.clusterTimeMs() - sinceMs;
   await loader.freshen(directory, { name, maxAgeMs }, signal);
 }
 
-/** Returns true if the directory needs no UFS sync, which is the common case. */
-export function isFresh(parts: MasterParts, directory: InodeId): boolean {
-  return syncNeededSinceMs(parts, directory) === undefined;
+/** Returns true if a directory, or its entry `name`, needs no UFS sync, which is the common case. */
+export function isFresh(parts: MasterParts, directory: InodeId, name?: string): boolean {
+  return syncNeededSinceMs(parts, directory, name) === undefined;
 }
 
-function syncNeededSinceMs(parts: MasterParts, directory: InodeId): number | undefined {
-  const { metastore, config, leadership } = parts;
-  const inode = inodeOf(metastore, directory);
-  if (inode?.kind !== "directory" || !inode.loaded) return undefined;
-  if (!inode.mountPoint && inode.persistence !== "persisted") return undefined;
-  const sinceMs = freshSinceMs(
-    metastore,
-    inode,
-    config.master.syncIntervalMs,
-    leadership.clusterTimeMs(),
-  );
-  return (inode.syncedAtMs ?? inode.createdAtMs ?? -1) >= sinceMs ? undefined : sinceMs;
+function syncNeededSinceMs(
+  parts: MasterParts,
+  directory: InodeId,
+  name: string | undefined,
+): number | undefined {
+  const inode = inodeOf(parts.metastore, directory);
+  if (inode?.kind !== "directory" || name === "." || name === "..") return undefined;
+  const sinceMs = freshSinceOf(parts, inode);
+  const freshness = parts.leading()?.loader.freshness;
+  return isFreshSince(inode, { name, sinceMs }, freshness) ? undefined : sinceMs;
+}
+
+/** Returns `freshSinceMs` as of now. */
+export function freshSinceOf(parts: MasterParts, directory: Inode): number {
+  const { metastore, config } = parts;
+  return freshSinceMs(metastore, directory, config.master.syncIntervalMs, nowMsOf(parts));
+}
+
+/** Returns cluster time. A follower estimates it, because its own stops at the last log entry. */
+function nowMsOf({ leadership, metastore, clock }: MasterParts): number {
+  if (leadership.leaderTerm !== undefined) return leadership.clusterTimeMs();
+  const { clusterTimeMs, wallTime } = clockOf(metastore);
+  return clusterTimeMs + Math.max(0, clock.wallMs() - wallTime.sec * 1000 - wallTime.nsec / 1e6);
 }
 
 export function noInode(inode: InodeId): WeirError {

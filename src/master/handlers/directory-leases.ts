@@ -28,6 +28,7 @@ import {
   recallOf,
 } from "../state/directory-leases/table.ts";
 import { freshSinceMs, syncIntervalOf } from "../state/mounts/sync-interval.ts";
+import { listedAtMs } from "../ufs-sync/freshness.ts";
 import { deferralTermsOf } from "./deferral-terms.ts";
 import { type MasterParts, confirmedLeader } from "./context.ts";
 
@@ -117,6 +118,7 @@ interface Listing {
   readonly caller?: Caller | undefined;
   readonly holder?: SessionId | undefined;
   readonly lease?: LeaseMode | undefined;
+  readonly renews?: Position | undefined;
 }
 
 /**
@@ -125,7 +127,7 @@ interface Listing {
  */
 export async function acquireForListing(
   parts: MasterParts,
-  { directory, caller, holder: session, lease }: Listing,
+  { directory, caller, holder: session, lease, renews }: Listing,
   { principal, signal }: Pick<CallContext, "principal" | "signal">,
 ): Promise<Position | undefined> {
   const { metastore, leadership, proposer } = parts;
@@ -138,8 +140,13 @@ export async function acquireForListing(
   // Avoid a Raft proposal if the lease would be refused, or if the listing could not be cached.
   if (grantableMode(metastore, applicant, directory, mode) === undefined) return undefined;
   if (lifetimesOf(parts, inodeOf(metastore, directory)!).freshForMs === 0) return undefined;
-  const isNew = leaseOf(metastore, { directory, session }) === undefined;
-  if (isNew && leasesLeft(metastore, applicant) <= 0) return undefined;
+  const held = leaseOf(metastore, { directory, session });
+  // Without `renews`, the client may be releasing this lease, and needs one with a higher id.
+  if (held !== undefined && held.id === renews && (held.isExclusive || mode === "shared")) {
+    await parts.leader(signal);
+    return held.id;
+  }
+  if (held === undefined && leasesLeft(metastore, applicant) <= 0) return undefined;
   const request = ownRequest([{ kind: "grantDirectory", session, directory, mode }]);
   const outcome = await proposer
     .submit({ ...request, caller, isUntrusted }, signal)
@@ -180,9 +187,10 @@ function grantOf(
 }
 
 function lifetimesOf(
-  { metastore, config, leadership }: MasterParts,
+  parts: MasterParts,
   directory: Inode,
 ): Pick<LeaseGrant, "freshForMs" | "createsForMs"> {
+  const { metastore, config, leadership } = parts;
   const nowMs = leadership.clusterTimeMs();
   const { intervalMs } = syncIntervalOf(metastore, directory.id, config.master.syncIntervalMs);
   const sinceMs = freshSinceMs(metastore, directory, config.master.syncIntervalMs, nowMs);
@@ -190,7 +198,8 @@ function lifetimesOf(
     if (atMs === undefined || atMs < sinceMs) return 0;
     return intervalMs < 0 ? undefined : Math.floor(intervalMs - Math.max(0, nowMs - atMs));
   };
-  const { mountPoint, persistence, syncedAtMs, createdAtMs } = directory;
+  const { mountPoint, persistence, createdAtMs } = directory;
+  const syncedAtMs = listedAtMs(directory, parts.leading()?.loader.freshness);
   const isInUfs = mountPoint || persistence === "persisted";
   return {
     freshForMs: leftAfter(isInUfs ? (syncedAtMs ?? createdAtMs ?? -1) : nowMs),

@@ -53,6 +53,7 @@ import { readableXattrs, withUfsEtag, withXattr } from "../reads/xattrs.ts";
 import {
   withReadBarrier,
   freshen,
+  freshSinceOf,
   isFresh,
   isNeverSynced,
   type MasterParts,
@@ -106,7 +107,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     const find = () => lookup(metastore, parent, name, caller);
     const read = () => whenLoaded(parts, find, call, respond);
     return withBarriers(parts, { consistency, holder, target: parent }, call, () =>
-      consistency === "stale" || isFresh(parts, parent)
+      consistency === "stale" || isFresh(parts, parent, name)
         ? read()
         : freshen(parts, parent, name, call.signal).then(read),
     );
@@ -172,7 +173,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       if (isForWriting(access)) return revalidateOpened(parts, inode, call.signal).then(read);
       if (isNeverSynced(parts) || consistency === "stale") return read();
       const link = primaryLinkOf(metastore, inode);
-      if (link === undefined || isFresh(parts, link.parent)) return read();
+      if (link === undefined || isFresh(parts, link.parent, link.name)) return read();
       return freshen(parts, link.parent, link.name, call.signal).then(read);
     });
   });
@@ -239,6 +240,9 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     // each entry's attributes and not only its name.
     const needed = permission.read | permission.execute;
     requireAccess(metastore, caller, found, needed, `Cannot list inode ${directory}`);
+    if (request.ifCached === true && !(found.loaded && isFresh(parts, directory))) {
+      return { appliedIndex: appliedIndex(), entries: [], more: true };
+    }
     // Only the first page of a listing can trigger a UFS sync.
     const isFirstPage = after === undefined || request.isFirstPage === true;
     if (found.loaded && isFirstPage && consistency !== "stale" && !isNeverSynced(parts)) {
@@ -535,9 +539,7 @@ async function freshenAlong(
   signal: AbortSignal,
 ): Promise<void> {
   for (const { directory, name } of pathSteps(parts.metastore, path, options)) {
-    if (name !== "." && name !== ".." && !isFresh(parts, directory)) {
-      await freshen(parts, directory, name, signal);
-    }
+    if (!isFresh(parts, directory, name)) await freshen(parts, directory, name, signal);
   }
 }
 
@@ -566,7 +568,8 @@ async function known(parts: MasterParts, find: () => Found, signal: AbortSignal)
     const { directory, name } = found.unloaded;
     if (directory === asked?.directory && name === asked.name) return found;
     asked = found.unloaded;
-    await loader.loadName(directory, name, signal);
+    const sinceMs = freshSinceOf(parts, existingInode(parts.metastore, directory));
+    await loader.loadName(directory, name, signal, sinceMs);
   }
 }
 

@@ -5,6 +5,7 @@ import type { ClientProperties } from "../../lib/object-properties.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
+import { listedAtMs } from "../ufs-sync/freshness.ts";
 import { knownProperties } from "../ufs-sync/property-loader.ts";
 import type { MasterParts } from "./context.ts";
 import { beforeOverwrite } from "../state/content/previous-content.ts";
@@ -31,7 +32,8 @@ export async function withProperties<T extends { status: FileStatus; parent: Ino
     const nowMs = leadership.clusterTimeMs();
     const dueMs = freshSinceMs(metastore, directory, config.master.syncIntervalMs, nowMs);
     // Syncing a directory expires the properties of its entries.
-    const freshness = { nowMs, sinceMs: Math.max(dueMs, directory.syncedAtMs ?? -Infinity) };
+    const syncedAtMs = listedAtMs(directory, parts.leading()?.loader.freshness);
+    const freshness = { nowMs, sinceMs: Math.max(dueMs, syncedAtMs ?? -Infinity) };
     const known = knownProperties(metastore, inode, freshness);
     if (known !== undefined) return { ...found, properties: known };
     const properties = await (await parts.leader(signal)).properties.load(inode, freshness, signal);

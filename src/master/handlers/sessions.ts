@@ -13,7 +13,11 @@ import { rejectInlineCredentials, withSealedCredentials } from "../../rpc/protoc
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { CallContext, RpcServer } from "../../rpc/tcp/server.ts";
 import { pendingAttributesOf } from "../state/mounts/pending-attributes.ts";
-import { directoriesToLoad, unknownNames } from "../state/mounts/preload.ts";
+import {
+  directoriesToLoad,
+  directoriesWorthListing,
+  unknownNames,
+} from "../state/mounts/preload.ts";
 import { primaryLinkOf, sessionOf, writebackOpOf, edgeOf, inodeOf } from "../state/core/queries.ts";
 import { isDecided, sequenceWindow } from "../state/sessions/session-table.ts";
 import { postOpAttributesOf } from "../reads/post-op-attributes.ts";
@@ -110,6 +114,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
       !endsWriteback(request) &&
       !deletesJob(request) &&
       directoriesOf(parts, request.commands).length === 0 &&
+      unlistedOf(parts, request.commands).length === 0 &&
       pendingAttributesOf(metastore, request.commands).length === 0 &&
       inheritedChanges(metastore, request).length === 0 &&
       !queriesUfs(parts, request);
@@ -123,7 +128,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
       // the client would cache them and skip the lookup that triggers the sync.
       const isCacheable = postOpAttributes?.statuses.every(({ inode }) => {
         const link = primaryLinkOf(metastore, inode);
-        return link === undefined || isFresh(parts, link.parent);
+        return link === undefined || isFresh(parts, link.parent, link.name);
       });
       return {
         position,
@@ -265,6 +270,13 @@ function directoriesOf(
   return unloaded.length === 0 ? unloaded : [...new Set(unloaded)];
 }
 
+/** Returns the directories whose first page should be loaded before the commands run. */
+function unlistedOf(parts: MasterParts, commands: readonly Command[]): InodeId[] {
+  return commands
+    .flatMap((command) => directoriesWorthListing(parts.metastore, command))
+    .filter((directory) => parts.leading()?.loader.isUnlisted(directory) === true);
+}
+
 type Absent = NonNullable<Request["absent"]>;
 
 /** Loads the UFS metadata that the commands need. Returns the names confirmed absent in the UFS. */
@@ -274,7 +286,12 @@ async function loadForCommands(
   signal: AbortSignal,
 ): Promise<Absent> {
   const { metastore } = parts;
-  const { loader, attributes } = await parts.leader(signal);
+  const { loader, attributes, revalidation } = await parts.leader(signal);
+  for (const id of unlistedOf(parts, commands)) {
+    const mountId = inodeOf(metastore, id)?.mountId;
+    if (mountId === undefined) continue;
+    await revalidation.ifReachable(mountId, (limit) => loader.loadFirstPage(id, limit), signal);
+  }
   const unknown = commands.flatMap((command) => unknownNames(metastore, command));
   const areLacking = await Promise.all(
     unknown.map(({ directory, name }) => loader.lacks(directory, name, signal)),

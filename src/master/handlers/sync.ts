@@ -11,6 +11,7 @@ import type { RpcServer } from "../../rpc/tcp/server.ts";
 import type { Inode } from "../state/core/model.ts";
 import { syncIntervalOf } from "../state/mounts/sync-interval.ts";
 import { noCounts } from "../ufs-sync/directory-sync.ts";
+import { listedAtMs } from "../ufs-sync/freshness.ts";
 import { directoriesBelow } from "../reads/listings.ts";
 import { type MasterParts, readBarrier, existingInode, confirmedLeader } from "./context.ts";
 import { requireAccess } from "../auth/read-permissions.ts";
@@ -91,8 +92,8 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.syncInterval, async ({ directory, caller }, { signal }) => {
-    await readBarrier(parts, "linearizable", { signal });
-    const { syncedAtMs } = directoryFor(parts, caller, directory);
+    const { loader } = await confirmedLeader(parts, signal);
+    const syncedAtMs = listedAtMs(directoryFor(parts, caller, directory), loader.freshness);
     const interval = syncIntervalOf(metastore, directory, config.master.syncIntervalMs);
     const nowMs = leadership.clusterTimeMs();
     const ageMs = syncedAtMs === undefined ? undefined : Math.max(0, nowMs - syncedAtMs);

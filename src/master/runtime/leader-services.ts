@@ -161,6 +161,7 @@ export class LeaderServices {
     });
     this.attributes = new AttributeLoader({
       ...shared,
+      freshness: this.loader.freshness,
       renamesOf: (mount) => moves.renamesOf(mount),
       syncName: (directory, name, signal) => this.loader.syncName(directory, name, signal),
     });

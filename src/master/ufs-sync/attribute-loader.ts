@@ -16,18 +16,24 @@ import {
   mountOf,
   mountTargetOf,
   pathInUfs,
+  workersOf,
 } from "../state/core/queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { namesBelow } from "../reads/listings.ts";
 import { abortable } from "../runtime/signals.ts";
+import type { Freshness } from "./freshness.ts";
 import { failureOf } from "./ufs-lister.ts";
-import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import { requestsOfBatch, type TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 
 const inodesPerTask = 64;
-const tasksPerMount = 4;
+/**
+ * Limit for the UFS requests in flight, per mount and live worker. It is below the dispatcher's, so
+ * that lookups need not queue behind a scan.
+ */
+const requestsPerWorker = 48;
 const taskTimeoutMs = 60_000;
 const maxReadAhead = 128;
 /**
@@ -54,19 +60,24 @@ export interface AttributeLoaderOptions {
   readonly leaderTerm: LeaderTerm;
 }
 
+interface Options extends AttributeLoaderOptions {
+  readonly freshness: Freshness;
+  readonly clusterTimeMs: () => number;
+}
+
 interface MountQueue {
   readonly waiting: { readonly inode: InodeId; readonly settle: (end: Promise<void>) => void }[];
-  runningTasks: number;
+  runningRequests: number;
 }
 
 export class AttributeLoader {
-  readonly #options: AttributeLoaderOptions;
+  readonly #options: Options;
   readonly #inFlight = new Map<InodeId, Promise<void>>();
   readonly #queues = new Map<MountId, MountQueue>();
   /** Per directory: the inode that a sequential scan would need next, and the read-ahead size. */
   readonly #scans = lru<InodeId, { next: InodeId; count: number }>(rememberedScans);
 
-  constructor(options: AttributeLoaderOptions) {
+  constructor(options: Options) {
     this.#options = options;
   }
 
@@ -112,33 +123,39 @@ export class AttributeLoader {
     const known = this.#inFlight.get(inode);
     if (known !== undefined) return known;
     const { mountId } = inodeOf(this.#options.reader, inode)!;
-    const queue = this.#queues.get(mountId) ?? { waiting: [], runningTasks: 0 };
+    const queue = this.#queues.get(mountId) ?? { waiting: [], runningRequests: 0 };
     this.#queues.set(mountId, queue);
     const fetched = new Promise<void>((settle) => queue.waiting.push({ inode, settle })).finally(
       () => this.#inFlight.delete(inode),
     );
     this.#inFlight.set(inode, fetched);
-    queueMicrotask(() => void this.#drain(mountId, queue));
+    if (queue.waiting.length === 1) queueMicrotask(() => this.#drain(mountId, queue));
     return fetched;
   }
 
-  async #drain(mountId: MountId, queue: MountQueue): Promise<void> {
-    if (queue.runningTasks >= tasksPerMount) return;
-    queue.runningTasks++;
-    while (queue.waiting.length > 0) {
+  #drain(mountId: MountId, queue: MountQueue): void {
+    const live = workersOf(this.#options.reader).filter(({ state }) => state === "live");
+    const limit = requestsPerWorker * Math.max(1, live.length);
+    while (queue.waiting.length > 0 && queue.runningRequests < limit) {
       const batch = queue.waiting.splice(0, inodesPerTask);
+      const requests = requestsOfBatch(batch.length);
+      queue.runningRequests += requests;
       const end = this.#fetch(
         mountId,
         batch.map(({ inode }) => inode),
       );
       for (const { settle } of batch) settle(end);
-      await end.catch(() => undefined);
+      const next = () => {
+        queue.runningRequests -= requests;
+        this.#drain(mountId, queue);
+      };
+      end.then(next, next);
     }
-    queue.runningTasks--;
   }
 
   async #fetch(mountId: MountId, ids: readonly InodeId[]): Promise<void> {
-    const { reader, propose, renamesOf, leaderTerm } = this.#options;
+    const { reader, propose, renamesOf, leaderTerm, freshness } = this.#options;
+    const startedAtMs = this.#options.clusterTimeMs();
     const renames = renamesOf(mountId);
     const asked = ids
       .flatMap((id) => inodeOf(reader, id) ?? [])
@@ -158,6 +175,7 @@ export class AttributeLoader {
           paths.flatMap((path) => found.get(path) ?? []),
         );
         if (paths.length === 1) await this.#syncIfChanged(inode, entry);
+        if (entry?.kind === "directory") freshness.rights.set(inode.id, startedAtMs);
         // An inode missing from the UFS keeps its placeholder attributes, which grant no access.
         const { mode, uid, gid, mtime } = entry ?? inode;
         return {

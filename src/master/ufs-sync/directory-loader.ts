@@ -1,16 +1,14 @@
 /**
- * Loads UFS directories on first access and syncs them when their metadata is too old.
- * Subdirectories are prefetched breadth-first within a budget, since clients usually access them
- * next.
+ * Loads UFS metadata on first access and syncs it when it is too old. A single name is looked up
+ * by itself, until its directory has had enough lookups to pay for a listing (lookup-history.ts).
  *
  * Invariants
  * 1. Each directory has at most one sync in flight. Callers share it, each with its own deadline.
- * 2. At most one prefetch is in flight. It runs in the background and its failures are ignored.
- * 3. In a directory larger than one page, a single name is looked up without a full listing.
- * 4. Metadata that is already loaded stays available while the UFS is unreachable.
+ * 2. A caller that needs one name waits for at most one page of a listing.
+ * 3. Metadata that is already loaded stays available while the UFS is unreachable.
  */
-import pMap from "p-map";
 import { toWeirError } from "../../lib/errors.ts";
+import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { unlistedMoveOf } from "../state/policies/migrations.ts";
@@ -23,18 +21,16 @@ import {
   noCounts,
   type SyncCounts,
   type SyncEnd,
+  type SyncRun,
 } from "./directory-sync.ts";
-import { directoriesBelow, namesBelow } from "../reads/listings.ts";
+import { Freshness, isFreshSince } from "./freshness.ts";
+import { ListingPrefetch, type PrefetchBudget } from "./listing-prefetch.ts";
+import { LookupHistory } from "./lookup-history.ts";
+import { namesBelow } from "../reads/listings.ts";
 import { abortable } from "../runtime/signals.ts";
 import { pageLength, UfsLister, type UfsListerOptions } from "./ufs-lister.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 
-/** Prefetch budget: enough to hide UFS latency without loading a large tree. */
-const defaultPrefetch = { directories: 256, names: 4096 };
-/**
- * Number of directories prefetched concurrently, so that their listings are journaled in batches.
- */
-const prefetchConcurrency = 8;
 /** Backoff after a directory fails to sync. */
 const backoffMs = 2000;
 /** How long a reader waits for a sync while the mount's UFS is known not to respond. */
@@ -44,11 +40,15 @@ const silentWaitMs = 100;
  * creations, the whole directory is loaded in the background.
  */
 const maxCreations = 100;
-/** Capacity of each cache of recent directories or names. */
+/** A lookup is repeated if its directory was renamed meanwhile. */
+const maxLookups = 3;
+/** Capacity of each cache of recent directories. */
 const cacheCapacity = 10_000;
 
 const waitingToSync = "Stopped waiting for a directory to be synced";
 const waitingToLoad = "Stopped waiting for a directory to be loaded";
+
+type Lookup = Partial<Pick<SyncRun, "counts" | "hint" | "withSelf">>;
 
 /** A directory sync in flight. */
 interface Flight {
@@ -68,25 +68,21 @@ export interface DirectoryLoaderOptions extends UfsListerOptions, LeaderContext 
   readonly clusterTimeMs: () => number;
   /** How long a reader waits for a sync before it gets the cached metadata. */
   readonly syncWaitMs: number;
-  /** The prefetch budget. */
-  readonly ahead?: { readonly directories: number; readonly names: number };
+  readonly ahead?: PrefetchBudget;
 }
 
 export class DirectoryLoader {
   readonly changedNames: ChangedNames;
+  readonly freshness = new Freshness();
   readonly #options: DirectoryLoaderOptions;
   readonly #sync: DirectorySync;
-  readonly #ahead: { readonly directories: number; readonly names: number };
+  readonly #prefetch: ListingPrefetch;
+  readonly #history: LookupHistory;
   readonly #flights = new Map<InodeId, Flight>();
-  /** Where to resume listing each large, partly loaded directory. */
-  readonly #large = lru<InodeId, { readonly startedAtMs: number; readonly upTo: string }>(
-    cacheCapacity,
-  );
-  /** Cluster time of the last UFS lookup of each individually queried name. */
-  readonly #lookedUpAtMs = lru<string, number>(cacheCapacity);
   /** Number of attempted creations in each unloaded directory. */
   readonly #creations = lru<InodeId, number>(cacheCapacity);
-  readonly #lookups = new Map<string, Promise<void>>();
+  /** The lookups in flight for readers. These promises never reject. */
+  readonly #lookups = new Map<string, Promise<unknown>>();
   /** Results of recently completed syncs. */
   readonly #done = lru<InodeId, { startedAtMs: number; counts: SyncCounts }>(cacheCapacity);
   /** For each directory that failed to sync, the monotonic time before which it is not retried. */
@@ -101,15 +97,25 @@ export class DirectoryLoader {
    * Without this, a path lookup would wait in full for each of its directories.
    */
   readonly #silentMounts = new Set<MountId>();
-  #isPrefetching = false;
 
   constructor(options: DirectoryLoaderOptions) {
-    const { reader, propose } = options;
+    const { reader, propose, leaderTerm } = options;
+    const { freshness } = this;
     this.#options = options;
-    this.changedNames = new ChangedNames(reader);
+    const changed = (this.changedNames = new ChangedNames(reader));
     const lister = new UfsLister(options);
-    this.#sync = new DirectorySync({ reader, lister, propose, changed: this.changedNames });
-    this.#ahead = options.ahead ?? defaultPrefetch;
+    this.#sync = new DirectorySync({ reader, lister, propose, changed, freshness });
+    this.#history = new LookupHistory(reader);
+    this.#prefetch = new ListingPrefetch({
+      reader,
+      budget: options.ahead,
+      signal: leaderTerm.signal,
+      loadPage: async (directory) => {
+        const { ended, counts } = this.#startOrJoin(directory, false);
+        await ended.catch(() => undefined);
+        return counts.names;
+      },
+    });
   }
 
   /**
@@ -121,7 +127,7 @@ export class DirectoryLoader {
       const { ended } = this.#startOrJoin(directory, true);
       if ((await abortable(ended, signal, waitingToLoad)) === "gone") return;
     }
-    this.#startPrefetch(directory);
+    this.#prefetch.start(directory);
   }
 
   /**
@@ -156,34 +162,44 @@ export class DirectoryLoader {
       }
       if ((await this.#next(flight, signal)) === "gone") return undefined;
     }
-    this.#startPrefetch(directory);
+    this.#prefetch.start(directory);
     return undefined;
+  }
+
+  /** Returns whether no part of the directory has been listed yet. */
+  isUnlisted(directory: InodeId): boolean {
+    return this.#isUnloaded(directory) && !this.freshness.cursors.has(directory);
   }
 
   /** Loads a small directory, or the start of a large one. @throws WeirError as `load` */
   async loadFirstPage(directory: InodeId, signal: AbortSignal): Promise<void> {
-    if (!this.#isUnloaded(directory) || this.#large.get(directory) !== undefined) return;
-    await this.#next(this.#startOrJoin(directory, false), signal);
+    if (this.isUnlisted(directory)) await this.#next(this.#startOrJoin(directory, false), signal);
   }
 
   /**
-   * Resolves when it is known whether the name exists. A small directory is loaded fully.
+   * Resolves when it is known whether the name exists. `freshen` keeps that knowledge current. A
+   * lookup also refreshes the directory's rights if they were last seen before `sinceMs`.
    * @throws WeirError as `load`
    */
-  async loadName(directory: InodeId, name: string, signal: AbortSignal): Promise<void> {
-    const { reader } = this.#options;
-    while (this.#isUnloaded(directory) && edgeOf(reader, directory, name) === undefined) {
-      if (this.#large.get(directory) !== undefined) {
-        await this.#lookUp(directory, name, signal);
-        return;
-      }
-      const flight = this.#startOrJoin(directory, false);
-      if (flight.upTo !== undefined && name <= flight.upTo) return;
-      const { startedAtMs, upTo } = flight;
-      if (upTo !== undefined) this.#large.set(directory, { startedAtMs, upTo });
-      else if ((await this.#next(flight, signal)) === "gone") return;
+  async loadName(directory: InodeId, name: string, signal: AbortSignal, sinceMs = -Infinity): Promise<void> {
+    const running = this.#lookups.get(lookupKey(directory, name));
+    if (running !== undefined) await abortable(running, signal, waitingToLoad);
+    if (!this.#isUnknown(directory, name)) return;
+    // Only a listing tells reliably under which name an unusual key is shown.
+    const isUnusual = mayListOutOfOrder(name) && this.isUnlisted(directory);
+    if (isUnusual || this.#shouldList(directory, -Infinity)) {
+      if (this.isUnlisted(directory)) await this.loadFirstPage(directory, signal);
+      else this.#startOrJoin(directory, false);
     }
-    this.#startPrefetch(directory);
+    for (let count = 0; count < maxLookups && this.#isUnknown(directory, name); count++) {
+      const inode = inodeOf(this.#options.reader, directory)!;
+      const withSelf = this.#hasOldRights(directory, sinceMs);
+      const request = { hint: this.#history.hintFor(inode), withSelf };
+      const end = await this.#share(directory, name, request, signal);
+      if (end === "unsure") continue;
+      this.#history.record(inode, name);
+      return;
+    }
   }
 
   /**
@@ -195,7 +211,8 @@ export class DirectoryLoader {
   async lacks(directory: InodeId, name: string, signal: AbortSignal): Promise<boolean> {
     const isOpen = () =>
       this.#isUnloaded(directory) && edgeOf(this.#options.reader, directory, name) === undefined;
-    if (this.#large.get(directory) === undefined) await this.loadName(directory, name, signal);
+    // Further changes are likely to follow, and need no lookups in a loaded directory.
+    if (isOpen()) await this.loadFirstPage(directory, signal);
     if (!isOpen()) return false;
     const creations = (this.#creations.get(directory) ?? 0) + 1;
     this.#creations.set(directory, creations);
@@ -215,16 +232,15 @@ export class DirectoryLoader {
     const { clock, clusterTimeMs, logger, syncWaitMs } = this.#options;
     const since = clusterTimeMs() - request.maxAgeMs;
     const inode = inodeOf(this.#options.reader, directory);
-    if (inode?.kind !== "directory" || !inode.loaded || (inode.syncedAtMs ?? -1) >= since) return;
-    // The directory has not been written back to the UFS yet, so there is nothing to sync with.
-    if (!inode.mountPoint && inode.persistence !== "persisted") return;
+    const { name } = request;
+    if (inode?.kind !== "directory" || this.#isFresh(directory, name, since)) return;
+    if (name !== undefined && this.#isUnknown(directory, name)) return;
     if ((this.#backoffUntilMs.get(directory) ?? 0) > clock.monotonicMs()) return;
     if (this.#overdue.has(directory) || this.#isMoving(directory)) return;
-    const { name } = request;
-    const isSingleLookup = name !== undefined && inode.childCount > pageLength;
-    const work = isSingleLookup
-      ? this.#lookUpSince(directory, name, since)
-      : this.#runSince(directory, since).then(() => undefined);
+    const work =
+      name === undefined
+        ? this.#runSince(directory, since)
+        : this.#freshenName(directory, name, since);
     const { mountId } = inode;
     const settled = work.then(
       () => this.#silentMounts.delete(mountId),
@@ -298,7 +314,7 @@ export class DirectoryLoader {
    */
   async syncName(directory: InodeId, name: string, signal: AbortSignal): Promise<SyncCounts> {
     const counts = noCounts();
-    await this.#lookUp(directory, name, signal, counts);
+    await this.#lookUp(directory, name, signal, { counts });
     return counts;
   }
 
@@ -321,6 +337,33 @@ export class DirectoryLoader {
     return inode?.kind === "directory" && !inode.loaded;
   }
 
+  /** Returns whether nothing has shown yet that a name exists or that it is missing. */
+  #isUnknown(directory: InodeId, name: string): boolean {
+    if (!this.#isUnloaded(directory) || edgeOf(this.#options.reader, directory, name)) return false;
+    return this.freshness.checkedAtMs(directory, name) === undefined;
+  }
+
+  #isFresh(directory: InodeId, name: string | undefined, sinceMs: number): boolean {
+    const inode = inodeOf(this.#options.reader, directory);
+    return inode === undefined || isFreshSince(inode, { name, sinceMs }, this.freshness);
+  }
+
+  /** A bucket's listing of the parent does not show these rights, so lookups must refresh them. */
+  #hasOldRights(directory: InodeId, sinceMs: number): boolean {
+    const seenAtMs = this.freshness.rights.get(directory);
+    const isRoot = inodeOf(this.#options.reader, directory)?.mountPoint === true;
+    return (seenAtMs ?? -1) < sinceMs || (isRoot && seenAtMs === undefined);
+  }
+
+  /** Counts a lookup, and returns whether the directory is being listed or should be now. */
+  #shouldList(directory: InodeId, sinceMs: number): boolean {
+    if (this.#flights.has(directory)) return true;
+    const { reader, clusterTimeMs } = this.#options;
+    const inode = inodeOf(reader, directory)!;
+    const isLarge = inode.loaded ? inode.childCount > pageLength : !this.isUnlisted(directory);
+    return this.#history.paysForListing(inode, { isLarge, nowMs: clusterTimeMs(), sinceMs });
+  }
+
   /** Returns the directory's running sync, starting one if necessary. */
   #startOrJoin(directory: InodeId, isWhole: boolean): Flight {
     const inFlight = this.#flights.get(directory);
@@ -328,7 +371,7 @@ export class DirectoryLoader {
       inFlight.isWhole ||= isWhole;
       return inFlight;
     }
-    const begun = this.#isUnloaded(directory) ? this.#large.get(directory) : undefined;
+    const begun = this.#isUnloaded(directory) ? this.freshness.cursors.get(directory) : undefined;
     const startedAtMs = begun?.startedAtMs ?? this.#options.clusterTimeMs();
     const counts = noCounts();
     const waiting = new Set<() => void>();
@@ -345,30 +388,19 @@ export class DirectoryLoader {
         after: begun?.upTo,
         onPage: (upTo) => {
           flight.upTo = upTo;
+          if (this.#isUnloaded(directory))
+            this.freshness.cursors.set(directory, { startedAtMs, upTo });
           wake();
           return flight.isWhole;
         },
       },
       this.#options.leaderTerm.signal,
     );
-    // Records where the next sync should resume.
-    const saveCursor = () => {
-      const { upTo } = flight;
-      if (upTo !== undefined) this.#large.set(directory, { startedAtMs, upTo });
-      return upTo !== undefined;
-    };
     const ended = run
-      .then(
-        (end) => {
-          if (end !== "partial" || !saveCursor())
-            this.#done.set(directory, { startedAtMs, counts });
-          return end;
-        },
-        (thrown: unknown) => {
-          if (this.#isUnloaded(directory)) saveCursor();
-          throw thrown;
-        },
-      )
+      .then((end) => {
+        if (end !== "partial") this.#done.set(directory, { startedAtMs, counts });
+        return end;
+      })
       .finally(() => {
         flight.isEnded = true;
         this.#flights.delete(directory);
@@ -413,75 +445,36 @@ export class DirectoryLoader {
     }
   }
 
-  async #lookUpSince(directory: InodeId, name: string, since: number): Promise<void> {
-    const key = lookupKey(directory, name);
-    if ((this.#lookedUpAtMs.get(key) ?? -1) >= since) return;
-    const inFlight = this.#lookups.get(key);
-    if (inFlight !== undefined) await inFlight.catch(() => undefined);
-    if ((this.#lookedUpAtMs.get(key) ?? -1) >= since) return;
-    const { signal } = this.#options.leaderTerm;
-    const lookup = this.#lookUp(directory, name, signal).then(() => undefined);
-    this.#lookups.set(key, lookup);
-    try {
-      await lookup;
-    } finally {
-      if (this.#lookups.get(key) === lookup) this.#lookups.delete(key);
+  async #freshenName(directory: InodeId, name: string, since: number): Promise<unknown> {
+    const { reader, leaderTerm } = this.#options;
+    const running = this.#lookups.get(lookupKey(directory, name));
+    if (running !== undefined) await running;
+    if (this.#isFresh(directory, name, since)) return undefined;
+    if (this.#shouldList(directory, since)) {
+      const { loaded, childCount } = inodeOf(reader, directory)!;
+      if (loaded && childCount <= pageLength) return this.#runSince(directory, since);
+      this.#startOrJoin(directory, loaded);
     }
+    const withSelf = this.#hasOldRights(directory, since);
+    return this.#share(directory, name, { hint: "known", withSelf }, leaderTerm.signal);
+  }
+
+  /** Starts a lookup that other readers of the name can wait for. */
+  #share(directory: InodeId, name: string, how: Lookup, signal: AbortSignal): Promise<NameEnd> {
+    const key = lookupKey(directory, name);
+    const lookup = this.#lookUp(directory, name, signal, how);
+    const ended: Promise<unknown> = lookup
+      .catch(() => undefined)
+      .then(() => this.#lookups.get(key) === ended && this.#lookups.delete(key));
+    this.#lookups.set(key, ended);
+    return lookup;
   }
 
   /** Looks up a single name in the UFS. */
-  async #lookUp(
-    directory: InodeId,
-    name: string,
-    signal: AbortSignal,
-    counts = noCounts(),
-  ): Promise<NameEnd> {
+  #lookUp(directory: InodeId, name: string, signal: AbortSignal, how?: Lookup): Promise<NameEnd> {
     const startedAtMs = this.#options.clusterTimeMs();
-    const run = { directory, startedAtMs, counts, onPage: () => true };
-    const end = await this.#sync.one(run, name, signal);
-    this.#lookedUpAtMs.set(lookupKey(directory, name), startedAtMs);
-    return end;
-  }
-
-  #startPrefetch(directory: InodeId): void {
-    if (this.#isPrefetching) return;
-    this.#isPrefetching = true;
-    void this.#prefetch(directory)
-      .catch(() => undefined)
-      .finally(() => {
-        this.#isPrefetching = false;
-      });
-  }
-
-  /** Prefetches breadth-first, `prefetchConcurrency` directories at a time. */
-  async #prefetch(top: InodeId): Promise<void> {
-    const { signal } = this.#options.leaderTerm;
-    let { directories, names } = this.#ahead;
-    let level = await this.#unloadedBelow(top);
-    while (level.length > 0 && directories > 0 && names > 0 && !signal.aborted) {
-      const below: InodeId[] = [];
-      const load = async (next: InodeId) => {
-        if (directories === 0 || names <= 0 || signal.aborted) return;
-        directories--;
-        const flight = this.#startOrJoin(next, false);
-        await flight.ended.catch(() => undefined);
-        names -= flight.counts.names;
-        below.push(...(await this.#unloadedBelow(next)));
-      };
-      await pMap(level, load, { concurrency: prefetchConcurrency });
-      level = below;
-    }
-  }
-
-  /**
-   * Returns the subdirectories not yet loaded from the UFS, among the first `pageLength` entries.
-   */
-  async #unloadedBelow(directory: InodeId): Promise<InodeId[]> {
-    const { directories } = await directoriesBelow(this.#options.reader, directory, pageLength);
-    return directories
-      .filter(({ child }) => this.#isUnloaded(child))
-      .slice(0, this.#ahead.directories)
-      .map(({ child }) => child);
+    const run = { directory, startedAtMs, counts: noCounts(), onPage: () => true, ...how };
+    return this.#sync.one(run, name, signal);
   }
 }
 

@@ -7,6 +7,7 @@
  * 2. Each proposal covers only part of a page, so that other work can interleave. A directory that
  *    disappeared is emptied bottom-up and is never removed while it has entries.
  * 3. A page rejected as stale, because of a concurrent change through Weir, is listed again.
+ * 4. A sync of a loaded directory that finds no difference proposes nothing (freshness.ts).
  */
 import pMap from "p-map";
 import { backoffMs } from "../../lib/backoff.ts";
@@ -14,6 +15,7 @@ import { sleep } from "../../lib/clock.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import { hasDiverged } from "../state/writeback/hard-links.ts";
@@ -25,10 +27,13 @@ import {
   survivesUfsRemoval,
 } from "../state/mounts/load-commands.ts";
 import { edgeOf, inodeOf, isPrimaryLink, mountOf } from "../state/core/queries.ts";
+import { isValidName } from "../state/namespace/links.ts";
+import { unlistedMoveOf } from "../state/policies/migrations.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { ChangedNames } from "./changed-names.ts";
 import { namesBelow } from "../reads/listings.ts";
-import { type Listing, pageLength, type UfsLister } from "./ufs-lister.ts";
+import type { Freshness } from "./freshness.ts";
+import { type Listing, type ListRequest, pageLength, type UfsLister } from "./ufs-lister.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 import { showsOtherRights } from "../state/mounts/ufs-rights.ts";
 
@@ -55,7 +60,7 @@ export function noCounts(): SyncCounts {
 }
 
 /** Parameters and progress of one directory sync. */
-export interface SyncRun {
+export interface SyncRun extends Pick<ListRequest, "hint" | "withSelf"> {
   readonly directory: InodeId;
   /** Start of the sync, in cluster time. */
   readonly startedAtMs: number;
@@ -78,6 +83,7 @@ interface DirectorySyncOptions {
   readonly reader: StateReader;
   readonly lister: UfsLister;
   readonly changed: ChangedNames;
+  readonly freshness: Freshness;
   readonly propose: Propose;
 }
 
@@ -106,7 +112,8 @@ export class DirectorySync {
    * @throws WeirError the UFS's error; `Stale` after too many retries; the reason of `signal`
    */
   async run(run: SyncRun, signal: AbortSignal): Promise<SyncEnd> {
-    const { directory } = run;
+    const { freshness } = this.#options;
+    const { directory, startedAtMs } = run;
     let { after } = run;
     let retries = 0;
     for (;;) {
@@ -119,7 +126,12 @@ export class DirectorySync {
         continue;
       }
       run.counts.names += listing.entries.length;
-      if (upTo === undefined) return listing.isGone ? "gone" : "whole";
+      if (listing.self !== undefined) freshness.rights.set(directory, startedAtMs);
+      if (upTo === undefined) {
+        freshness.listings.set(directory, startedAtMs);
+        freshness.cursors.delete(directory);
+        return listing.isGone ? "gone" : "whole";
+      }
       if (!run.onPage(upTo)) return "partial";
       retries = 0;
       after = upTo;
@@ -128,8 +140,11 @@ export class DirectorySync {
 
   /** Syncs a single name. Throws the same errors as `run`. */
   async one(run: SyncRun, name: string, signal: AbortSignal): Promise<NameEnd> {
+    // A UFS would find Weir's hidden files, which its listings omit.
+    if (name !== "" && (!isValidName(name) || name.startsWith(temporaryPrefix))) return "known";
+    const request = { only: name, hint: run.hint, withSelf: run.withSelf };
     for (let retries = 0; ; retries++) {
-      const listing = await this.#options.lister.list(run.directory, { only: name }, signal);
+      const listing = await this.#options.lister.list(run.directory, request, signal);
       if (listing === undefined) return "unsure";
       const known = this.#known(run.directory, name);
       const listed = entriesByName(listing);
@@ -137,9 +152,22 @@ export class DirectorySync {
       difference.entries.push(...listed.values());
       if (run.keepsMissing === true) difference.missing.length = 0;
       const isStale = await this.#propose(run, listing, difference, { isLast: false }, signal);
-      if (!isStale) return listing.isSteady ? "known" : "unsure";
+      if (!isStale) {
+        if (listing.isSteady && run.keepsMissing !== true) this.#noteLookup(run, name, listing);
+        return listing.isSteady ? "known" : "unsure";
+      }
       await this.#backOff(run.directory, retries, signal);
     }
+  }
+
+  #noteLookup({ directory, startedAtMs }: SyncRun, name: string, { self }: Listing): void {
+    const { reader, freshness } = this.#options;
+    freshness.noteName(directory, name, startedAtMs);
+    if (self !== undefined) freshness.rights.set(directory, startedAtMs);
+    const edge = edgeOf(reader, directory, name);
+    // The root of a mount has the rights of another UFS than the one that was asked.
+    if (edge?.kind === "directory" && inodeOf(reader, edge.child)?.mountPoint === false)
+      freshness.rights.set(edge.child, startedAtMs);
   }
 
   #known(directory: InodeId, name: string): Known[] {
@@ -312,6 +340,15 @@ export class DirectorySync {
     return { entries: entries.filter(holds), missing: missing.filter(holds), omitsChanged: true };
   }
 
+  /** Returns whether the state machine must learn of a complete listing that shows no change. */
+  #needsEndRecorded(id: InodeId, { isSteady }: Listing): boolean {
+    const { reader } = this.#options;
+    const directory = inodeOf(reader, id);
+    if (directory?.loaded !== true || !isSteady) return true;
+    if (!directory.mountPoint && directory.persistence !== "persisted") return true;
+    return unlistedMoveOf(reader, directory) !== undefined;
+  }
+
   async #proposePart(
     run: SyncRun,
     listing: Listing,
@@ -326,7 +363,8 @@ export class DirectorySync {
     const hasSameMarker = hasMarker === undefined || hasMarker === known?.hasMarker;
     const isSame =
       hasSameMarker && !(known && self && showsOtherRights(reader, known, known.link, self));
-    if (entries.length === 0 && missing.length === 0 && isSame && !isLast) return false;
+    const isNews = isLast && this.#needsEndRecorded(directory, listing);
+    if (entries.length === 0 && missing.length === 0 && isSame && !isNews) return false;
     const exists = (name: string) => edgeOf(reader, directory, name) !== undefined;
     const present = entries.filter(({ name }) => exists(name)).length;
     const command: Command = {
@@ -360,5 +398,7 @@ export class DirectorySync {
 }
 
 function entriesByName(listing: Listing): Map<string, UfsEntry> {
-  return new Map(listing.entries.map((entry) => [entry.name, entry]));
+  // An invalid name is never loaded, so it would be a difference in every sync.
+  const entries = listing.entries.filter(({ name }) => isValidName(name));
+  return new Map(entries.map((entry) => [entry.name, entry]));
 }

@@ -3,7 +3,7 @@ import { type Clock, sleep, sleepOn, timeoutSignal } from "../../lib/clock.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
-import type { TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { LookupHint, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Mount, WritebackOp } from "../state/core/model.ts";
 import { inodeOf, mountOf, mountTargetOf, workersOf } from "../state/core/queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
@@ -51,6 +51,16 @@ export interface Listing {
   readonly isSteady: boolean;
 }
 
+/** Asks for the page after `after`, or for the name `only`. */
+export interface ListRequest {
+  readonly after?: string | undefined;
+  readonly only?: string | undefined;
+  /** Makes a lookup cheaper. Not for names that are about to be modified. */
+  readonly hint?: LookupHint | undefined;
+  /** Whether a lookup in a bucket must also fetch the directory's own rights. */
+  readonly withSelf?: boolean | undefined;
+}
+
 export interface UfsListerOptions {
   readonly reader: StateReader;
   readonly appliedIndex: () => number;
@@ -82,13 +92,13 @@ export class UfsLister {
   }
 
   /**
-   * Lists the page after `after`, or the name `only`. Returns undefined for a deleted directory.
+   * Lists a page or a single name. Returns undefined for a deleted directory.
    * @throws WeirError the UFS's error; `Unavailable` if no worker is live or a pending rename does
    *   not finish; the reason of `signal`
    */
   async list(
     directory: InodeId,
-    request: { readonly after?: string | undefined; readonly only?: string | undefined },
+    request: ListRequest,
     signal: AbortSignal,
   ): Promise<Listing | undefined> {
     const { appliedIndex, propose, clock, moveOf } = this.#options;
@@ -117,12 +127,13 @@ export class UfsLister {
         after: request.after,
         limit: pageLength,
         only: request.only,
-        withSelf: this.#needsSelf(directory, mount, request.only),
+        hint: request.hint,
+        withSelf: this.#needsSelf(directory, mount, request),
         findsDisks: "onPath",
       },
       AbortSignal.any([signal, timeoutSignal(pageTimeoutMs)]),
     );
-    if (this.#awaitsOutage(directory, mount, result)) {
+    if (this.#awaitsOutage(directory, mount, result) && request.hint !== "known") {
       await sleepOn(clock, outagePauseMs, signal);
       signal.throwIfAborted();
       return this.list(directory, request, signal);
@@ -147,6 +158,9 @@ export class UfsLister {
         isGone: false,
         isSteady,
       };
+    }
+    if (request.hint !== undefined && result.kind === "failed" && result.code === "NameTooLong") {
+      return { entries: [], upTo: undefined, listedAtIndex, isGone: false, isSteady };
     }
     if (path !== "" && isMissing(result)) {
       await this.#checkRoot(mount, signal);
@@ -179,7 +193,7 @@ export class UfsLister {
   /** Looks up the requested entries that a rename of the directory has not been able to move. */
   async #remainingIn(
     { mount, path }: UfsLocation,
-    { after = "", only }: { after?: string | undefined; only?: string | undefined },
+    { after = "", only }: ListRequest,
     signal: AbortSignal,
   ): Promise<UfsEntry[]> {
     const paths = remainingNames(this.#options.renamesOf?.(mount.id) ?? [], path).filter(
@@ -197,11 +211,11 @@ export class UfsLister {
    * Returns whether to fetch the directory's own rights. In a bucket that takes further requests,
    * so lookups and first listings skip it if the rights have already come from the UFS.
    */
-  #needsSelf(directory: InodeId, mount: Mount, only: string | undefined): boolean {
-    if (only === "" || !isObjectStoreUri(mount.uri)) return true;
+  #needsSelf(directory: InodeId, mount: Mount, { only, withSelf }: ListRequest): boolean {
+    if (only === "" || withSelf === true || !isObjectStoreUri(mount.uri)) return true;
     const { mountPoint, loaded, persistence } = inodeOf(this.#options.reader, directory)!;
     return mountPoint
-      ? !loaded || only === undefined
+      ? only === undefined || (!loaded && withSelf === undefined)
       : persistence !== "persisted" || (loaded && only === undefined);
   }
 

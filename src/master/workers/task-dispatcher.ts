@@ -28,10 +28,12 @@ import type { Poll, WorkerRegistry } from "./registry.ts";
 const tasksPerReply = 64;
 /** Maximum tasks in flight per worker, even if the worker reports capacity for more. */
 const tasksPerWorker = 48;
-/** Number of urgent tasks that a worker may run on top of its normal concurrency limit. */
-const urgentPerWorker = 8;
-/** Limits per worker and mount, so that a hung UFS cannot starve other mounts. */
-const perMount = { urgent: 4, others: 16 };
+/** UFS requests of urgent tasks that a worker may run on top of its normal concurrency limit. */
+const urgentPerWorker = 128;
+/** Limits for UFS requests per worker and mount, so that a hung UFS cannot starve other mounts. */
+const perMount = { urgent: 64, others: 16 };
+/** The concurrent UFS requests of a listing or a batch of lookups on a worker. */
+const requestsPerListing = 16;
 /** Lower task limits that apply while a worker reports the mount's UFS as unreachable. */
 const perUnreachableMount = { urgent: 1, others: 1 };
 /** A task id combines the leader term, modulo `termsInIds`, with a per-term counter. */
@@ -313,7 +315,7 @@ export class TaskDispatcher {
       const load = loads.get(worker);
       if (load === undefined) continue;
       countMount(load, queued);
-      if (queued.placement.urgent) load.urgent--;
+      if (queued.placement.urgent) load.urgent -= urgentRequestsOf(queued.task);
       else if (takesSlot(queued))
         load.slots = Math.min(load.slots, tasksPerWorker - ++load.running);
     }
@@ -349,7 +351,7 @@ export class TaskDispatcher {
         left.push(queued);
         continue;
       }
-      if (urgent) chosen.urgent--;
+      if (urgent) chosen.urgent -= urgentRequestsOf(queued.task);
       else if (takesSlot(queued)) chosen.slots--;
       countMount(chosen, queued);
       chosen.tasks.push(queued.task);
@@ -415,8 +417,18 @@ function countMount({ mounts }: Load, { task, placement }: Queued): void {
   if (mount === undefined) return;
   const taken = mounts.get(mount) ?? { urgent: 0, others: 0 };
   mounts.set(mount, taken);
-  if (placement.urgent) taken.urgent++;
+  if (placement.urgent) taken.urgent += urgentRequestsOf(task);
   else taken.others += concurrencyOf(task);
+}
+
+/** Returns how many UFS requests a task that looks up `count` paths has in flight. */
+export function requestsOfBatch(count: number): number {
+  return Math.min(count, requestsPerListing);
+}
+
+function urgentRequestsOf(task: Task): number {
+  if (task.kind !== "listDirectory") return requestsPerListing;
+  return task.only === undefined ? requestsOfBatch(task.paths?.length ?? Infinity) : 1;
 }
 
 /** Returns how many UFS calls a task may have in flight. */

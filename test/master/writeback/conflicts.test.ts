@@ -15,6 +15,7 @@ import { seededRandom } from "../../../src/lib/clock.ts";
 import { decode } from "../../../src/lib/codec/schema.ts";
 import { findConflicts } from "../../../src/master/writeback/conflicts.ts";
 import { ChangedNames } from "../../../src/master/ufs-sync/changed-names.ts";
+import { Freshness } from "../../../src/master/ufs-sync/freshness.ts";
 import { DirectorySync, noCounts } from "../../../src/master/ufs-sync/directory-sync.ts";
 import {
   Revalidation,
@@ -416,7 +417,7 @@ for (const [title, open] of Object.entries(stores)) {
     const sync = async (name?: string) => {
       const { machine, leader, clock } = world;
       const reader = machine.state;
-      const syncer = new DirectorySync({
+      const syncer = new DirectorySync({ freshness: new Freshness(),
         reader,
         lister: new UfsLister({
           reader,

@@ -65,15 +65,11 @@ export class NamespaceView {
     }
     const inode = inodeOf(reader, directory);
     if (inode?.kind !== "directory") return;
-    if (!inode.loaded) {
-      if (name === undefined) await loader.load(directory, signal);
-      else await loader.loadName(directory, name, signal);
-      return;
-    }
     const nowMs = clusterTimeMs();
     const sinceMs = freshSinceMs(reader, inode, syncIntervalMs, nowMs);
-    if ((inode.syncedAtMs ?? inode.createdAtMs ?? -1) >= sinceMs) return;
     await loader.freshen(directory, { name, maxAgeMs: nowMs - sinceMs }, signal);
+    if (name !== undefined) await loader.loadName(directory, name, signal, sinceMs);
+    else if (!inode.loaded) await loader.load(directory, signal);
   }
 
   /**

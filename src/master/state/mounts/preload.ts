@@ -2,7 +2,7 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { edgeOf, inodeOf, type UnloadedName } from "../core/queries.ts";
+import { ancestorsOf, edgeOf, inodeOf, type UnloadedName } from "../core/queries.ts";
 
 /**
  * A directory entry that must be loaded from the UFS before a command runs. With `needsChildren`, a
@@ -76,6 +76,27 @@ export function directoriesToLoad(
 }
 
 const none: readonly InodeId[] = [];
+
+/**
+ * Returns directories that `command` does not need loaded, but handles better if they are. A prefix
+ * is pruned only if it is known to be empty, and nothing can be looked up in a renamed directory
+ * until the rename is written back.
+ */
+export function directoriesWorthListing(reader: PointReader, command: Command): readonly InodeId[] {
+  if (command.kind === "rename") {
+    const edge = edgeOf(reader, command.sourceParent, command.sourceName);
+    const isInUse = edge?.kind === "directory" && inodeOf(reader, edge.child)!.childCount > 0;
+    return isInUse ? [edge.child] : none;
+  }
+  if ((command.kind !== "unlink" && command.kind !== "rmdir") || command.prune !== true)
+    return none;
+  const prefixes: InodeId[] = [];
+  for (const id of ancestorsOf(reader, command.parent)) {
+    if (inodeOf(reader, id)?.isImplicit !== true) break;
+    prefixes.push(id);
+  }
+  return prefixes;
+}
 
 /**
  * Returns the names used by `command` that may exist in the UFS but are not in the metastore yet.

@@ -142,6 +142,10 @@ export const namespaceMethods = {
        * with the UFS if a sync is due.
        */
       isFirstPage: appended(boolean),
+      /** Return no entries, with `more` set, rather than list the directory in the UFS. */
+      ifCached: appended(boolean),
+      /** The id of a lease that `holder` still has. It is renewed without a log entry. */
+      renews: appended(unsigned<Position>()),
     }),
     struct({
       appliedIndex,

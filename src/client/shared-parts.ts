@@ -7,7 +7,9 @@ import type { InodeId, WriteId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import type { Caller } from "../rpc/protocol/namespace.ts";
+import { masterApi } from "../rpc/protocol/master-api.ts";
 import { Atimes } from "./metadata/atimes.ts";
+import { ReadOnlyMounts } from "./metadata/read-only-mounts.ts";
 import { AwakeClock } from "../lib/awake-clock.ts";
 import { ReplicaChoice, distanceTo } from "./read/replica-choice.ts";
 import { Layouts, type RecoveryWait } from "./read/layouts.ts";
@@ -119,6 +121,10 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
       files.get(inode)?.lose(new WeirError("SessionExpired", text));
     }
   });
+  const readOnlyMounts = new ReadOnlyMounts(clock, async () => {
+    const limits = { deadlineMs: operationTimeoutMs, idempotent: true };
+    return (await masters.call(masterApi.mounts, {}, limits)).mounts;
+  });
   return {
     ...{ lockOwners, unlocking: new Map<string, Promise<void>>() },
     workers,
@@ -142,7 +148,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     synced: lru<InodeId, number>(maxSyncedFiles),
     readBytes: { local: 0, remote: 0 },
     writtenBytes: 0,
-    atimes: new Atimes(clock, (command) => session.mutate([command])),
+    atimes: new Atimes(clock, (command) => session.mutate([command]), readOnlyMounts),
     awakeClock: new AwakeClock(clock),
     isFeedLive: false,
   };

@@ -1,16 +1,18 @@
 /**
  * Batches access time updates under the relatime rule. This client shows a new atime at once, and
- * the masters later store that same time. Unsent updates are lost on exit.
+ * the masters later store that same time. Unsent updates are lost on exit. Reads on a read-only UFS
+ * are not recorded, so that they cost no log entries.
  *
  * Invariant: at most `maxAtimes` inodes are buffered; a full batch is sent immediately.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import type { InodeId, MountId } from "../../lib/ids.ts";
 import { type ClientCommand, maxAtimes } from "../../rpc/protocol/client-commands.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { type Access, setsAtime } from "../../rpc/inode-rules/change-times.ts";
 import { needsAtimeUpdate, timestampAt } from "../../rpc/inode-rules/relatime.ts";
+import type { ReadOnlyMounts } from "./read-only-mounts.ts";
 
 const flushIntervalMs = 5000;
 /** How long a committed update is still overlaid, because caches may not have it yet. */
@@ -20,23 +22,27 @@ const maxSent = 100 * maxAtimes;
 export class Atimes {
   readonly #clock: Clock;
   readonly #send: (command: ClientCommand) => Promise<unknown>;
-  #reads = new Map<InodeId, Access>();
+  readonly #readOnly: Pick<ReadOnlyMounts, "has" | "learn">;
+  #reads = new Map<InodeId, Access & { readonly mountId: MountId }>();
   /** `untilMs` is monotonic, and infinite while the batch is in flight. */
   readonly #sent = lru<InodeId, { read: Access; batch: { untilMs: number } }>(maxSent);
   #cancelTimer: (() => void) | undefined;
 
-  constructor(clock: Clock, send: (command: ClientCommand) => Promise<unknown>) {
+  constructor(clock: Clock, send: (command: ClientCommand) => Promise<unknown>, readOnly: Pick<ReadOnlyMounts, "has" | "learn">) {
+    this.#readOnly = readOnly;
     this.#clock = clock;
     this.#send = send;
   }
 
   /** Records a read if relatime requires an update. */
   read(status: FileStatus): void {
+    const { mountId, dataSet } = status;
+    if (dataSet !== undefined || this.#readOnly.has(mountId) === true) return;
     const shown = this.overlay(status);
     const at = timestampAt(this.#clock.wallMs());
     if (!needsAtimeUpdate(shown, at)) return;
     const previous = this.#reads.get(status.inode)?.previous ?? shown.atime;
-    this.#reads.set(status.inode, { at, previous });
+    this.#reads.set(status.inode, { at, previous, mountId });
     if (this.#reads.size >= maxAtimes) void this.flush();
     this.#cancelTimer ??= this.#clock.after(flushIntervalMs, () => void this.flush());
   }
@@ -60,10 +66,17 @@ export class Atimes {
     this.#cancelTimer = undefined;
     if (this.#reads.size === 0) return;
     const batch = { untilMs: Number.POSITIVE_INFINITY };
-    const reads = [...this.#reads].map(([inode, read]) => ({ inode, ...read }));
-    for (const read of reads) this.#sent.set(read.inode, { read, batch });
+    const all = [...this.#reads];
+    for (const [inode, read] of all) this.#sent.set(inode, { read, batch });
     this.#reads = new Map();
-    await this.#send({ kind: "touchAtimes", reads }).catch(() => undefined);
+    const mounts = [...new Set(all.map(([, { mountId }]) => mountId))];
+    if (mounts.some((id) => this.#readOnly.has(id) === undefined)) await this.#readOnly.learn(mounts);
+    const reads = all.flatMap(([inode, { at, previous, mountId }]) => {
+      if (this.#readOnly.has(mountId) === true) this.#sent.delete(inode);
+      // `forget` may have been called meanwhile.
+      return this.#sent.has(inode) ? [{ inode, at, previous }] : [];
+    });
+    if (reads.length > 0) await this.#send({ kind: "touchAtimes", reads }).catch(() => undefined);
     batch.untilMs = this.#clock.monotonicMs() + lingerMs;
   }
 

@@ -1,16 +1,19 @@
 /** Tests how a client reports access times to the masters. */
 import { deepEqual, equal } from "node:assert/strict";
 import { Atimes } from "../../../src/client/metadata/atimes.ts";
-import type { InodeId } from "../../../src/lib/ids.ts";
+import { ReadOnlyMounts } from "../../../src/client/metadata/read-only-mounts.ts";
+import type { InodeId, MountId } from "../../../src/lib/ids.ts";
 import { type ClientCommand, maxAtimes } from "../../../src/rpc/protocol/client-commands.ts";
 import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
 import { timestampAt } from "../../../src/rpc/inode-rules/relatime.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 
+const writable = { has: () => false, learn: () => Promise.resolve() };
+
 function setUp() {
   const clock = new ManualClock();
   const told: ClientCommand[] = [];
-  const atimes = new Atimes(clock, async (command) => told.push(command));
+  const atimes = new Atimes(clock, async (command) => told.push(command), writable);
   const nowSec = Math.floor(clock.wallMs() / 1000);
   /** Returns the status of a file modified and read the given number of seconds ago. */
   const status = (inode: number, { modified, read }: { modified: number; read: number }) => {
@@ -42,6 +45,29 @@ describe("access time updates", () => {
     equal(told.length, 1, "there is nothing more to tell");
   });
 
+  it("are not sent for a read-only UFS", async () => {
+    const { clock, status } = setUp();
+    const told: InodeId[] = [];
+    let fetches = 0;
+    const mounts = new ReadOnlyMounts(clock, async () => {
+      fetches++;
+      return [1, 2].map((id) => ({ id: id as MountId, readOnly: id === 2 }));
+    });
+    const send = async (command: ClientCommand) =>
+      command.kind === "touchAtimes" && told.push(...command.reads.map(({ inode }) => inode));
+    const atimes = new Atimes(clock, send, mounts);
+    const file = (inode: number, mount: number) => ({
+      ...status(inode, { modified: 1, read: 2 }),
+      mountId: mount as MountId,
+    });
+    for (const first of [10, 20]) {
+      for (const mount of [1, 2]) atimes.read(file(first + mount, mount));
+      await atimes.flush();
+    }
+    deepEqual([told, fetches], [[11, 21], 1]);
+    deepEqual(atimes.overlay(file(12, 2)), file(12, 2));
+  });
+
   it("are sent immediately when many are pending", () => {
     const { told, atimes, status } = setUp();
     for (let i = 1; i <= maxAtimes; i++) atimes.read(status(i, { modified: 1, read: 2 }));
@@ -54,7 +80,7 @@ describe("access time updates", () => {
     atimes.close();
     clock.advance(60_000);
     deepEqual(told, []);
-    const refused = new Atimes(clock, () => Promise.reject(new Error("away")));
+    const refused = new Atimes(clock, () => Promise.reject(new Error("away")), writable);
     refused.read(status(1, { modified: 1, read: 2 }));
     await refused.flush();
   });

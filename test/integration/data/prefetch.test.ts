@@ -8,7 +8,7 @@ import * as library from "@aws-sdk/client-s3";
 import pMap from "p-map";
 import { WeirClient } from "../../../src/client/client.ts";
 import type { Config } from "../../../src/lib/config/config.ts";
-import type { WorkerId } from "../../../src/lib/ids.ts";
+import type { InodeId, WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { clientOf } from "../../../src/ufs/s3/client.ts";
@@ -77,6 +77,14 @@ describe("Prefetching", function () {
     for (const name of some) {
       assert.ok(contentOf(name).equals(await buffer(reader.readFile(`${root}/${name}`))), name);
     }
+  }
+
+  /** Lists the mount without loading any attributes. */
+  async function listRoot() {
+    const page = { directory: (await admin.stat(root)).inode, after: undefined, limit: 2 };
+    const request = { ...page, namesOnly: true, consistency: "linearizable" } as const;
+    const limits = { deadlineMs: 30_000, idempotent: true };
+    return (await admin.masters.call(masterApi.list, request, limits)).entries;
   }
 
   /** Connects a reader that leases the directory. */
@@ -169,19 +177,25 @@ describe("Prefetching", function () {
     assert.equal(requestsFor(others).filter((method) => method === "GET").length, 10);
   });
 
-  it("loads no file that the caller may not read", async () => {
-    const [parent, file] = [await admin.stat(root), await admin.stat(`${root}/f50`)];
-    const loadAs = async (uid: number) => {
-      const request = { directory: parent.inode, inodes: [file.inode], near: [] };
+  it("checks the rights that come with a file's content", async () => {
+    const parent = await admin.stat(root);
+    const [first, second] = (await listRoot()).map(({ status }) => status.inode);
+    const loadAs = async (uid: number, inode: InodeId) => {
+      const request = { directory: parent.inode, inodes: [inode], near: [] };
       const masters = admin.masters.as({ uid, gid: uid, groups: [] });
       const limits = { deadlineMs: 30_000, idempotent: true };
       return (await masters.call(masterApi.prefetch, request, limits)).loaded;
     };
-    assert.deepEqual(await loadAs(999), []);
-    assert.deepEqual(await loadAs(1234), [file.inode]);
+    assert.deepEqual(await loadAs(999, first!), []);
+    assert.deepEqual(await loadAs(1234, second!), [second]);
+    assert.deepEqual(requestsFor(["f00", "f01"]), ["GET", "GET"]);
+    const known = await admin.stat(`${root}/f50`);
+    assert.deepEqual(await loadAs(999, known.inode), []);
+    assert.deepEqual(requestsFor(["f50"]), ["HEAD"]);
   });
 
   it("loads a listed file's attributes with one request", async () => {
+    await listRoot();
     await admin.stat(`${root}/f30`);
     const key = `${root.slice(1)}/f30`;
     const sent = tap.requests.filter(({ path, query }) =>

@@ -282,10 +282,28 @@ describe("DirectoryLoader", () => {
     await loader.loadName(rootInodeId, "n1234567", never);
     assert(machine.exists("/n1234567"));
     await loader.loadName(rootInodeId, "n1999999", never);
-    await loader.loadName(rootInodeId, "missing", never);
-    assert(!machine.exists("/missing") && !machine.at("/").loaded);
-    assert.deepEqual(asked, { pages: 1, alone: ["n1234567", "n1999999", "missing"] });
+    await loader.loadName(rootInodeId, "none", never);
+    assert(!machine.exists("/none") && !machine.at("/").loaded);
+    assert.deepEqual(asked, { pages: 1, alone: ["n1234567", "n1999999", "none"] });
     assert(machine.at("/").childCount <= 1002);
+  });
+
+  it("lists one further page of a large directory for every 64 lookups", async () => {
+    const asked = large(2_000_000);
+    for (let i = 0; i < 150; i++) await loader.loadName(rootInodeId, `n${1_000_000 + i}`, never);
+    assert.deepEqual([asked.pages, asked.alone.length], [3, 150]);
+  });
+
+  it("revalidates single names of a large directory until many are in use", async () => {
+    const asked = large(2000);
+    await loader.load(rootInodeId, never);
+    fixture.clock.advance(51);
+    const freshen = (i: number) =>
+      loader.freshen(rootInodeId, { name: `n000${1000 + i}`, maxAgeMs: 50 }, never);
+    for (let i = 0; i < 31; i++) await Promise.all([freshen(i), freshen(i)]);
+    assert.deepEqual([asked.pages, asked.alone.length], [2, 31]);
+    await freshen(31);
+    await eventually("a listing", () => asked.pages === 4);
   });
 
   it("A13: confirms absent names without a full listing, unless many are requested", async () => {
@@ -315,6 +333,18 @@ describe("DirectoryLoader", () => {
     fixture.clock.advance(51);
     await Promise.all([look(), look(), look()]);
     assert.equal(asked.length, 2);
+  });
+
+  it("commits nothing for a listing that shows no change", async () => {
+    const entries = [entryOf("a"), entryOf("d", { kind: "directory" })];
+    const asked = lister(({ taskId }) => ({ kind: "listed", taskId, entries, last: true }));
+    await loader.loadName(rootInodeId, "a", never);
+    fixture.proposed.length = 0;
+    fixture.clock.advance(51);
+    for (const name of [undefined, "a", "missing"]) {
+      await loader.freshen(rootInodeId, { name, maxAgeMs: 50 }, never);
+    }
+    assert.deepEqual([asked.length, fixture.proposed], [2, []]);
   });
 
   it("keeps a name that the UFS sorts onto another page", async () => {

@@ -122,6 +122,16 @@ describe("TaskDispatcher", () => {
     assert.deepEqual(mountsIn(await poll(one, { slots: 32 })), [...Array<number>(16).fill(7), 8]);
   });
 
+  it("gives every worker as many lookups as it can have requests in flight", async () => {
+    const mount = { id: 7 as MountId, uri: "s3://x", readOnly: false, options: {} };
+    const task = { kind: "listDirectory", mount, path: "", after: undefined, limit: 0 } as const;
+    for (let i = 0; i < 200; i++) {
+      const { signal } = new AbortController();
+      dispatcher.run({ ...task, only: "a" }, { urgent: true }, signal).catch(() => undefined);
+    }
+    assert.deepEqual([(await poll(one)).length, (await poll(two)).length], [64, 64]);
+  });
+
   it("limits one mount's share of a worker", async () => {
     live = new Set([one]);
     for (let i = 0; i < 30; i++) {

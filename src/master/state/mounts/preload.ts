@@ -88,8 +88,8 @@ export function directoriesWorthListing(reader: PointReader, command: Command): 
     const isInUse = edge?.kind === "directory" && inodeOf(reader, edge.child)!.childCount > 0;
     return isInUse ? [edge.child] : none;
   }
-  if ((command.kind !== "unlink" && command.kind !== "rmdir") || command.prune !== true)
-    return none;
+  const isRemoval = command.kind === "unlink" || command.kind === "rmdir";
+  if (command.kind !== "unlinkConditionally" && !(isRemoval && command.prune === true)) return none;
   const prefixes: InodeId[] = [];
   for (const id of ancestorsOf(reader, command.parent)) {
     if (inodeOf(reader, id)?.isImplicit !== true) break;

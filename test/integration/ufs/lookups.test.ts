@@ -1,0 +1,164 @@
+/** Tests lookups of single names in a bucket, by their results and the requests that they cost. */
+import assert from "node:assert/strict";
+import { mkdtemp, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { text } from "node:stream/consumers";
+import * as library from "@aws-sdk/client-s3";
+import pMap from "p-map";
+import { WeirClient } from "../../../src/client/client.ts";
+import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
+import { syncIntervalOption } from "../../../src/rpc/protocol/namespace.ts";
+import { clientOf } from "../../../src/ufs/s3/client.ts";
+import { LocalCluster } from "../../support/local-cluster.ts";
+import { s3Server } from "../../support/servers/s3-server.ts";
+import { S3Tap } from "../../support/servers/s3-tap.ts";
+
+const Bucket = `weir-lookups-${process.pid}`;
+const limits = { deadlineMs: 30_000, idempotent: true };
+const user = { uid: 999, gid: 999, groups: [] };
+
+describe("A lookup in a bucket", function () {
+  this.timeout(120_000);
+  let directory: string;
+  let cluster: LocalCluster;
+  let tap: S3Tap;
+  let sdk: library.S3Client;
+  let admin: WeirClient;
+  let options: Record<string, string>;
+  /** Each test mounts its own prefix of the bucket here. */
+  let root: string;
+  let mounts = 0;
+
+  before(async () => {
+    const { endpoint, accessKey, secretKey } = await s3Server();
+    sdk = await clientOf(library, { endpoint, accessKey, secretKey }, `s3://${Bucket}`);
+    await sdk.send(new library.CreateBucketCommand({ Bucket }));
+    tap = await S3Tap.start(endpoint);
+    options = { endpoint: tap.endpoint, accessKey, secretKey };
+    directory = await mkdtemp(join(tmpdir(), "weir-lookups-"));
+    cluster = await LocalCluster.start({ directory, masters: 1, workers: 1 });
+    admin = await WeirClient.connect({ config: cluster.config, logger, name: "admin" });
+  });
+  beforeEach(() => {
+    root = `/set${mounts++}`;
+  });
+  after(async () => {
+    await admin?.close();
+    await cluster?.close();
+    await tap?.close();
+    sdk?.destroy();
+    await rm(directory, { recursive: true, force: true });
+  });
+
+  const keyOf = (name: string) => `${root.slice(1)}/${name}`;
+  const put = (name: string, Body = name, Metadata = {}) =>
+    sdk.send(new library.PutObjectCommand({ Bucket, Key: keyOf(name), Body, Metadata }));
+
+  async function mount(names: readonly string[], intervalMs = -1): Promise<void> {
+    await pMap(names, (name) => put(name), { concurrency: 8 });
+    const interval = { [syncIntervalOption]: String(intervalMs) };
+    await admin.mounts.add(root, `s3://${Bucket}${root}`, { options: { ...options, ...interval } });
+  }
+
+  /** Asks the master, since a client would answer from its cache. */
+  function resolve(name: string, masters = admin.masters) {
+    const request = { path: `${root}/${name}`, consistency: "linearizable" } as const;
+    return masters.call(masterApi.resolve, request, limits);
+  }
+
+  /** Returns the kinds of requests that `work` causes below this test's prefix. */
+  async function costOf(work: () => Promise<unknown>): Promise<string[]> {
+    const from = tap.requests.length;
+    await work();
+    return tap.requests
+      .slice(from)
+      .map(({ method, path, query }) => ({ method, url: path + decodeURIComponent(query) }))
+      .filter(({ url }) => url.includes(keyOf("")) && !url.includes(".weir-tmp-"))
+      .map(({ method, url }) => {
+        if (!url.includes("list-type")) return method;
+        return url.includes("delimiter") ? "page" : "probe";
+      });
+  }
+  const assertMissing = (name: string) => assert.rejects(resolve(name), { code: "NotFound" });
+
+  it("lists a directory only once several of its names are in use", async () => {
+    await mount(["d/e/a", "d/e/b", "d/e/c", "d/e/f", "d/sibling/a"]);
+    await resolve("d");
+    assert.deepEqual(await costOf(() => resolve("d/e")), ["probe"]);
+    assert.deepEqual(await costOf(() => assertMissing("d/e/no")), ["probe"]);
+    assert.deepEqual(await costOf(() => assertMissing("d/e/no")), []);
+    assert.deepEqual(await costOf(() => resolve("d/e/a")), ["probe", "HEAD"]);
+    assert.deepEqual(await costOf(() => resolve("d/e/b")), ["page", "HEAD"]);
+    assert.deepEqual(await costOf(() => assertMissing("d/e/other")), []);
+    assert.equal((await resolve("d/sibling")).status.loaded, false);
+  });
+
+  it("costs one request per file once a level has shown only files", async () => {
+    const names = Array.from({ length: 10 }, (_, i) => `d${i}/file`);
+    await mount([...names, "marked/dir/file"]);
+    await put("marked/dir", "");
+    for (const name of names.slice(0, -1)) await resolve(name);
+    await resolve("d9");
+    assert.deepEqual(await costOf(() => resolve("d9/file")), ["HEAD"]);
+    assert.equal((await resolve("marked/dir")).status.kind, "directory");
+  });
+
+  it("finds a directory behind an object of its name and many siblings", async () => {
+    await mount(["a", "a/b", ...Array.from({ length: 12 }, (_, i) => `a-${i}`)]);
+    assert.equal(await text(admin.readFile(`${root}/a/b`)), "a/b");
+  });
+
+  it("does not find Weir's hidden objects or impossible keys", async () => {
+    const deep = Array<string>(4).fill("x".repeat(240)).join("/");
+    await mount([".weir-tmp-unlinked/secret", "d/file", `${deep}/file`]);
+    for (const name of [".weir-tmp-unlinked", "d/%S3%file", `${deep}/${"y".repeat(200)}`]) {
+      await assertMissing(name);
+    }
+  });
+
+  it("applies the rights of a marker, also after they have changed", async () => {
+    await put("d/", "", { "weir-mode": "755" });
+    await mount(["d/file"], 0);
+    await resolve("d/file", admin.masters.as(user));
+    const parent = (await resolve("d")).status.inode;
+    await put("d/", "", { "weir-mode": "700" });
+    const request = { parent, name: "file", consistency: "linearizable" } as const;
+    await assert.rejects(admin.masters.as(user).call(masterApi.lookup, request, limits), {
+      code: "PermissionDenied",
+    });
+  });
+
+  it("notices outside changes in a directory that was never listed", async () => {
+    await mount(["d/changed", "d/deleted"], 0);
+    await resolve("d/changed");
+    await assertMissing("d/new");
+    await Promise.all([put("d/changed", "12"), put("d/new")]);
+    assert.equal((await resolve("d/changed")).status.size, 2);
+    await resolve("d/new");
+    await sdk.send(new library.DeleteObjectCommand({ Bucket, Key: keyOf("d/changed") }));
+    await assertMissing("d/changed");
+    assert.equal((await resolve("d")).status.loaded, false);
+  });
+
+  it("lets an emptied prefix be pruned although it was never listed", async () => {
+    await mount(["a/b/file", "other"]);
+    const { status, parent } = await resolve("a/b/file");
+    await admin.inodes.prune({ parent: parent!, name: "file" }, status);
+    await assertMissing("a");
+  });
+
+  it("is not turned into a listing by a lease request, and renews a lease as it is", async () => {
+    await mount(["d/file"]);
+    const holder = await admin.session.ensure();
+    const { inode } = (await resolve("d")).status;
+    const lease = { holder, lease: "shared", limit: 1, namesOnly: true } as const;
+    const request = { ...lease, directory: inode, after: undefined, consistency: "linearizable" } as const;
+    const list = (more: object) => admin.masters.call(masterApi.list, { ...request, ...more }, limits);
+    assert.deepEqual(await costOf(() => list({ ifCached: true })), []);
+    const { id } = (await list({})).lease!;
+    assert.equal((await list({ ifCached: true, renews: id })).lease!.id, id);
+    assert.ok((await list({})).lease!.id > id);
+  });
+});

@@ -28,7 +28,11 @@ export class Atimes {
   readonly #sent = lru<InodeId, { read: Access; batch: { untilMs: number } }>(maxSent);
   #cancelTimer: (() => void) | undefined;
 
-  constructor(clock: Clock, send: (command: ClientCommand) => Promise<unknown>, readOnly: Pick<ReadOnlyMounts, "has" | "learn">) {
+  constructor(
+    clock: Clock,
+    send: (command: ClientCommand) => Promise<unknown>,
+    readOnly: Pick<ReadOnlyMounts, "has" | "learn">,
+  ) {
     this.#readOnly = readOnly;
     this.#clock = clock;
     this.#send = send;
@@ -70,7 +74,8 @@ export class Atimes {
     for (const [inode, read] of all) this.#sent.set(inode, { read, batch });
     this.#reads = new Map();
     const mounts = [...new Set(all.map(([, { mountId }]) => mountId))];
-    if (mounts.some((id) => this.#readOnly.has(id) === undefined)) await this.#readOnly.learn(mounts);
+    if (mounts.some((id) => this.#readOnly.has(id) === undefined))
+      await this.#readOnly.learn(mounts);
     const reads = all.flatMap(([inode, { at, previous, mountId }]) => {
       if (this.#readOnly.has(mountId) === true) this.#sent.delete(inode);
       // `forget` may have been called meanwhile.

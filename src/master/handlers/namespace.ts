@@ -568,6 +568,8 @@ async function known(parts: MasterParts, find: () => Found, signal: AbortSignal)
     const { directory, name } = found.unloaded;
     if (directory === asked?.directory && name === asked.name) return found;
     asked = found.unloaded;
+    // A lookup returns final attributes, which no entry may have before its ancestors.
+    await attributes.load([directory], signal);
     const sinceMs = freshSinceOf(parts, existingInode(parts.metastore, directory));
     await loader.loadName(directory, name, signal, sinceMs);
   }

@@ -66,6 +66,8 @@ export async function* partitionsAfter(
     }
   }
 
+  // Opening the samples has not listed their directories.
+  await Promise.all(path.flatMap(({ parent }) => (mayList(parent) ? load(parent) : [])));
   for (const [depth, { parent, name }] of path.entries()) yield* below(parent, depth, name);
   for await (const file of below(root, path.length - 1)) {
     if (file.id === after) return;

@@ -181,7 +181,12 @@ export class DirectoryLoader {
    * lookup also refreshes the directory's rights if they were last seen before `sinceMs`.
    * @throws WeirError as `load`
    */
-  async loadName(directory: InodeId, name: string, signal: AbortSignal, sinceMs = -Infinity): Promise<void> {
+  async loadName(
+    directory: InodeId,
+    name: string,
+    signal: AbortSignal,
+    sinceMs = -Infinity,
+  ): Promise<void> {
     const running = this.#lookups.get(lookupKey(directory, name));
     if (running !== undefined) await abortable(running, signal, waitingToLoad);
     if (!this.#isUnknown(directory, name)) return;

@@ -261,11 +261,11 @@ describe("Prefetching", function () {
       const workers = [1 as WorkerId];
       const request = { samples: inodes, after: inodes[3]!, maxBytes: 2 ** 30, workers };
       const masters = admin.masters.as({ uid: 999, gid: 999, groups: [] });
-      await masters.call(masterApi.prefetchPartitions, request, limits);
-      assert.deepEqual(
-        fetched(),
-        rest.filter((name) => name.startsWith("c/1/")),
-      );
+      const { loaded } = await masters.call(masterApi.prefetchPartitions, request, limits);
+      const readable = rest.filter((name) => name.startsWith("c/1/"));
+      // The private file's mode is known only from its GET.
+      assert.deepEqual(fetched(), [...readable, "c/2/5/0"]);
+      assert.equal(loaded.length, readable.length);
     });
   });
 

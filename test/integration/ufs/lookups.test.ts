@@ -14,6 +14,7 @@ import { clientOf } from "../../../src/ufs/s3/client.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { s3Server } from "../../support/servers/s3-server.ts";
 import { S3Tap } from "../../support/servers/s3-tap.ts";
+import { TestSession } from "../support/master-cluster.ts";
 
 const Bucket = `weir-lookups-${process.pid}`;
 const limits = { deadlineMs: 30_000, idempotent: true };
@@ -53,8 +54,10 @@ describe("A lookup in a bucket", function () {
   });
 
   const keyOf = (name: string) => `${root.slice(1)}/${name}`;
-  const put = (name: string, Body = name, Metadata = {}) =>
-    sdk.send(new library.PutObjectCommand({ Bucket, Key: keyOf(name), Body, Metadata }));
+  const put = (name: string, body = name, Metadata = {}) =>
+    sdk.send(
+      new library.PutObjectCommand({ Bucket, Key: keyOf(name), Body: Buffer.from(body), Metadata }),
+    );
 
   async function mount(names: readonly string[], intervalMs = -1): Promise<void> {
     await pMap(names, (name) => put(name), { concurrency: 8 });
@@ -151,11 +154,17 @@ describe("A lookup in a bucket", function () {
 
   it("is not turned into a listing by a lease request, and renews a lease as it is", async () => {
     await mount(["d/file"]);
-    const holder = await admin.session.ensure();
+    const holder = (await TestSession.open(admin.masters)).id;
     const { inode } = (await resolve("d")).status;
     const lease = { holder, lease: "shared", limit: 1, namesOnly: true } as const;
-    const request = { ...lease, directory: inode, after: undefined, consistency: "linearizable" } as const;
-    const list = (more: object) => admin.masters.call(masterApi.list, { ...request, ...more }, limits);
+    const request = {
+      ...lease,
+      directory: inode,
+      after: undefined,
+      consistency: "linearizable",
+    } as const;
+    const list = (more: object) =>
+      admin.masters.call(masterApi.list, { ...request, ...more }, limits);
     assert.deepEqual(await costOf(() => list({ ifCached: true })), []);
     const { id } = (await list({})).lease!;
     assert.equal((await list({ ifCached: true, renews: id })).lease!.id, id);

@@ -417,7 +417,8 @@ for (const [title, open] of Object.entries(stores)) {
     const sync = async (name?: string) => {
       const { machine, leader, clock } = world;
       const reader = machine.state;
-      const syncer = new DirectorySync({ freshness: new Freshness(),
+      const syncer = new DirectorySync({
+        freshness: new Freshness(),
         reader,
         lister: new UfsLister({
           reader,

@@ -197,6 +197,15 @@ export const workerApi = {
    * that those reads count in its eviction and promotion decisions.
    */
   touchBlockFiles: method("touchBlockFiles", struct({ blockFiles: list(blockFile) }), struct({})),
+  /**
+   * Tells the worker which pages the client has read directly after `locatePages`, so that those
+   * reads count in its eviction and promotion decisions.
+   */
+  touchPages: method(
+    "touchPages",
+    struct({ pages: list(struct({ blockFile, blockIndex: unsigned(), offset: unsigned() })) }),
+    struct({}),
+  ),
   releaseBlockFiles: method(
     "releaseBlockFiles",
     struct({ blockFiles: list(blockFile) }),

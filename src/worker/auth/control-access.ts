@@ -37,6 +37,7 @@ const rules: Record<keyof typeof workerApi, (principal: Principal) => boolean> =
   verifyBlock: maySeeTiers,
   releaseBlockFiles: maySeeTiers,
   locateBlockFiles: maySeeTiers,
+  touchPages: maySeeTiers,
   touchBlockFiles: maySeeTiers,
   renewLeases: maySeeTiers,
   beginBlockFile: maySeeTiers,
@@ -65,6 +66,7 @@ const readMethods = new Set<string>([
   "verifyBlock",
   "releaseBlockFiles",
   "locateBlockFiles",
+  "touchPages",
   "touchBlockFiles",
   "renewLeases",
 ] satisfies (keyof typeof workerApi)[]);

@@ -78,6 +78,16 @@ export function serveLocations(
     return { paths: [...paths.keys()], places };
   });
 
+  server.handle(workerApi.touchPages, async ({ pages }, { connection }) => {
+    requireFew(pages.length);
+    for (const page of pages) {
+      const found = blockStore.stripes.find(page, page.offset, page.offset + 1);
+      if (found === undefined || !shared(connection.id)?.has(found.blockFile.directory)) continue;
+      blockStore.touch(found.blockFile);
+    }
+    return {};
+  });
+
   const find = (ids: readonly BlockFileId[], connection: number) => {
     requireFew(ids.length);
     const directories = shared(connection);

@@ -163,6 +163,10 @@ export abstract class DerivedFiles implements FileSystem {
     return this.below.keepUnchanged(status, wantedMs);
   }
 
+  keepAbsent(parent: InodeId, name: string, wantedMs: number): number {
+    return this.below.keepAbsent(this.inward(parent), name, wantedMs);
+  }
+
   isOwn(inode: InodeId, from: number, to: number): boolean {
     return this.below.isOwn(inode, from, to);
   }

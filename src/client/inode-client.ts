@@ -294,6 +294,10 @@ export class InodeClient implements FileSystem {
     return this.leases?.keepUnchanged(status, wantedMs) ?? 0;
   }
 
+  keepAbsent(parent: InodeId, name: string, wantedMs: number): number {
+    return this.leases?.keepAbsent(parent, name, wantedMs) ?? 0;
+  }
+
   isOwn(inode: InodeId, from: number, to: number): boolean {
     return this.#shared.ownVersions.include(inode, from, to);
   }

@@ -260,6 +260,11 @@ export class PosixOperations {
     return this.#handle(handle).prepareRead();
   }
 
+  /** See `FileSystem.keepAbsent`. */
+  keepAbsent({ parent, name }: PathPlace, wantedMs: number): number {
+    return this.#fileSystem.keepAbsent(parent, name, wantedMs);
+  }
+
   /** See `FileSystem.keepUnchanged`. */
   keepUnchanged(status: FileStatus, wantedMs: number): number {
     return this.#fileSystem.keepUnchanged(status, wantedMs);

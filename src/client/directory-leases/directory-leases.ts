@@ -92,8 +92,19 @@ export class DirectoryLeases {
   child(directory: InodeId, name: string): InodeId | "absent" | undefined {
     if (name === "." || name === ".." || name.length > maxNameBytes) return undefined;
     const listing = this.#listing(directory, permission.execute);
-    if (listing?.decides(name) !== true) return undefined;
+    if (listing?.decides(name) !== true) return listing?.found.get(name)?.inode;
     return listing.entries.get(name)?.inode ?? "absent";
+  }
+
+  /** Returns whether the directory is cached under the lease of a data set. */
+  isInDataSet(directory: InodeId): boolean {
+    return this.#loader.dataSets.covers(directory);
+  }
+
+  /** Implements `FileSystem.keepAbsent`. */
+  keepAbsent(directory: InodeId, name: string, wantedMs: number): number {
+    const isAbsent = this.isInDataSet(directory) && this.child(directory, name) === "absent";
+    return isAbsent ? this.table.promise(directory, wantedMs) : 0;
   }
 
   /** If a running prefetch will load this entry's missing attributes, waits briefly for it. */
@@ -116,7 +127,9 @@ export class DirectoryLeases {
    */
   shouldRefresh(inode: InodeId): boolean {
     const { listings, demand } = this.#holder;
-    return listings.covered(inode)?.state === "lagging" && demand.mayRefresh();
+    if (listings.covered(inode)?.state !== "lagging") return false;
+    // A directory of a data set changes only while it is loaded, and `onMiss` waits for that to end.
+    return listings.of(inode)?.dataSet !== undefined || demand.mayRefresh();
   }
 
   /** Implements `FileSystem.keepUnchanged`. */
@@ -189,6 +202,9 @@ export class DirectoryLeases {
    */
   async onMiss(directory: InodeId): Promise<boolean> {
     const { listings, demand, loading } = this.#holder;
+    const { dataSets } = this.#loader;
+    const root = this.#caller === "unknown" ? undefined : dataSets.rootOf(directory);
+    if (root !== undefined && !(await dataSets.enter(directory, root))) return false;
     if (this.holds(directory, "shared") || !this.#mayList(directory)) return false;
     const listing = listings.of(directory);
     const status = listing?.self.status ?? this.#options.cache.status(directory);
@@ -215,16 +231,20 @@ export class DirectoryLeases {
     const { status } = entry;
     // Leave job outputs to the masters, which may have to run the job to produce the data.
     if (status.kind !== "file" || status.lineageId !== undefined) return undefined;
-    if (status.size > maxLeasedOpenBytes || !this.#may(status, permission.read)) return undefined;
+    const isInDataSet = entry.listing.dataSet !== undefined;
+    const isLarge = status.size > maxLeasedOpenBytes;
+    if ((isLarge && !isInDataSet) || !this.#may(status, permission.read)) return undefined;
     if (this.#entry(inode) === undefined) return "missing";
     if (status.size === 0) return status;
     const cached = layouts.cached(status, 0);
     const layout = cached ?? entry.layout;
-    if (layout?.status.version !== status.version || isMoved(layout, status)) return "missing";
+    if (layout?.status.version !== status.version || isMoved(layout, status))
+      return isLarge ? undefined : "missing";
     // A large immutable file may be opened with FUSE passthrough. Ask the masters in that case,
-    // because the directory lease does not guarantee that the file is still immutable.
+    // because the directory lease does not guarantee that the file is still immutable. That of a
+    // data set does.
     const wasImmutable = (status.isImmutable ?? layout.status.isImmutable) === true;
-    if (wasImmutable && status.size >= minLocalFileBytes) return undefined;
+    if (wasImmutable && !isInDataSet && status.size >= minLocalFileBytes) return undefined;
     if (cached === undefined) layouts.adopt(layout);
     return status;
   }
@@ -236,6 +256,7 @@ export class DirectoryLeases {
   async #reloadPageOf({ listing, name, status }: Entry): Promise<void> {
     const { demand, loading } = this.#holder;
     const { directory } = listing;
+    if (listing.found.has(name)) return;
     const unsorted = listing.sorted === undefined ? listing.entries.size : 0;
     const needed = Math.max(missesPerPage, unsorted / sortedPerMiss);
     if (!loading.has(directory) && !demand.miss(directory, needed)) return;
@@ -269,6 +290,7 @@ export class DirectoryLeases {
   #listing(directory: InodeId, access: number): Listing | undefined {
     const listing = this.#holder.listings.of(directory);
     if (listing === undefined || this.table.freshMs(directory) === 0) return undefined;
+    listing.isUsed = true;
     return this.#caller === undefined || this.#may(listing.self.status, access)
       ? listing
       : undefined;

@@ -31,9 +31,11 @@ const idleMs = 300_000;
  */
 const idleWhenFullMs = 20_000;
 const nearlyFull = 0.9;
+/** The share of the cache that data sets may fill. The rest is left for other directories. */
+const dataSetShare = 0.95;
 /**
- * Largest file that can be opened from cached metadata under a directory lease. For larger files, a
- * request to the masters costs little compared with reading the data.
+ * Largest file that can be opened from cached metadata under a directory lease, outside a data
+ * set. For larger files, a request to the masters costs little compared with reading the data.
  */
 export const maxLeasedOpenBytes = 1024 ** 2;
 
@@ -52,12 +54,15 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
   readonly demand: Demand;
   /** The request in flight for the next page of each directory's listing. */
   readonly loading = new Map<InodeId, Promise<boolean>>();
+  /** The request in flight for the lease of each data set. */
+  readonly acquiring = new Map<InodeId, Promise<void>>();
   readonly #options: HolderOptions;
   /** The highest sequence number of a request that failed and may still be applied. */
   #inDoubt: number | undefined;
   #isFencing = false;
   #isLive = false;
   #sweptMs = 0;
+  #droppedUnusedMs = 0;
 
   constructor(options: HolderOptions) {
     const { masters, session, clock, capacity } = options;
@@ -72,7 +77,8 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
         const limits = { deadlineMs: 2000, idempotent: true, failsFast: true };
         return masters.call(masterApi.directoryLeases, { session: session.current }, limits);
       },
-      onEnded: (directory) => this.listings.drop(directory),
+      onEnded: (directory) => this.listings.dropLeased(directory),
+      dataSetOf: (directory) => this.listings.of(directory)?.dataSet,
     });
   }
 
@@ -81,8 +87,19 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
    * and `count` more entries.
    */
   mayLoad(directory: InodeId | undefined, count: number): boolean {
+    const dataSet = directory && this.listings.of(directory)?.dataSet;
+    if (dataSet !== undefined) return this.mayLoadDataSet(dataSet, count);
+    return this.#mayLoad(directory, count, this.#options.capacity);
+  }
+
+  /** Like `mayLoad`, for entries of the data set at `root`. */
+  mayLoadDataSet(root: InodeId, count = 1): boolean {
+    return this.#mayLoad(root, count, dataSetShare * this.#options.capacity);
+  }
+
+  #mayLoad(directory: InodeId | undefined, count: number, capacity: number): boolean {
     if (!this.#isLive || this.#inDoubt !== undefined) return false;
-    if (this.listings.size + count > this.#options.capacity) return false;
+    if (this.listings.size + count > capacity) return false;
     const isLeased = directory !== undefined && this.table.has(directory);
     return isLeased || this.table.size < maxLeasesPerSession;
   }
@@ -91,16 +108,31 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
    * Updates the cached attributes with a status that a master returned at Raft log index `index`.
    */
   onStatus(status: FileStatus, index: number): void {
-    this.listings.update(status.inode, status, positionOfRead(index));
+    const { inode, kind, dataSet } = status;
+    const isNew = kind === "directory" && this.listings.of(inode) === undefined;
+    if (isNew && this.#admits(dataSet, index)) this.listings.begin(status, positionOfRead(index));
+    else this.listings.update(inode, status, positionOfRead(index));
+  }
+
+  /** Caches the result of a lookup at Raft log index `index`, if it was in a leased data set. */
+  onLookup(directory: InodeId, name: string, status: FileStatus, index: number): void {
+    const listing = this.listings.of(directory);
+    if (name === "." || name === ".." || !this.#admits(listing?.dataSet, index)) return;
+    this.listings.addFound(listing!, name, status, positionOfRead(index));
+  }
+
+  #admits(root: InodeId | undefined, index: number): boolean {
+    return root !== undefined && this.table.isHeldSince(root, index) && this.mayLoadDataSet(root);
   }
 
   /**
-   * Caches the block locations of a small file that consists of a single extent. This is safe
-   * because compaction never moves the data of such a file.
+   * Caches the block locations of a file that consists of a single extent, if it is small or in a
+   * data set. This is safe because compaction never moves the data of such a file.
    */
   onLayout(layout: FileLayout, token: BlockToken | undefined = layout.tokens?.[0]): void {
-    const { inode, size } = layout.status;
-    if (size > maxLeasedOpenBytes || (layout.segments[0]?.length ?? 0) !== size) return;
+    const { inode, size, dataSet } = layout.status;
+    if (size > maxLeasedOpenBytes && dataSet === undefined) return;
+    if ((layout.segments[0]?.length ?? 0) !== size) return;
     this.listings.covered(inode)?.setLayout(layout, token);
   }
 
@@ -140,7 +172,13 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
     if (atMs - this.#sweptMs < sweepIntervalMs) return;
     this.#sweptMs = atMs;
     const fill = Math.max(table.size / maxLeasesPerSession, listings.size / this.#options.capacity);
-    table.releaseIdle(fill > nearlyFull ? idleWhenFullMs : idleMs);
+    // A data set's lease is one row on the masters, so keep it between epochs however far apart.
+    if (fill > nearlyFull) table.releaseIdle(idleWhenFullMs);
+    else table.releaseIdle(idleMs, "shared", (directory) => listings.hasDataSet(directory));
+    if (fill > nearlyFull && atMs - this.#droppedUnusedMs >= idleMs) {
+      this.#droppedUnusedMs = atMs;
+      listings.dropUnused();
+    }
     table.releaseIdle(idleExclusiveMs, "exclusive");
     if (this.#inDoubt !== undefined && !this.#isFencing) void this.#fence();
   }

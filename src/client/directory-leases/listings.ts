@@ -4,7 +4,7 @@
  *
  * Invariants
  * 1. A listing is loaded in name order. It has exactly the directory's names up to the name `upTo`,
- *    or all of them if it is complete.
+ *    or all of them if it is complete. Only in a data set, `found` has some of the later names.
  * 2. `covered` returns only entries whose attributes the lease protects: those of the directory
  *    itself and of its non-directory children with one link.
  * 3. Attributes are never replaced by older ones, as ordered by Raft log position.
@@ -98,6 +98,12 @@ export class Listing {
   readonly since: number;
   readonly self: Entry;
   readonly entries = new Map<string, Entry>();
+  /** The root of the data set whose lease covers this directory, if it is in one. */
+  readonly dataSet: InodeId | undefined;
+  /** Entries of a data set that were looked up singly, and that no page has included yet. */
+  readonly found = new Map<string, Entry>();
+  /** Whether a program has used the listing since the last `dropUnused`. */
+  isUsed = true;
   upTo = "";
   isComplete = false;
   /**
@@ -108,6 +114,7 @@ export class Listing {
 
   constructor(status: FileStatus, since: number) {
     this.directory = status.inode;
+    this.dataSet = status.dataSet;
     this.since = since;
     this.self = new Entry(this, ".", status, since);
   }
@@ -123,12 +130,17 @@ export class Listing {
   }
 }
 
+/** The memory of an empty listing, in entries. Nothing else limits their number in a data set. */
+const entriesPerListing = 2;
+
 export class Listings {
   readonly #listings = new Map<InodeId, Listing>();
   readonly #covered = new Map<InodeId, Entry>();
+  /** The listings of each data set, by its root. */
+  readonly #dataSets = new Map<InodeId, Set<Listing>>();
   #size = 0;
 
-  /** The number of names in all listings. */
+  /** The number of names in all listings, plus `entriesPerListing` for each one in a data set. */
   get size(): number {
     return this.#size;
   }
@@ -147,10 +159,32 @@ export class Listings {
     const listing = new Listing(status, position);
     this.#listings.set(status.inode, listing);
     this.#covered.set(status.inode, listing.self);
+    const { dataSet } = listing;
+    if (dataSet !== undefined) {
+      this.#dataSets.set(dataSet, (this.#dataSets.get(dataSet) ?? new Set<Listing>()).add(listing));
+      this.#size += entriesPerListing;
+    }
     return listing;
   }
 
+  /** Returns whether anything is cached of the data set at `root`. */
+  hasDataSet(root: InodeId): boolean {
+    return this.#dataSets.has(root);
+  }
+
+  /** Adds an entry of a data set that was looked up by name. */
+  addFound(listing: Listing, name: string, status: FileStatus, position: number): void {
+    if (listing.decides(name) || listing.entries.has(name) || listing.found.has(name)) return;
+    listing.found.set(name, this.#newEntry(listing, name, status, position));
+  }
+
   set(listing: Listing, name: string, status: FileStatus, position: number): void {
+    const found = listing.found.get(name);
+    if (found !== undefined) {
+      listing.found.delete(name);
+      listing.entries.set(name, found);
+      listing.sorted = undefined;
+    }
     const known = listing.entries.get(name);
     if (known?.inode === status.inode && this.#covered.get(known.inode) === known) {
       this.update(status.inode, status, position);
@@ -158,17 +192,22 @@ export class Listings {
     }
     if (known?.inode === status.inode && position < known.position) return;
     this.remove(listing, name);
-    const entry = new Entry(listing, name, status, position);
-    listing.entries.set(name, entry);
+    listing.entries.set(name, this.#newEntry(listing, name, status, position));
     listing.sorted = undefined;
+  }
+
+  #newEntry(listing: Listing, name: string, status: FileStatus, position: number): Entry {
+    const entry = new Entry(listing, name, status, position);
     this.#size++;
     if (status.kind !== "directory" && status.nlink === 1) this.#covered.set(entry.inode, entry);
+    return entry;
   }
 
   remove(listing: Listing, name: string): void {
-    const entry = listing.entries.get(name);
+    const entry = listing.entries.get(name) ?? listing.found.get(name);
     if (entry === undefined) return;
     listing.entries.delete(name);
+    listing.found.delete(name);
     listing.sorted = undefined;
     this.#size--;
     if (this.#covered.get(entry.inode) === entry) this.#covered.delete(entry.inode);
@@ -186,8 +225,31 @@ export class Listings {
     const listing = this.#listings.get(directory);
     if (listing === undefined) return;
     for (const name of listing.entries.keys()) this.remove(listing, name);
+    for (const name of listing.found.keys()) this.remove(listing, name);
     this.#listings.delete(directory);
     this.#covered.delete(directory);
+    const { dataSet } = listing;
+    if (dataSet === undefined) return;
+    this.#size -= entriesPerListing;
+    const others = this.#dataSets.get(dataSet)!;
+    others.delete(listing);
+    if (others.size === 0) this.#dataSets.delete(dataSet);
+  }
+
+  /** Drops everything that the lease on a directory covers. */
+  dropLeased(directory: InodeId): void {
+    this.drop(directory);
+    for (const listing of this.#dataSets.get(directory) ?? []) this.drop(listing.directory);
+  }
+
+  /** Drops the listings of data sets that have not been used since the previous call. */
+  dropUnused(): void {
+    for (const listings of this.#dataSets.values()) {
+      for (const listing of listings) {
+        if (!listing.isUsed) this.drop(listing.directory);
+        listing.isUsed = false;
+      }
+    }
   }
 
   clear(): void {

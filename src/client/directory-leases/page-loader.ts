@@ -5,15 +5,11 @@
  * 1. A client fetches one page of a directory at a time.
  * 2. A page is cached only if the lease was held from before the page was read until it arrived.
  */
-import type { Clock } from "../../lib/clock.ts";
-import type { Config } from "../../lib/config/config.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, Position } from "../../lib/ids.ts";
-import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { LeaseMode } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { MetadataCache } from "../metadata/cache.ts";
-import type { Session } from "../session/session.ts";
+import { type DataSetOptions, DataSets } from "./data-sets.ts";
 import type { LeaseHolder } from "./holder.ts";
 import { positionOfRead } from "./listings.ts";
 import type { ChangeLog } from "./own-changes.ts";
@@ -34,21 +30,17 @@ interface PageRequest {
   readonly namesOnly: boolean;
 }
 
-export interface PageLoaderOptions {
-  readonly masters: MasterConnection;
-  readonly session: Session;
-  readonly cache: MetadataCache;
-  readonly clock: Clock;
-  readonly config: Config;
-}
+export type PageLoaderOptions = DataSetOptions;
 
 export class PageLoader {
+  readonly dataSets: DataSets;
   readonly #options: PageLoaderOptions;
   readonly #holder: LeaseHolder;
 
   constructor(options: PageLoaderOptions, holder: LeaseHolder) {
     this.#options = options;
     this.#holder = holder;
+    this.dataSets = new DataSets(options, holder);
   }
 
   /**
@@ -63,9 +55,17 @@ export class PageLoader {
     { ifCached = false } = {},
   ): Promise<boolean> {
     const { table, listings, demand } = this.#holder;
+    const root = this.dataSets.rootOf(directory);
+    if (root !== undefined && (mode !== "shared" || !(await this.dataSets.enter(directory, root))))
+      return false;
     const listing = listings.of(directory);
     if (listing !== undefined && this.isHeld(directory, mode)) {
-      return this.load(directory, { after: listing.upTo, limit: pageSize, namesOnly: true });
+      return this.load(directory, {
+        after: listing.upTo,
+        limit: pageSize,
+        namesOnly: true,
+        ifCached,
+      });
     }
     // The client has the lease but cannot use it until the masters' change feed confirms that no
     // recall was missed. Requesting the lease again would not help.
@@ -142,6 +142,11 @@ export class PageLoader {
       listing.self.update(page.status, position);
     }
     if (listing === undefined || listing !== listings.of(directory)) return false;
+    if (listing.dataSet !== undefined) {
+      listing.self.update(page.status, position);
+      // Names that the masters are still loading arrive without a recall.
+      if (page.status?.loaded !== true) return false;
+    }
     const at = { index: page.appliedIndex, requestedAtMs };
     for (const { name, status } of page.entries) {
       listings.set(listing, name, status, position);

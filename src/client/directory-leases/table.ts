@@ -14,7 +14,7 @@
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import type { InodeId, Position } from "../../lib/ids.ts";
+import { type InodeId, indexOfPosition, type Position } from "../../lib/ids.ts";
 import {
   type DeferralTerms,
   directoryLeaseMs,
@@ -54,6 +54,8 @@ export interface LeaseTableOptions {
   }>;
   /** Must discard everything that was cached under the directory's lease. */
   readonly onEnded: (directory: InodeId) => void;
+  /** Returns the root of a data set, if the lease on that root covers the directory. */
+  readonly dataSetOf?: (directory: InodeId) => InodeId | undefined;
 }
 
 /** One directory lease. Its timestamps are from the monotonic clock. */
@@ -102,17 +104,25 @@ export class LeaseTable {
 
   /** Returns whether the session has a lease, even one that cannot be trusted at the moment. */
   has(directory: InodeId): boolean {
-    return this.#leases.has(directory);
+    return this.#leases.has(this.#leased(directory));
+  }
+
+  /** Returns whether the lease has been held ever since a read at log index `index`. */
+  isHeldSince(directory: InodeId, index: number): boolean {
+    const lease = this.#leases.get(this.#leased(directory));
+    return lease !== undefined && indexOfPosition(lease.id) <= index;
   }
 
   /** Returns the id of a lease that can be trusted. */
   idOf(directory: InodeId, mode: LeaseMode): Position | undefined {
-    return this.remainingMs(directory, mode) > 0 ? this.#leases.get(directory)!.id : undefined;
+    return this.remainingMs(directory, mode) > 0
+      ? this.#leases.get(this.#leased(directory))!.id
+      : undefined;
   }
 
   /** Returns how long the lease is certain to last, or 0. Counts as a use of the lease. */
   remainingMs(directory: InodeId, mode: LeaseMode = "shared"): number {
-    const lease = this.#leases.get(directory);
+    const lease = this.#leases.get(this.#leased(directory));
     if (lease === undefined || lease.index < this.#gapIndex) return 0;
     if (mode === "exclusive" && lease.mode !== mode) return 0;
     const nowMs = (lease.usedMs = this.#nowMs());
@@ -127,7 +137,7 @@ export class LeaseTable {
   freshMs(directory: InodeId): number {
     const remainingMs = this.remainingMs(directory);
     if (remainingMs === 0) return 0;
-    const { freshUntilMs, usedMs: nowMs } = this.#leases.get(directory)!;
+    const { freshUntilMs, usedMs: nowMs } = this.#leases.get(this.#leased(directory))!;
     return Math.max(0, Math.min(remainingMs, freshUntilMs - nowMs));
   }
 
@@ -152,9 +162,10 @@ export class LeaseTable {
   promise(directory: InodeId, wantedMs: number): number {
     const ms = Math.min(wantedMs, maxPromiseMs, this.freshMs(directory) - promiseSlackMs);
     if (ms <= 0) return 0;
-    const untilMs = this.#leases.get(directory)!.usedMs + ms + promiseSlackMs;
-    const earlierMs = this.#promisedUntilMs.get(directory) ?? untilMs;
-    this.#promisedUntilMs.set(directory, Math.max(untilMs, earlierMs));
+    const leased = this.#leased(directory);
+    const untilMs = this.#leases.get(leased)!.usedMs + ms + promiseSlackMs;
+    const earlierMs = this.#promisedUntilMs.get(leased) ?? untilMs;
+    this.#promisedUntilMs.set(leased, Math.max(untilMs, earlierMs));
     return ms;
   }
 
@@ -224,13 +235,18 @@ export class LeaseTable {
 
   /**
    * Releases the leases that have not been used for `idleMs`. With mode `exclusive`, instead
-   * downgrades to shared those whose exclusive access has not been used for that long.
+   * downgrades to shared those whose exclusive access has not been used for that long. Skips the
+   * directories that `keeps` selects.
    */
-  releaseIdle(idleMs: number, mode: LeaseMode = "shared"): void {
+  releaseIdle(
+    idleMs: number,
+    mode: LeaseMode = "shared",
+    keeps?: (directory: InodeId) => boolean,
+  ): void {
     const sinceMs = this.#nowMs() - idleMs;
     const keepsShared = mode === "exclusive";
     for (const [directory, lease] of this.#leases) {
-      if (keepsShared && lease.mode !== mode) continue;
+      if ((keepsShared && lease.mode !== mode) || keeps?.(directory) === true) continue;
       const usedMs = keepsShared ? lease.usedExclusivelyMs : lease.usedMs;
       if (usedMs <= sinceMs) this.onRecall({ directory, id: lease.id, keepsShared });
     }
@@ -256,6 +272,11 @@ export class LeaseTable {
     }
     this.#wallOffsetMs = wallMs - nowMs;
     return nowMs;
+  }
+
+  /** Returns the directory whose lease covers this one. */
+  #leased(directory: InodeId): InodeId {
+    return this.#options.dataSetOf?.(directory) ?? directory;
   }
 
   #drop(directory: InodeId): void {

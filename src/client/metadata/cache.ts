@@ -139,10 +139,17 @@ export class MetadataCache implements ChangeListener {
     return this.#fresh(this.#statuses, inode)?.value;
   }
 
-  /** The inode of a name, "absent", or undefined when it is not known. */
-  name(parent: InodeId, name: string): InodeId | "absent" | undefined {
+  /**
+   * The inode of a name, "absent", or undefined when it is not known. With `keepsAbsence`, a
+   * negative entry ends only by an invalidation, however old it is.
+   */
+  name(
+    parent: InodeId,
+    name: string,
+    { keepsAbsence = false }: { readonly keepsAbsence?: boolean | undefined } = {},
+  ): InodeId | "absent" | undefined {
     const key = nameKey(parent, name);
-    const entry = this.#fresh(this.#names, key);
+    const entry = this.#fresh(this.#names, key, keepsAbsence);
     if (entry === undefined) return undefined;
     const { value, index, changeCount = 0 } = entry;
     const isKnown =
@@ -249,18 +256,19 @@ export class MetadataCache implements ChangeListener {
   #fresh<K extends string | number, T>(
     map: Lru<K, CacheEntry<T>>,
     key: K,
+    keepsAbsence = false,
   ): CacheEntry<T> | undefined {
     const entry = map.get(key);
     if (entry === undefined) return undefined;
     const nowMs = this.#clock.monotonicMs();
     const ageMs = nowMs - entry.requestedAtMs;
     const lifetimeMs = this.#live ? feedLifetimeMs : blindLifetimeMs;
-    if (ageMs >= lifetimeMs) {
+    const isAbsence = entry.value === undefined;
+    if (ageMs >= lifetimeMs && !(isAbsence && keepsAbsence)) {
       map.delete(key);
       return undefined;
     }
     const isConfirmed = this.#live && nowMs - this.#confirmedMs < blindLifetimeMs;
-    const isAbsence = entry.value === undefined;
     return isConfirmed || (ageMs < blindLifetimeMs && !isAbsence) ? entry : undefined;
   }
 

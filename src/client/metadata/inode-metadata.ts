@@ -33,6 +33,7 @@ export class InodeMetadata {
   readonly atimes: SharedParts["atimes"];
   readonly #masters: MasterConnection;
   readonly #cache: MetadataCache;
+  readonly #holder: InodeClientOptions["leaseHolder"];
   readonly #config: Config;
   readonly #files: ReadonlyMap<InodeId, SharedFile>;
 
@@ -46,6 +47,7 @@ export class InodeMetadata {
     this.leases = leaseHolder && new DirectoryLeases(options, leaseHolder, this.caller);
     this.#masters = masters;
     this.#cache = cache;
+    this.#holder = leaseHolder;
     this.#config = config;
     this.#files = files;
     this.atimes = atimes;
@@ -57,11 +59,11 @@ export class InodeMetadata {
     const prefetch = leases?.untilPrefetched(parent, name);
     if (prefetch !== undefined) await prefetch;
     let leased = leases?.child(parent, name);
-    const isMiss = (leased ?? this.#cache.name(parent, name)) === undefined;
+    const isMiss = (leased ?? this.#cachedName(parent, name)) === undefined;
     if (isMiss && leases !== undefined && (await leases.onMiss(parent))) {
       leased = leases.child(parent, name);
     }
-    const known = leased ?? this.#cache.name(parent, name);
+    const known = leased ?? this.#cachedName(parent, name);
     const isAllowed = leased !== undefined || this.caller === undefined;
     if (known !== undefined && (isAllowed || (await this.#maySearch(parent)))) {
       if (known === "absent") throw noSuchName(parent, name);
@@ -80,12 +82,18 @@ export class InodeMetadata {
       const at = { index: appliedIndex, requestedAtMs: mark.requestedAtMs };
       this.#cache.putName(parent, name, status.inode, at);
       this.#cache.putStatus(status, at);
+      this.#holder?.onLookup(parent, name, status, appliedIndex);
       leases?.onFound(parent, status);
       return this.overlaid(status);
     } catch (error) {
       if (hasCode(error, "NotFound")) this.#cache.putAbsence(parent, name, mark);
       throw error;
     }
+  }
+
+  /** Looks a name up in the ordinary cache. A name stays missing in a data set until it is loaded. */
+  #cachedName(parent: InodeId, name: string): InodeId | "absent" | undefined {
+    return this.#cache.name(parent, name, { keepsAbsence: this.leases?.isInDataSet(parent) });
   }
 
   /**

@@ -24,6 +24,7 @@ import { Passthrough, type PassthroughOptions } from "./passthrough.ts";
 import type { PageDropper } from "./caching/page-dropper.ts";
 import { capabilities, Privileges } from "./privileges.ts";
 import {
+  absenceReply,
   attrReply,
   bytesReply,
   createReply,
@@ -402,7 +403,10 @@ export class Service {
       return this.#entry(status);
     } catch (error) {
       this.#openRetries.end(pid);
-      throw error;
+      const place = { parent: node, name };
+      const ms = hasCode(error, "NotFound") ? this.#cachedAttributes.grantAbsence(place) : 0;
+      if (ms === 0) throw error;
+      return { reply: absenceReply(ms) };
     }
   }
 

@@ -44,6 +44,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   testLock: readers,
   sessionLocks: readers,
   directoryLeases: readers,
+  leaseDataSet: readers,
   list: readers,
   pathOf: readers,
   prefetch: readers,

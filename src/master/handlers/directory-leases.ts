@@ -27,6 +27,7 @@ import {
   openRecalls,
   recallOf,
 } from "../state/directory-leases/table.ts";
+import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { freshSinceMs, syncIntervalOf } from "../state/mounts/sync-interval.ts";
 import { listedAtMs } from "../ufs-sync/freshness.ts";
 import { deferralTermsOf } from "./deferral-terms.ts";
@@ -45,6 +46,13 @@ export function serveDirectoryLeases(server: RpcServer, parts: MasterParts): voi
     const removed = held.filter(({ directory }) => inodeOf(metastore, directory) === undefined);
     const recalls = [...openRecalls(held), ...removed.map((lease) => recallOf(lease, false))];
     return { appliedIndex: metastore.appliedIndex, leases, recalls };
+  });
+
+  server.handle(masterApi.leaseDataSet, async (request, call) => {
+    await confirmedLeader(parts, call.signal);
+    if (!isInDataSet(metastore, request.directory)) return { lease: undefined };
+    const id = await acquireForListing(parts, { ...request, lease: "shared" }, call);
+    return { lease: listedLease(parts, request, id)?.lease };
   });
 }
 

@@ -37,6 +37,12 @@ import {
 } from "../state/core/queries.ts";
 import { recordRootDisks } from "../ufs-sync/disk-workers.ts";
 import { type PathOptions, pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
+import {
+  changedInDataSet,
+  isInDataSet,
+  withDataSet,
+  withDataSets,
+} from "../state/mounts/data-sets.ts";
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
 import { tightestQuotas } from "../state/quotas/quotas.ts";
 import { treeOpInfoOf } from "../state/tree-ops/info.ts";
@@ -101,7 +107,10 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.lookup, ({ parent, name, consistency, caller, holder }, call) => {
     const respond = (found: Found) => {
       if (!found.found) throw missing(found.code, `Cannot look up ${quoted(name)}`, caller);
-      return { appliedIndex: appliedIndex(), status: statusOf(found.inode) };
+      return {
+        appliedIndex: appliedIndex(),
+        status: withDataSet(metastore, statusOf(found.inode)),
+      };
     };
     checkLength(name);
     const find = () => lookup(metastore, parent, name, caller);
@@ -126,7 +135,8 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       if (forReading === true && readsObject && hidesPrevious(inode, caller))
         throw new WeirError("Stale", `Cannot read ${quoted(path)}: it is being overwritten`);
       const xattrs = request.xattrs && readableXattrs(metastore, caller, inode, request.xattrs);
-      const status = xattrs ? withUfsEtag(metastore, caller, statusOf(inode)) : statusOf(inode);
+      const plain = withDataSet(metastore, statusOf(inode));
+      const status = xattrs ? withUfsEtag(metastore, caller, plain) : plain;
       const given = request.checkProperties;
       const fault = given && propertyFault(given, writableBucketsOf(metastore, inode));
       return { appliedIndex: appliedIndex(), status, parent, xattrs, propertyFault: fault };
@@ -287,7 +297,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       // The directory is still loading, and the entries loaded so far have been deleted. Wait for
       // more, because clients treat an empty page as the end of the listing.
       if (entries.length === 0 && upTo !== undefined) continue;
-      const page = {
+      const page = withDataSets(metastore, upTo === undefined, {
         appliedIndex: readAtIndex,
         entries:
           request.xattr === undefined
@@ -296,7 +306,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
         more: more || upTo !== undefined,
         status: statusOf(inodeOf(metastore, directory) ?? found),
         ...listedLease(parts, request, leaseId),
-      };
+      });
       if (request.withLayouts !== true) return page;
       return { ...page, ...(await listedLayouts(parts, entries, caller, { signal, principal })) };
     }
@@ -483,7 +493,7 @@ const noQuotas: ReturnType<typeof tightestQuotas> = { bytes: undefined, inodes: 
 
 /**
  * Syncs a file after a reader found that its UFS object had changed or disappeared.
- * @throws WeirError `NotFound` if the object was deleted
+ * @throws WeirError `NotFound` if the object was deleted; `Conflict` in a data set
  */
 async function syncChangedFile(
   parts: MasterParts,
@@ -494,6 +504,7 @@ async function syncChangedFile(
   const { metastore, logger } = parts;
   const link = primaryLinkOf(metastore, inode);
   if (link === undefined || inodeOf(metastore, inode)?.source?.fingerprint !== fingerprint) return;
+  if (isInDataSet(metastore, inode)) throw changedInDataSet(metastore, inode);
   const { loader } = await parts.leader(signal);
   try {
     await loader.syncName(link.parent, link.name, signal);

@@ -6,6 +6,7 @@ import type { Logger } from "../../lib/logger.ts";
 import type { Worker } from "../state/core/model.ts";
 import { acceptsNewReplicas, workerOf, workersOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
+import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { AttributeLoader } from "../ufs-sync/attribute-loader.ts";
 import { prefetchBase } from "../writeback/base-prefetch.ts";
 import { type CachedReplica, dropReplicas } from "../replication/cached-replicas.ts";
@@ -159,16 +160,26 @@ export class LeaderServices {
       },
       syncWaitMs: config.master.syncWaitMs,
     });
+    /** Syncs a name or directory that was found to have changed. A data set waits for its user. */
+    const syncChanged = async (
+      directory: InodeId,
+      name: string | undefined,
+      signal: AbortSignal,
+    ) => {
+      if (isInDataSet(reader, directory)) return;
+      if (name === undefined) await this.loader.syncNow(directory, signal);
+      else await this.loader.syncName(directory, name, signal);
+    };
     this.attributes = new AttributeLoader({
       ...shared,
       freshness: this.loader.freshness,
       renamesOf: (mount) => moves.renamesOf(mount),
-      syncName: (directory, name, signal) => this.loader.syncName(directory, name, signal),
+      syncName: syncChanged,
     });
     this.properties = new PropertyLoader({
       ...shared,
       renamesOf: (mount) => moves.renamesOf(mount),
-      syncName: (directory, name, signal) => this.loader.syncName(directory, name, signal),
+      syncName: syncChanged,
       syncWaitMs: config.master.syncWaitMs,
     });
     this.revalidation = new Revalidation({ ...shared, loader: this.loader, config: config.master });
@@ -231,10 +242,7 @@ export class LeaderServices {
             isCapable(registry.jobAbilities(id), needs) && registry.silentMs(id) < returnTimeoutMs,
         ),
       expandInputs: (lineage, upstream) => this.inputs.expand(lineage, upstream),
-      sync: (directory, name) =>
-        name === undefined
-          ? this.loader.syncNow(directory, leaderTerm.signal)
-          : this.loader.syncName(directory, name, leaderTerm.signal),
+      sync: (directory, name) => syncChanged(directory, name, leaderTerm.signal),
       untilMayRun: (lineage) => this.checkpoints.untilMayRun(lineage),
       mayGetSpace: () => this.checkpoints.mayFreeSpace(),
       writeReplicasFor: (lineage, durationMs) =>

@@ -133,6 +133,7 @@ import {
   affectsCreates,
   leaseCreated,
   recallMoved,
+  recallRedeclared,
   reviewOwnLeases,
 } from "./directory-leases/commands.ts";
 import { ClaimTracker } from "./directory-leases/conflicts.ts";
@@ -481,6 +482,7 @@ function execute(
     if (before !== undefined) requireQuotas(context, before);
     leaseCreated(context, command, result);
     recallMoved(context, command, result);
+    recallRedeclared(context, command, result);
     // Some handlers catch refusals, and must not succeed after one for the budget.
     budget?.spend(0);
     return { result: result.ok ? result : refused(result), undo: false };

@@ -13,6 +13,7 @@ import type { InodeId, MountId } from "../../lib/ids.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { unlistedMoveOf } from "../state/policies/migrations.ts";
 import { edgeOf, primaryLinkOf, inodeOf } from "../state/core/queries.ts";
+import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { ChangedNames } from "./changed-names.ts";
 import {
@@ -377,7 +378,12 @@ export class DirectoryLoader {
       return inFlight;
     }
     const begun = this.#isUnloaded(directory) ? this.freshness.cursors.get(directory) : undefined;
-    const startedAtMs = begun?.startedAtMs ?? this.#options.clusterTimeMs();
+    const { reader, clusterTimeMs } = this.#options;
+    // The first listing in a data set must not change the entries that were loaded singly. It does
+    // not compare them, so it is too old for any explicit sync, which then lists again.
+    const addsOnly = this.#isUnloaded(directory) && isInDataSet(reader, directory);
+    const skipsEntries = addsOnly && inodeOf(reader, directory)!.childCount > 0;
+    const startedAtMs = begun?.startedAtMs ?? (skipsEntries ? 0 : clusterTimeMs());
     const counts = noCounts();
     const waiting = new Set<() => void>();
     const wake = () => {
@@ -390,6 +396,7 @@ export class DirectoryLoader {
         directory,
         startedAtMs,
         counts,
+        addsOnly,
         after: begun?.upTo,
         onPage: (upTo) => {
           flight.upTo = upTo;

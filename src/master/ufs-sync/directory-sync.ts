@@ -69,6 +69,8 @@ export interface SyncRun extends Pick<ListRequest, "hint" | "withSelf"> {
   readonly after?: string | undefined;
   /** For single-name syncs: retain the entry even if it is missing from the UFS. */
   readonly keepsMissing?: boolean | undefined;
+  /** Leaves the entries that are already loaded as they are. */
+  readonly addsOnly?: boolean | undefined;
   /** Called when all entries up to this name are loaded. Returning false stops the sync. */
   onPage(upTo: string): boolean;
 }
@@ -237,6 +239,10 @@ export class DirectorySync {
       known.flatMap(({ name, child }) => [inodeKey(child), baseKey(run.directory, name)]),
     );
     for (const { name, child } of known) {
+      if (run.addsOnly === true) {
+        listed.delete(name);
+        continue;
+      }
       let entry = listed.get(name);
       // A name that is escaped in its S3 key may appear on another page of the listing, so look it
       // up in the UFS before treating it as deleted.

@@ -244,6 +244,10 @@ export class MemoryFileSystem implements FileSystem {
 
   wasRead(): void {}
 
+  keepAbsent(): number {
+    return 0;
+  }
+
   keepUnchanged(): number {
     return 0;
   }

@@ -7,6 +7,7 @@
  * open therefore checks that they are still current, so close-to-open consistency does not depend
  * on the kernel's timeouts.
  */
+import type { PathPlace } from "../../../client/path-names.ts";
 import type { Clock } from "../../../lib/clock.ts";
 import { lru } from "../../../lib/collections/lru.ts";
 import { WeirError } from "../../../lib/errors.ts";
@@ -27,7 +28,7 @@ const setIdBits = 0o6000;
  */
 const expiryStepMs = 100;
 
-type Files = Pick<PosixOperations, "keepUnchanged" | "opened" | "isOwn">;
+type Files = Pick<PosixOperations, "keepUnchanged" | "keepAbsent" | "opened" | "isOwn">;
 
 export class CachedAttributes {
   readonly #files: Files;
@@ -72,6 +73,15 @@ export class CachedAttributes {
     if (ms > 0) this.#versions.set(status.inode, status.version);
     else this.#versions.delete(status.inode);
     this.#refused.delete(status.inode);
+    return this.#noteExpiry(ms);
+  }
+
+  /** Returns how long the kernel may cache that a name does not exist, in milliseconds. */
+  grantAbsence(place: PathPlace): number {
+    return this.#noteExpiry(this.#files.keepAbsent(place, this.#wantedMs));
+  }
+
+  #noteExpiry(ms: number): number {
     const expiryMs = this.#clock.wallMs() + ms + expiryStepMs;
     if (ms > 0 && expiryMs > this.#expiryMs) {
       this.#expiryMs = expiryMs + expiryStepMs;

@@ -95,6 +95,14 @@ export function entryReply(status: FileStatus, lifetimes: Lifetimes): Buffer {
   return reply;
 }
 
+/** Encodes a failed lookup that the kernel may cache for `forMs`: an entry with node id 0. */
+export function absenceReply(forMs: number): Buffer {
+  const { bytes, entryValid, entryValidNs } = output.entry;
+  const reply = allocateReply(bytes).fill(0);
+  writeLifetime(reply, outHeader.bytes + entryValid, outHeader.bytes + entryValidNs, forMs);
+  return reply;
+}
+
 /** `backing` is the id of the backing file when `openFlag.passthrough` is set. */
 export function openReply(handle: number, flags: number, backing = 0): Buffer {
   const reply = allocateReply(output.open.bytes);

@@ -192,6 +192,20 @@ export function recallMoved(context: Context, command: Command, result: CommandR
 }
 
 /**
+ * Recalls the requesting client's own leases in a mount for which `immutable` is given, because it
+ * decides what they cover and for how long. The command does not wait for their release.
+ */
+export function recallRedeclared(context: Context, command: Command, result: CommandResult): void {
+  if (command.kind !== "updateMount" || command.immutable === undefined || !result.ok) return;
+  const claim = { directory: result.status!.inode, isTree: true, against: "all" } as const;
+  const recalls = recallsFor(context.state, [claim], undefined);
+  recordRecalls(
+    context,
+    recalls.filter(({ session }) => session === context.session),
+  );
+}
+
+/**
  * Returns whether a command may have changed the result of `allowsLocalCreates` for some directory,
  * that is, whether a lease holder can create files there without first asking the masters.
  */

@@ -15,6 +15,7 @@ import type { TransactionalState } from "../core/context.ts";
 import { firstIdOf, isInodeKey, nameOfXattr } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
 import { edgeOf, inodeOf, mountOf } from "../core/queries.ts";
+import { dataSetOf } from "../mounts/data-sets.ts";
 import { type Claim, coveringDirectory, readClaims } from "./claims.ts";
 import type { LeaseClass } from "./table.ts";
 import { conditionalWritesOf } from "../writeback/reserved-entries.ts";
@@ -91,7 +92,16 @@ export class ClaimTracker implements TransactionalState {
     for (const [i, command] of this.#request.commands.entries()) {
       if (results[i]!.ok) this.#succeeded(command);
     }
-    return this.#claims;
+    return this.#claims.concat(this.#dataSetClaims());
+  }
+
+  /** Returns claims on the roots of the data sets that the request changed, whose leases cover it. */
+  #dataSetClaims(): Claim[] {
+    const changed = this.#claims.filter(({ against }) => against === "all");
+    const roots = [...new Set(changed.map(({ directory }) => directory))].flatMap(
+      (directory) => dataSetOf(this.#state, inodeOf(this.#state, directory)) ?? [],
+    );
+    return [...new Set(roots)].map((directory) => ({ directory, isTree: false, against: "all" }));
   }
 
   #willChange(key: string): void {
@@ -99,16 +109,25 @@ export class ClaimTracker implements TransactionalState {
       const id = firstIdOf(key) as InodeId;
       if (!this.#before.has(id)) this.#before.set(id, inodeOf(this.#state, id));
     } else if (key.startsWith("edge/")) {
-      this.#claims.push({ directory: firstIdOf(key) as InodeId, isTree: false, against: "all" });
+      const directory = firstIdOf(key) as InodeId;
+      // No lease says that a name is missing from a directory that is not fully loaded.
+      if (inodeOf(this.#state, directory)?.loaded === false && this.get(key) === undefined) return;
+      this.#claims.push({ directory, isTree: false, against: "all" });
     } else if (key.startsWith("xattr/")) {
       const inode = inodeOf(this.#state, firstIdOf(key) as InodeId);
-      this.#claim(inode);
+      if (inode !== undefined && !this.#isUnseen(inode)) this.#claim(inode);
       if (nameOfXattr(key) === accessAclName) this.#claimTree(inode, "untrusted");
     } else if (key.startsWith("policy/")) {
       const inode = inodeOf(this.#state, firstIdOf(key) as InodeId);
       this.#claim(inode);
       this.#claimTree(inode, "all");
     }
+  }
+
+  /** Returns whether no client can have cached the inode's attributes before this request. */
+  #isUnseen(inode: Inode): boolean {
+    const before = this.#before.has(inode.id) ? this.#before.get(inode.id) : inode;
+    return before === undefined || before.attributesPending === true;
   }
 
   #compare(before: Inode): void {
@@ -183,6 +202,8 @@ function removedBy(reader: PointReader, command: Command): InodeId | undefined {
 }
 
 function hasSameContent(a: Inode, b: Inode): boolean {
+  // A directory's link count grows while its subdirectories are loaded.
+  if (a.kind === "directory" && !a.loaded && b.nlink >= a.nlink) return true;
   return a.version === b.version && a.size === b.size && a.nlink === b.nlink;
 }
 

@@ -9,6 +9,7 @@ import { mayTraverse } from "../access/visibility.ts";
 import type { Context } from "../core/context.ts";
 import { defaultAclBit } from "../core/model.ts";
 import { inodeOf, isReachable, may, mountOf, sessionOf } from "../core/queries.ts";
+import { dataSetOf } from "../mounts/data-sets.ts";
 import { isMarkedImmutable } from "../policies/immutable.ts";
 import { defaultsBelow } from "../policies/path-policies.ts";
 import { tightestQuotas } from "../quotas/quotas.ts";
@@ -52,10 +53,14 @@ export function grantableMode(
 ): LeaseMode | undefined {
   const { session, caller, isUntrusted = false, clusterTimeMs } = applicant;
   const directory = inodeOf(reader, id);
-  if (directory?.kind !== "directory" || !directory.loaded) return undefined;
+  if (directory?.kind !== "directory") return undefined;
+  const dataSet = dataSetOf(reader, directory);
+  if (dataSet === undefined ? !directory.loaded : dataSet !== id) return undefined;
   if (directory.attributesPending === true || !isReachable(reader, id)) return undefined;
   if (sessionOf(reader, session)?.closing !== false) return undefined;
-  if (!may(reader, caller, directory, permission.read | permission.execute)) return undefined;
+  // The lease of a data set reveals nothing, since each read under it is checked by itself.
+  const needed = dataSet === undefined ? permission.read | permission.execute : permission.execute;
+  if (!may(reader, caller, directory, needed)) return undefined;
   if (isUntrusted && caller !== undefined && !mayTraverse(reader, caller, id)) return undefined;
 
   const leases = leasesOn(reader, id);

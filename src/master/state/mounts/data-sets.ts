@@ -7,11 +7,13 @@
  * 2. Only an explicit sync changes or removes an entry that has been loaded.
  * 3. One shared lease on its root covers all its inodes, but not those of a mount below it.
  */
+import { WeirError } from "../../../lib/errors.ts";
 import type { InodeId } from "../../../lib/ids.ts";
+import { quoted } from "../../../lib/truncate-text.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
-import { inodeOf, mountOf } from "../core/queries.ts";
+import { inodeOf, mountOf, pathOf } from "../core/queries.ts";
 
 /** Returns the root of the data set that an inode belongs to, if any. */
 export function dataSetOf(
@@ -31,4 +33,29 @@ export function withDataSet(reader: PointReader, status: FileStatus): FileStatus
   const dataSet = dataSetOf(reader, status);
   if (dataSet === undefined) return status;
   return { ...status, dataSet, isImmutable: status.kind === "file" || undefined };
+}
+
+interface Page {
+  readonly entries: readonly { readonly status: FileStatus }[];
+  readonly status: FileStatus | undefined;
+}
+
+/**
+ * Adds `dataSet` to the statuses in a page of a listing. `wasLoaded` is whether the directory was
+ * fully loaded before the page was read. Otherwise the page's range can still gain names without a
+ * recall, so the client must not cache it.
+ */
+export function withDataSets<T extends Page>(reader: PointReader, wasLoaded: boolean, page: T): T {
+  if (dataSetOf(reader, page.status) === undefined) return page;
+  return {
+    ...page,
+    entries: page.entries.map((entry) => ({ ...entry, status: withDataSet(reader, entry.status) })),
+    status: { ...withDataSet(reader, page.status!), loaded: wasLoaded },
+  };
+}
+
+/** Returns the error for reading a file of a data set whose object was changed or deleted. */
+export function changedInDataSet(reader: PointReader, file: InodeId): WeirError {
+  const reason = 'it has changed in the UFS of an immutable mount; run "weir fs sync" on it';
+  return new WeirError("Conflict", `Cannot read ${quoted(pathOf(reader, file) ?? "")}: ${reason}`);
 }

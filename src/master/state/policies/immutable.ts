@@ -2,6 +2,7 @@
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
+import { withDataSet } from "../mounts/data-sets.ts";
 import { nearestValue } from "./path-policies.ts";
 import { linksOf, mountOf, statusOf, treeOf } from "../core/queries.ts";
 
@@ -22,7 +23,7 @@ export function isMarkedImmutable(reader: PointReader, inode: Inode): boolean {
 
 /** Returns the status for a client that opens the inode, which includes `isImmutable`. */
 export function statusForOpen(reader: PointReader, inode: Inode): FileStatus {
-  const status = statusOf(inode);
+  const status = withDataSet(reader, statusOf(inode));
   // Do not report a file with a write lease as immutable, because a writer that got its lease
   // before the path was marked may still change it.
   if (inode.kind !== "file" || inode.lease !== undefined) return status;

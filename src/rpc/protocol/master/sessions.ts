@@ -12,12 +12,12 @@ import {
 import { clientCommand } from "../client-commands.ts";
 import { commandResult } from "../command-result.ts";
 import { leaseGrant, leaseRecall } from "../directory-leases.ts";
-import { sessionId as session } from "../ids.ts";
+import { inodeId, sessionId as session } from "../ids.ts";
 import { method } from "../../tcp/method.ts";
 import { postOpAttributes } from "../namespace.ts";
 import { formatMark } from "../../../lib/codec/format-version.ts";
 import { blockToken } from "../../../security/block-tokens.ts";
-import { appliedIndex, nothing, optionalCaller } from "./fields.ts";
+import { appliedIndex, nothing, holder, optionalCaller } from "./fields.ts";
 
 export const sessionMethods = {
   openSession: method(
@@ -61,5 +61,14 @@ export const sessionMethods = {
     "directoryLeases",
     struct({ session }),
     struct({ appliedIndex, leases: list(leaseGrant), recalls: list(leaseRecall) }),
+  ),
+  /**
+   * Requests the lease of the data set whose root is `directory`, for the session in `holder`. It
+   * covers every read of the data set that reflects the grant.
+   */
+  leaseDataSet: method(
+    "leaseDataSet",
+    struct({ directory: inodeId, caller: optionalCaller, holder }),
+    struct({ lease: optional(leaseGrant) }),
   ),
 };

@@ -37,6 +37,7 @@ describe("The routes for mounts, policies, data jobs and write-back", function (
     await api.fails("403 NotPermitted", "POST /mounts", request, api.user);
     assert.equal((await api.ok<Mount>("POST /mounts", request)).path, request.path);
     assert.ok((await api.ok<Mount>("PATCH /mounts?path=/m%FF/", { readOnly: true })).readOnly);
+    assert.ok((await api.ok<Mount>("PATCH /mounts?path=/m%FF", { immutable: true })).immutable);
     await assert.rejects(api.client.mkdir("/m\xff/d"), { code: "ReadOnly" });
     assert.deepEqual(await api.ok("DELETE /mounts?path=/m%FF"), { discarded: 0 });
     await api.ok("PATCH /mounts?path=/", { shared: true });

@@ -2,7 +2,7 @@
  * `block-files`: measures the cost of many block files to a worker and its masters. The files are
  * created in advance, each as a sidecar and a hard link to one 100-byte data file. The worker then
  * starts, scans them and reports them. Nine in ten are dirty replicas of files that the master does
- * not know yet.
+ * not know yet. It also measures the memory that a block store needs per cached file in a pack.
  */
 import { closeSync, openSync, readdirSync, readSync, rmSync } from "node:fs";
 import { mkdtemp } from "node:fs/promises";
@@ -14,6 +14,7 @@ import { RpcClient } from "../src/rpc/tcp/client.ts";
 import { masterApi } from "../src/rpc/protocol/master-api.ts";
 import { workerApi } from "../src/rpc/protocol/worker-api.ts";
 import { eventually } from "../test/support/eventually.ts";
+import { bytesPerCachedFile } from "../test/support/index-memory.ts";
 import { LocalCluster } from "../test/support/local-cluster.ts";
 import { makeManyBlockFiles } from "../test/support/many-block-files.ts";
 import { buildForBench } from "./build.ts";
@@ -32,6 +33,7 @@ const askEveryMs = 20;
 
 export async function run({ files = defaultFiles }: BenchOptions): Promise<Figure[]> {
   buildForBench();
+  const { cached } = await bytesPerCachedFile(files, data.length);
   const directory = await mkdtemp("/dev/shm/weir-bench-containers-");
   let cluster: LocalCluster | undefined;
   let client: WeirClient | undefined;
@@ -86,6 +88,7 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
       row("worker-answer-max", longestAnswerMs, "ms"),
       row("leader-turn-max", turnMs, "ms"),
       row("worker-resident", (await memoryOf(worker!.pid!)).resident, "MiB"),
+      row("memory-per-cached-file", cached, "bytes"),
       row("leader-resident", (await memoryOf(master!.pid!)).resident, "MiB"),
     ];
     control.close();

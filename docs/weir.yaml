@@ -97,7 +97,7 @@ worker:
   # Block size. It cannot be changed after the cluster's first start.
   blockSizeBytes: 67108864
   # Controls when and in which order cached data is evicted from a tier.
-  eviction: { order: LRFU, halfLifeMs: 3600000, highWatermark: 0.95, lowWatermark: 0.85 }
+  eviction: { protectMs: 3600000, highWatermark: 0.95, lowWatermark: 0.85 }
   # Interval between the worker's heartbeats.
   heartbeatMs: 1000
   # How long a stopping worker waits for write-back. Remaining dirty data moves to disk.

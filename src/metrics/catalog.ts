@@ -107,6 +107,9 @@ const worker = {
   weir_worker_failing_directories: gauge("Tier directories on a failed or hung disk."),
   weir_worker_damaged_blocks_total: counter("Blocks found to be corrupt or unreadable."),
   weir_worker_evictions_total: counter("Block files evicted from the cache."),
+  weir_worker_refused_bytes_total: counter(
+    "Bytes that were read but not admitted to a full cache.",
+  ),
   weir_worker_jobs_total: counter("Lineage jobs run."),
   weir_ufs_duration_seconds: histogram(
     "Duration of UFS calls. For a read, the time until its first bytes.",

@@ -44,8 +44,7 @@ export async function bindToCluster(
         { directory: directory.path, known, clusterId },
         "dropping cached replicas of another cluster",
       );
-      blockStore.dropCache(directory);
-      await blockStore.settle();
+      await blockStore.dropCache(directory);
     }
     await directory.writeText("cluster", clusterId);
   }

@@ -37,6 +37,7 @@ export function collectWorker(metrics: Metrics, parts: WorkerParts): void {
   );
   metrics.collect("weir_worker_damaged_blocks_total", () => blockStore.checks.damagedBlocks);
   metrics.collect("weir_worker_evictions_total", () => blockStore.space.evictions);
+  metrics.collect("weir_worker_refused_bytes_total", () => blockStore.uses.refusedBytes);
   metrics.collect("weir_worker_jobs_total", () => executor.jobsRun);
 }
 

@@ -124,11 +124,11 @@ export async function startWorker(
   });
   const stateDir = stateDirOf(own, hostname());
   const isRestored = await restoreSaved(tiers, stateDir);
-  const { order, halfLifeMs, highWatermark, lowWatermark } = own.eviction;
+  const { protectMs, highWatermark, lowWatermark } = own.eviction;
   const blockStore = await BlockStore.open({
     tiers,
     blockSizeBytes: own.blockSizeBytes,
-    order: { halfLifeMs: order === "LRU" ? 0 : halfLifeMs },
+    protectMs,
     watermarks: { high: highWatermark, low: lowWatermark },
     clock: systemClock,
     logger,

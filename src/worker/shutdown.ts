@@ -105,7 +105,7 @@ export async function secureDirtyData(parts: ShutdownParts, stateDir: string): P
 async function moveToDisk({ blockStore, writers, logger }: ShutdownParts): Promise<BlockFile[]> {
   await blockStore.scanned;
   const isDirty = ({ kept, dropped, blocks }: BlockFile) => kept && !dropped && blocks.size > 0;
-  const dirty = [...blockStore.blockFiles].filter(isDirty);
+  const dirty = [...blockStore.dirtyBlockFiles].filter(isDirty);
   // Handle memory tiers first, in case this process is killed midway. Data in disk tiers is at less
   // risk, because the kernel flushes it anyway.
   dirty.sort((a, b) => Number(a.directory.persistent) - Number(b.directory.persistent));

@@ -1,10 +1,11 @@
 /** Replays recorded file access traces to compute the hit rate of an eviction policy. */
 import { readFileSync } from "node:fs";
-import { IndexedHeap } from "../../src/lib/collections/indexed-heap.ts";
-import {
-  type EvictionOrder,
-  evictionScoreOfUse,
-} from "../../src/worker/eviction/eviction-order.ts";
+import { RowHeap } from "../../src/lib/collections/row-heap.ts";
+import { Admission, rankOf, type Usage } from "../../src/worker/eviction/eviction-policy.ts";
+import { hashOf } from "../../src/worker/storage/id-rows.ts";
+import { blockFileOf } from "../worker/tools.ts";
+
+const protectMs = 3_600_000;
 
 export interface AccessTrace {
   readonly sizesKiB: readonly number[];
@@ -28,12 +29,9 @@ export function readTrace(name: string): AccessTrace {
 }
 
 /** Computes a file's eviction score on each access. */
-type EvictionScore = (use: AccessTrace["uses"][number], place: number, before?: number) => number;
+type EvictionScore = (use: AccessTrace["uses"][number], place: number) => number;
 
-export const byOrder =
-  (order: EvictionOrder): EvictionScore =>
-  ({ atMs }, _, before) =>
-    evictionScoreOfUse(order, atMs, before);
+export const byRecency: EvictionScore = (_, place) => place;
 
 /** Evicts the file whose next use is furthest away: optimal for equal sizes (Belady, 1966). */
 export function byFuture({ uses }: AccessTrace): EvictionScore {
@@ -47,30 +45,89 @@ export function byFuture({ uses }: AccessTrace): EvictionScore {
   return (_, place) => -next[place]!;
 }
 
-/** Returns the hit rate of a cache that holds the fraction `part` of all bytes. */
-export function hitRate(
-  { sizesKiB, uses }: AccessTrace,
-  part: number,
-  evictionScore: EvictionScore,
-): number {
-  const quotaKiB = part * sizesKiB.reduce((sum, size) => sum + size, 0);
-  const cached = new IndexedHeap<number>();
-  let usedKiB = 0;
-  let hits = 0;
-  for (const [place, use] of uses.entries()) {
-    const { file } = use;
-    const before = cached.rankOf(file);
-    if (before === undefined) usedKiB += sizesKiB[file]!;
-    else hits += 1;
-    cached.set(file, evictionScore(use, place, before));
-    const victims: number[] = [];
-    for (const victim of cached) {
-      if (usedKiB <= quotaKiB) break;
-      if (victim === file) continue;
-      victims.push(victim);
-      usedKiB -= sizesKiB[victim]!;
-    }
-    for (const victim of victims) cached.delete(victim);
+/** Cached files in eviction order. */
+class Ranking<T extends { readonly size: number; readonly rank: number }> {
+  readonly files = new Map<number, T>();
+  readonly #heap = new RowHeap((file) => this.files.get(file)!.rank);
+  readonly #quota: number;
+  #used = 0;
+
+  constructor(quota: number) {
+    this.#quota = quota;
   }
-  return hits / uses.length;
+
+  /** Returns the first file that adding `size` would evict. */
+  victimOf(size: number): number | undefined {
+    if (this.#used + size <= this.#quota) return undefined;
+    return RowHeap.ascending([this.#heap]).next().value;
+  }
+
+  set(file: number, entry: T): void {
+    if (entry.size > this.#quota) return;
+    for (let old: number | undefined = file; old !== undefined; old = this.victimOf(entry.size)) {
+      if (this.files.has(old)) this.#heap.delete(old);
+      this.#used -= this.files.get(old)?.size ?? 0;
+      this.files.delete(old);
+    }
+    this.files.set(file, entry);
+    this.#heap.add(file);
+    this.#used += entry.size;
+  }
+}
+
+export function keyOf(file: number): number {
+  return hashOf(blockFileOf(file)) * 0x10000 + (hashOf(blockFileOf(file), 1) & 0xffff);
+}
+
+/** A cache that stores nothing, but admits and evicts as a worker does. */
+export class SimulatedCache {
+  readonly #ranking: Ranking<Usage & { size: number; rank: number }>;
+  readonly #admission: Admission;
+
+  constructor(cacheBytes: number) {
+    this.#ranking = new Ranking(cacheBytes);
+    this.#admission = new Admission({ protectMs, cacheBytes });
+  }
+
+  read(file: number, size: number, nowMs: number): "hit" | "stored" | "refused" {
+    const { files } = this.#ranking;
+    const use = (isReused: boolean) => {
+      const usage = { usedMs: nowMs, isReused };
+      this.#ranking.set(file, { size, rank: rankOf(usage, protectMs), ...usage });
+    };
+    const known = files.get(file);
+    if (known !== undefined) {
+      if (!this.#admission.isSameUse(known.usedMs, nowMs)) use(true);
+      return "hit";
+    }
+    const victim = files.get(this.#ranking.victimOf(size) ?? -1);
+    const miss = { key: keyOf(file), bytes: size, nowMs, victim, mayBeOld: false };
+    const verdict = this.#admission.note(miss);
+    if (verdict === "refused") return verdict;
+    use(verdict === "reused");
+    return "stored";
+  }
+}
+
+function quotaOf({ sizesKiB }: AccessTrace, part: number): number {
+  return part * sizesKiB.reduce((sum, size) => sum + size, 0);
+}
+
+/** Returns the hit rate of a worker that holds the fraction `part` of all bytes. */
+export function policyHitRate(trace: AccessTrace, part: number): number {
+  const { sizesKiB, uses } = trace;
+  const cache = new SimulatedCache(quotaOf(trace, part));
+  const hits = uses.filter(({ file, atMs }) => cache.read(file, sizesKiB[file]!, atMs) === "hit");
+  return hits.length / uses.length;
+}
+
+/** Like `policyHitRate`, for a cache that admits everything and evicts the lowest score. */
+export function hitRate(trace: AccessTrace, part: number, evictionScore: EvictionScore): number {
+  const ranking = new Ranking(quotaOf(trace, part));
+  let hits = 0;
+  for (const [place, use] of trace.uses.entries()) {
+    if (ranking.files.has(use.file)) hits += 1;
+    ranking.set(use.file, { size: trace.sizesKiB[use.file]!, rank: evictionScore(use, place) });
+  }
+  return hits / trace.uses.length;
 }

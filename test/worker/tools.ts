@@ -1,8 +1,10 @@
 /** Shared helpers for worker tests: temporary tiers, ids, and reading whole streams. */
 import { execFileSync } from "node:child_process";
+import { hash } from "node:crypto";
 import { mkdtemp, open, rename, rm, symlink } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { crc32 } from "node:zlib";
 import type { BlockRead, BlockFileId } from "../../src/blocks/types.ts";
 import { type Clock, sleep, systemClock } from "../../src/lib/clock.ts";
 import type { TierConfig } from "../../src/lib/config/config.ts";
@@ -45,6 +47,12 @@ export function readOf(
   };
 }
 
+/** Returns the numbers below `count` in an order that depends only on `seed`. */
+export function shuffled(count: number, seed: number): number[] {
+  const keys = Array.from({ length: count }, (_, i) => crc32(hash("md5", `${seed} ${i}`)));
+  return [...keys.keys()].sort((a, b) => keys[a]! - keys[b]!);
+}
+
 export async function collect(source: AsyncIterable<Uint8Array>): Promise<Buffer> {
   const parts: Uint8Array[] = [];
   for await (const part of source) parts.push(part);
@@ -79,7 +87,7 @@ export function twoTiers(root: string, quotas: readonly [number, number]): TierC
 }
 
 export const evictionOptions = {
-  order: { halfLifeMs: 3_600_000 },
+  protectMs: 3_600_000,
   watermarks: { high: 0.95, low: 0.85 },
   clock: systemClock,
 };

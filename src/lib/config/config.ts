@@ -218,13 +218,11 @@ export const configSchema = z
         /** Controls when and in which order cached data is evicted from a tier. */
         eviction: z
           .strictObject({
-            /** `LRU` evicts by last access. `LRFU` also considers access frequency. */
-            order: z.enum(["LRU", "LRFU"]).default("LRFU"),
-            /** For `LRFU`, the time after which an access counts half as much. */
-            halfLifeMs: milliseconds.default(3_600_000),
+            /** How much longer reused data stays cached than data that was used once. */
+            protectMs: milliseconds.default(3_600_000),
             /** Fraction of a tier's quota at which background eviction starts. */
             highWatermark: part.default(0.95),
-            /** Fraction of a tier's quota at which background eviction stops. */
+            /** Fraction of a tier's quota down to which data moves to slower tiers with room. */
             lowWatermark: part.default(0.85),
           })
           .prefault({}),

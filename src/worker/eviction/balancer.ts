@@ -10,9 +10,11 @@ import type { Logger } from "../../lib/logger.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockFile, Tier } from "../storage/block-file.ts";
-import { chooseDemotions, isEvictable } from "./eviction.ts";
+import { chooseDemotions, type Watermarks } from "./eviction.ts";
 
 const roundIntervalMs = 250;
+/** Block files selected per search. */
+const batchSize = 1000;
 /** Backoff after a failed move. The disk may be full even though the quota is not. */
 const retryMs = 60_000;
 
@@ -44,21 +46,8 @@ export class Balancer {
   /** Runs one round of demotions, followed by promotions. */
   async round(signal: AbortSignal): Promise<void> {
     const { blockStore, clock } = this.#options;
-    for (const tier of blockStore.tiers) {
-      const beganMs = clock.monotonicMs();
-      const leavers = this.#leaversOf(tier);
-      // Sleep ten times as long as the search took, to limit its CPU use. The search is slow in a
-      // tier with many block files that cannot be moved.
-      await sleepOn(clock, 10 * (clock.monotonicMs() - beganMs), signal);
-      for (const blockFile of leavers) {
-        if (signal.aborted) return;
-        const isGone = await this.#awaitMove(blockFile, blockStore.placement.leave(blockFile));
-        if (!isGone) this.#retryLater(blockFile);
-        // Yield to the event loop during mass evictions.
-        await ownLoopIteration();
-      }
-    }
-    for (const [blockFile, isAsked] of blockStore.takePromotionCandidates()) {
+    for (const tier of blockStore.tiers) await this.#trim(tier, signal);
+    for (const [blockFile, isAsked] of blockStore.uses.takePromotionCandidates()) {
       if (signal.aborted) return;
       // The block file may still be loading; retry in the next round.
       if (isAsked && blockFile.writers > 0) blockStore.promoteSoon(blockFile);
@@ -70,15 +59,50 @@ export class Balancer {
     }
   }
 
-  #leaversOf(tier: Tier): readonly BlockFile[] {
-    const { space, placement, tiers } = this.#options.blockStore;
-    const isLast = tier.place === tiers.length - 1;
-    const canLeave = (blockFile: BlockFile): boolean =>
-      this.#mayMove(blockFile) &&
-      (isLast
-        ? isEvictable(blockFile) && !space.pinned.has(blockFile.id.inode)
-        : !placement.isPinnedHere(blockFile));
-    return chooseDemotions(tier.blockFiles, tier.usedBytes, space.watermarksOf(tier), canLeave);
+  /** Demotes or evicts the coldest block files of a tier that is above its high watermark. */
+  async #trim(tier: Tier, signal: AbortSignal): Promise<void> {
+    const { blockStore, clock } = this.#options;
+    const { space, placement, tiers } = blockStore;
+    const { highBytes, lowBytes } = space.watermarksOf(tier);
+    if (tier.usedBytes <= highBytes) return;
+    // Go on toward the low watermark only as far as slower tiers have room. Evicting that much
+    // would just leave part of the cache empty.
+    const slower = tiers.slice(tier.place + 1).filter(({ isInService }) => isInService);
+    const roomBytes = slower.reduce((sum, each) => sum + space.roomIn(each), 0);
+    const goalBytes = Math.max(lowBytes, Math.min(highBytes, tier.usedBytes - roomBytes));
+    for (let startBytes = highBytes, isMore = true; isMore; startBytes = goalBytes) {
+      const beganMs = clock.monotonicMs();
+      const leavers = this.#leaversOf(tier, { highBytes: startBytes, lowBytes }, goalBytes);
+      isMore = leavers.length === batchSize;
+      // Sleep ten times as long as the search took, to limit its CPU use. The search is slow in a
+      // tier with many block files that cannot be moved.
+      await sleepOn(clock, 10 * (clock.monotonicMs() - beganMs), signal);
+      for (const blockFile of leavers) {
+        if (signal.aborted) return;
+        if (!(await this.#awaitMove(blockFile, placement.leave(blockFile)))) {
+          this.#retryLater(blockFile);
+          isMore = false;
+        }
+        // Yield to the event loop during mass evictions.
+        await ownLoopIteration();
+      }
+    }
+  }
+
+  #leaversOf(tier: Tier, watermarks: Watermarks, goalBytes: number): readonly BlockFile[] {
+    const { index, space, tiers } = this.#options.blockStore;
+    const coldestFirst =
+      tier.place === tiers.length - 1
+        ? index.coldestFirst(tier, ["free"], (inode) => space.pinned.has(inode))
+        : space.demotable(tier);
+    const mayMove = (blockFile: BlockFile) => this.#mayMove(blockFile);
+    const leavers: BlockFile[] = [];
+    let left = tier.usedBytes;
+    for (const blockFile of chooseDemotions(coldestFirst, left, watermarks, mayMove)) {
+      left -= blockFile.bytes;
+      if (leavers.push(blockFile) === batchSize || left <= goalBytes) break;
+    }
+    return leavers;
   }
 
   #mayMove(blockFile: BlockFile): boolean {

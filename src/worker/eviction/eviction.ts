@@ -72,15 +72,14 @@ export interface Watermarks {
  * Selects block files to demote from a tier above its high watermark. Skips any whose removal would
  * take the tier below the low watermark, so that one very large file can stay cached.
  */
-export function chooseDemotions<T extends Candidate>(
+export function* chooseDemotions<T extends Candidate>(
   coldestFirst: Iterable<T>,
   usedBytes: number,
   { highBytes, lowBytes }: Watermarks,
   canLeave: (candidate: T) => boolean,
-): T[] {
-  const leavers: T[] = [];
+): Generator<T, undefined> {
   let left = usedBytes;
-  if (left <= highBytes) return leavers;
+  if (left <= highBytes) return;
   for (const candidate of coldestFirst) {
     if (!isMovable(candidate) || !canLeave(candidate)) continue;
     const without = left - candidate.bytes;
@@ -88,8 +87,7 @@ export function chooseDemotions<T extends Candidate>(
       if (left <= highBytes) break;
       continue;
     }
-    leavers.push(candidate);
+    yield candidate;
     left = without;
   }
-  return leavers;
 }

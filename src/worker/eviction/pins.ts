@@ -3,10 +3,12 @@
  * to the requested storage medium (MEM, SSD or HDD). The answers are kept only in memory. If
  * nothing in the cluster is pinned, each poll costs a single request.
  */
+import type { BlockFileId } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Medium, MisplacedPins } from "../../rpc/protocol/namespace.ts";
+import type { Summary } from "../storage/block-file-index.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 
 /** Inodes per request, and the pauses between requests and between rounds. */
@@ -54,30 +56,38 @@ export class Pins {
 
   async #askRound(signal: AbortSignal): Promise<void> {
     const { blockStore, ask } = this.#options;
+    const { index } = blockStore;
     const { pinned } = blockStore.space;
     if ((await ask([], signal)) === undefined) {
       pinned.clear();
+      if (index.pinnedCount === 0) return;
+      for await (const { id } of index.summaries(signal)) index.setPinned(id, false);
       return;
     }
-    const asked = new Set<InodeId>();
-    let page: InodeId[] = [];
+    const confirmed = new Set<InodeId>();
+    const page = new Set<InodeId>();
+    const waiting: BlockFileId[] = [];
     const askPage = async (): Promise<void> => {
-      const answer = await ask(page, signal);
+      const answer = await ask([...page], signal);
       for (const inode of page) {
         if (answer?.has(inode) === true) pinned.set(inode, answer.get(inode));
         else pinned.delete(inode);
       }
-      page = [];
+      for (const inode of page) if (pinned.has(inode)) confirmed.add(inode);
+      for (const id of waiting.splice(0)) index.setPinned(id, pinned.has(id.inode));
+      page.clear();
       await sleep(pagePauseMs, signal);
     };
-    for await (const { id } of blockStore.inTurns(signal)) {
-      if (asked.has(id.inode)) continue;
-      asked.add(id.inode);
-      page.push(id.inode);
-      if (page.length === pageSize) await askPage();
+    for await (const { id } of index.summaries(signal)) {
+      if (confirmed.has(id.inode)) index.setPinned(id, true);
+      else {
+        page.add(id.inode);
+        waiting.push(id);
+      }
+      if (page.size === pageSize) await askPage();
     }
-    if (page.length > 0) await askPage();
-    for (const inode of pinned.keys()) if (!asked.has(inode)) pinned.delete(inode);
+    if (page.size > 0) await askPage();
+    for (const inode of pinned.keys()) if (!confirmed.has(inode)) pinned.delete(inode);
   }
 
   /** Moves pinned replicas to their medium, one at a time. */
@@ -88,7 +98,9 @@ export class Pins {
       this.#misplaced = [];
       return;
     }
-    for await (const blockFile of blockStore.inTurns(signal)) {
+    const isElsewhere = ({ id, directory }: Summary) =>
+      (blockStore.space.pinned.get(id.inode) ?? directory.medium) !== directory.medium;
+    for await (const blockFile of blockStore.index.inTurns(isElsewhere, signal)) {
       const medium = blockStore.placement.mediumFor(blockFile);
       if (medium === undefined) continue;
       const isPlaced = await blockStore.placement.place(blockFile, medium).catch((err: unknown) => {

@@ -1,14 +1,15 @@
 /**
- * An ordered log of block file changes, from which each master gets incremental reports.
+ * An ordered log of block file changes, from which each master gets incremental reports. Block files
+ * are identified by their row in the block file index.
  *
- * Invariant: a block file has at most one entry, for its latest change.
+ * Invariant: a block file that exists has at most one entry besides removals, for its latest change.
  */
 import type { BlockFileId } from "../../blocks/types.ts";
+import { Column } from "../../lib/collections/column.ts";
 
 export interface Change {
   readonly sequence: number;
   readonly blockFile: BlockFileId;
-  readonly removed: boolean;
 }
 
 /**
@@ -16,70 +17,60 @@ export interface Change {
  * gets a full block report instead of an incremental one.
  */
 const maxRemovals = 100_000;
+const chunkSequences = 1024;
+
+/** The rows whose latest change is among the `chunkSequences` numbers that end at `sequence`. */
+interface Chunk {
+  readonly sequence: number;
+  /** May contain duplicates, and rows that have changed again or were removed. */
+  rows: number[] | Int32Array;
+  liveCount: number;
+}
 
 export class ChangeLog {
-  /** In ascending order of `sequence`: a change moves its entry to the end. */
-  readonly #changes = new Map<string, Change>();
-  /** The removals among `#changes`, in the same order. */
-  readonly #removals = new Map<string, Change>();
+  readonly #idAt: (row: number) => BlockFileId;
+  /** Each row's latest change, or 0. */
+  readonly #sequences = new Column(Float64Array);
+  #rowCount = 0;
+  /** Both are in ascending order. */
+  readonly #chunks: Chunk[] = [];
+  readonly #removals: Change[] = [];
   #sequence = 0;
+  /** Sequence number of the newest removal that was discarded to limit the log's size, or 0. */
   #trimmedUpTo = 0;
+
+  constructor(idAt: (row: number) => BlockFileId) {
+    this.#idAt = idAt;
+  }
 
   /** Sequence number of the latest change, or 0. */
   get sequence(): number {
     return this.#sequence;
   }
 
-  note(key: string, blockFile: BlockFileId, removed: boolean): void {
-    const change = { sequence: ++this.#sequence, blockFile, removed };
-    this.#forget(key);
-    this.#changes.set(key, change);
-    if (!removed) return;
-    this.#removals.set(key, change);
-    if (this.#removals.size <= maxRemovals) return;
-    // Trim in batches: finding a Map's first entry is slow after many deletions.
-    for (const [oldest, { sequence }] of this.#removals) {
-      if (this.#removals.size <= 0.9 * maxRemovals) return;
-      this.#trimmedUpTo = sequence;
-      this.#forget(oldest);
+  note(row: number): void {
+    this.#forget(row);
+    const sequence = ++this.#sequence;
+    let chunk = this.#chunks.at(-1);
+    if (chunk === undefined || chunk.sequence < sequence) {
+      if (chunk !== undefined) this.#compact(this.#chunks.length - 1);
+      const last = Math.ceil(sequence / chunkSequences) * chunkSequences;
+      chunk = { sequence: last, rows: [], liveCount: 0 };
+      this.#chunks.push(chunk);
     }
+    // Only the last chunk takes new rows, and it is never compacted.
+    (chunk.rows as number[]).push(row);
+    chunk.liveCount += 1;
+    this.#sequences.set(row, sequence);
+    this.#rowCount = Math.max(this.#rowCount, row + 1);
   }
 
-  /** Sequence number of the newest removal that was discarded to limit the log's size, or 0. */
-  get trimmedUpTo(): number {
-    return this.#trimmedUpTo;
-  }
-
-  /** Iterates in sequence order, including changes added during the iteration. */
-  values(): Iterator<Change> {
-    return this.#changes.values();
-  }
-
-  #forget(key: string): void {
-    this.#removals.delete(key);
-    this.#changes.delete(key);
-  }
-}
-
-/** A page of the changes after sequence number `from`. */
-interface Page {
-  readonly from: number | undefined;
-  readonly found: readonly Change[];
-  /** Sequence number of the last change scanned; `rest` continues after it. */
-  readonly end: number;
-  readonly rest: Iterator<Change>;
-}
-
-/**
- * One master's position in the change log. It can return the next page of changes, or the last page
- * again for a retry, without scanning the log from the start.
- */
-export class ChangeReader {
-  readonly #log: ChangeLog;
-  #last: Page | undefined;
-
-  constructor(log: ChangeLog) {
-    this.#log = log;
+  /** Call this before the row is freed. */
+  noteRemoval(row: number): void {
+    this.#forget(row);
+    this.#removals.push({ sequence: ++this.#sequence, blockFile: this.#idAt(row) });
+    if (this.#removals.length <= maxRemovals) return;
+    this.#trimmedUpTo = this.#removals.splice(0, maxRemovals / 10).at(-1)!.sequence;
   }
 
   /**
@@ -88,49 +79,61 @@ export class ChangeReader {
    * before `begunAt` are skipped, because that report never listed those block files.
    */
   since(sequence: number, limit: number, begunAt = 0): readonly Change[] | undefined {
-    if (Math.max(sequence, begunAt) < this.#log.trimmedUpTo) return undefined;
-    if (sequence === this.#log.sequence) return [];
-    return this.#select(
-      this.#pageAfter(sequence),
-      limit,
-      (change) => change.sequence > sequence && (!change.removed || change.sequence > begunAt),
-    );
+    const removedAfter = Math.max(sequence, begunAt);
+    if (removedAfter < this.#trimmedUpTo) return undefined;
+    if (sequence === this.#sequence) return [];
+    const found: Change[] = [];
+    const chunks = this.#chunks;
+    for (let i = firstAfter(chunks, sequence); i < chunks.length && found.length < limit; i++) {
+      for (const row of this.#rowsOf(chunks[i]!, sequence)) {
+        found.push({ sequence: this.#sequences.get(row), blockFile: this.#idAt(row) });
+      }
+    }
+    const from = firstAfter(this.#removals, removedAfter);
+    found.push(...this.#removals.slice(from, from + limit));
+    return found.sort((a, b) => a.sequence - b.sequence).slice(0, limit);
   }
 
   /** Returns the first page of a full report, which omits removals. */
   first(limit: number): readonly Change[] {
-    return this.#select(this.#start(undefined), limit, ({ removed }) => !removed);
+    return this.since(0, limit, this.#sequence)!;
   }
 
-  #start(from: number | undefined): Page {
-    return { from, found: [], end: 0, rest: this.#log.values() };
+  #forget(row: number): void {
+    const sequence = row < this.#rowCount ? this.#sequences.get(row) : 0;
+    if (sequence === 0) return;
+    this.#sequences.set(row, 0);
+    const position = firstAfter(this.#chunks, sequence - 1);
+    const chunk = this.#chunks[position]!;
+    chunk.liveCount -= 1;
+    const isSparse = 2 * chunk.liveCount <= chunk.rows.length;
+    if (isSparse && position < this.#chunks.length - 1) this.#compact(position);
   }
 
-  /**
-   * Returns the position from which to read the changes after `sequence`, reusing the last page if
-   * possible. A reused page can list a block file twice if it has changed again.
-   */
-  #pageAfter(sequence: number): Page {
-    const last = this.#last;
-    if (last?.from === sequence) return last;
-    if (last?.end === sequence) return { ...last, from: sequence, found: [] };
-    return this.#start(sequence);
+  #compact(position: number): void {
+    const chunk = this.#chunks[position]!;
+    if (chunk.liveCount === 0) this.#chunks.splice(position, 1);
+    else chunk.rows = Int32Array.from(this.#rowsOf(chunk, 0));
   }
 
-  #select(page: Page, limit: number, matches: (change: Change) => boolean): readonly Change[] {
-    const found = [...page.found];
-    this.#last = undefined;
-    const last = this.#log.sequence;
-    let { end } = page;
-    // Stop at the last entry without exhausting the iterator. It is reused for the next page, and
-    // an exhausted Map iterator never yields entries that are added later.
-    while (found.length < limit && end < last) {
-      const next = page.rest.next();
-      if (next.done === true) return found;
-      end = next.value.sequence;
-      if (matches(next.value)) found.push(next.value);
+  /** Returns the rows whose latest change is in `chunk` and comes after `sequence`. */
+  #rowsOf(chunk: Chunk, sequence: number): ReadonlySet<number> {
+    const rows = new Set<number>();
+    for (const row of chunk.rows) {
+      const latest = this.#sequences.get(row);
+      if (latest > sequence && latest <= chunk.sequence) rows.add(row);
     }
-    this.#last = { ...page, found, end };
-    return found;
+    return rows;
   }
+}
+
+/** Returns the position of the first entry that comes after `sequence`. */
+function firstAfter(sorted: readonly { readonly sequence: number }[], sequence: number): number {
+  let [from, to] = [0, sorted.length];
+  while (from < to) {
+    const middle = (from + to) >>> 1;
+    if (sorted[middle]!.sequence > sequence) to = middle;
+    else from = middle + 1;
+  }
+  return from;
 }

@@ -4,7 +4,6 @@
  */
 import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import { ChangeReader } from "./change-log.ts";
 import type { BlockFileId } from "../../blocks/types.ts";
 
 /** Block files per report; small enough to process in one event loop iteration. */
@@ -19,7 +18,6 @@ type Reported = Pick<BlockStore, "changes" | "isScanned" | "report" | "dirtyRepo
 
 export class Reporter {
   readonly #blockStore: Reported;
-  readonly #changes: ChangeReader;
   /** Sequence number of the latest block store change that the master has acknowledged. */
   #acknowledged = 0;
   /** Sequence number of the block store's latest change at the time that the full report began. */
@@ -34,7 +32,6 @@ export class Reporter {
 
   constructor(blockStore: Reported) {
     this.#blockStore = blockStore;
-    this.#changes = new ChangeReader(blockStore.changes);
   }
 
   /**
@@ -58,13 +55,11 @@ export class Reporter {
   } {
     const log = this.#blockStore.changes;
     const isBegun = this.#sequence > 0;
-    let changes = isBegun
-      ? this.#changes.since(this.#acknowledged, pageSize, this.#begunAt)
-      : undefined;
+    let changes = isBegun ? log.since(this.#acknowledged, pageSize, this.#begunAt) : undefined;
     if (changes === undefined) {
       this.#begin();
       this.#begunAt = log.sequence;
-      changes = this.#changes.first(pageSize);
+      changes = log.first(pageSize);
     }
     const full = this.#sequence === 0;
     const more = changes.length >= pageSize;

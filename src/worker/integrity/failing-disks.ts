@@ -56,8 +56,8 @@ async function empty(
   signal: AbortSignal,
 ): Promise<number> {
   let left = 0;
-  for (const blockFile of [...blockStore.blockFiles]) {
-    if (signal.aborted) return left;
+  const here = blockStore.index.inTurns((each) => each.directory === directory, signal);
+  for await (const blockFile of here) {
     if (blockFile.directory !== directory || blockFile.writers > 0) continue;
     if (!blockFile.kept) {
       blockStore.drop(blockFile);

@@ -2,9 +2,11 @@
  * Verifies all replicas in the background, to find corruption while an intact replica still exists.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { Column } from "../../lib/collections/column.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockFile } from "../storage/block-file.ts";
+import type { Summary } from "../storage/block-file-index.ts";
 
 /** Minimum interval between the starts of two scrub rounds. */
 const roundMs = 24 * 3600 * 1000;
@@ -42,14 +44,16 @@ export async function scrub(options: ScrubberOptions, signal: AbortSignal): Prom
       });
     };
     // Start with the replicas that were unsynced at a reboot: they are most at risk.
-    const unsure = new WeakSet<BlockFile>();
-    for await (const blockFile of blockStore.inTurns(signal)) {
-      if (!blockFile.isUnverified) continue;
-      unsure.add(blockFile);
-      await compare(blockFile);
-    }
-    for await (const blockFile of blockStore.inTurns(signal)) {
-      if (!unsure.has(blockFile)) await compare(blockFile);
+    const unsure = new Column(Uint8Array);
+    let rowCount = 0;
+    const isUnsure = ({ row, isUnverified }: Summary): boolean => {
+      unsure.set(row, Number(isUnverified));
+      rowCount = row + 1;
+      return isUnverified;
+    };
+    const isLeft = ({ row }: Summary) => row >= rowCount || unsure.get(row) === 0;
+    for (const matches of [isUnsure, isLeft]) {
+      for await (const each of blockStore.index.inTurns(matches, signal)) await compare(each);
     }
     // Retry the block files that were skipped because they were being written. Any that stay open
     // for the whole round are left to the next one.

@@ -6,14 +6,16 @@
 import pMap from "p-map";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
+import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { isFullDisk } from "../integrity/disk-errors.ts";
-import type { Tier } from "../storage/block-file.ts";
+import type { BlockFile, Tier } from "../storage/block-file.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import { isMovable } from "../eviction/eviction.ts";
-import type { Pack, PackRecord } from "./pack.ts";
+import type { Owner, Pack, Packs } from "./pack.ts";
 
 const roundIntervalMs = 1000;
+const packsPerTurn = 50_000;
 /**
  * Number of small block files moved concurrently, so that their writes and fsyncs can be batched.
  */
@@ -44,33 +46,44 @@ export async function watchPacks(
 /** Compacts the pack files with enough deleted data, starting with the emptiest. Never rejects. */
 export async function compactPacks(options: CompactionOptions, signal: AbortSignal): Promise<void> {
   const { blockStore, logger } = options;
-  const move = async (record: PackRecord): Promise<void> => {
-    if (signal.aborted) return;
-    await moveOut(blockStore, record).catch((err: unknown) => {
-      logger.debug({ err, blockFile: record.id }, "failed to move a record out of its pack");
+  const move = async (pack: Pack, owner: Owner): Promise<void> => {
+    const blockFile =
+      typeof owner === "number" ? blockStore.index.at(owner) : blockStore.peek(owner);
+    if (signal.aborted || blockFile?.record?.pack !== pack) return;
+    await moveOut(blockStore, blockFile).catch((err: unknown) => {
+      logger.debug({ err, blockFile: blockFile.key }, "failed to move a record out of its pack");
     });
   };
   for (const tier of blockStore.tiers) {
     for (const directory of tier.directories) {
       const packs = tier.packsIn(directory);
-      const candidates = [...packs.all].filter((pack) => deadShare(pack) >= threshold.short);
+      const candidates = await sparsePacks(packs);
       for (const pack of candidates.sort((a, b) => deadShare(b) - deadShare(a))) {
         if (signal.aborted || directory.failure !== undefined) break;
         const isDue = pack !== packs.current && deadShare(pack) >= threshold.normal;
         if (!isDue && !isShortOfSpace(tier)) continue;
         pack.seal();
-        await pMap(pack.records, move, { concurrency });
+        await pMap(pack.owners, (owner) => move(pack, owner), { concurrency });
       }
     }
   }
 }
 
-async function moveOut(blockStore: BlockStore, record: PackRecord): Promise<void> {
+async function sparsePacks({ all }: Packs): Promise<Pack[]> {
+  const sparse: Pack[] = [];
+  let count = 0;
+  for (const pack of all) {
+    if (deadShare(pack) >= threshold.short) sparse.push(pack);
+    if (++count % packsPerTurn === 0) await ownLoopIteration();
+  }
+  return sparse;
+}
+
+async function moveOut(blockStore: BlockStore, blockFile: BlockFile): Promise<void> {
   const { placement, checks } = blockStore;
-  const blockFile = blockStore.peek(record.id);
   // Skip block files that are in use or corrupt. Moving a block file that a client is reading would
   // free no space, because the client keeps the old pack file open.
-  if (blockFile?.record !== record || !isMovable(blockFile) || blockFile.damaged.size > 0) return;
+  if (!isMovable(blockFile) || blockFile.damaged.size > 0) return;
   try {
     await placement.rewrite(blockFile, "repack");
   } catch (error) {

@@ -71,6 +71,19 @@ interface Write {
   readonly bytes: Uint8Array;
 }
 
+/** The queues of a pack that is being written. */
+interface Batches {
+  // Data writes and index writes go in separate batches. A deletion only writes the index, and must
+  // not fail because a data write in its batch found the disk full.
+  readonly writeData: (write: Write) => Promise<void>;
+  readonly writeSlot: (write: Write) => Promise<void>;
+  readonly sync: (nothing: undefined) => Promise<void>;
+  callCount: number;
+}
+
+/** A record's block file: its id, or its row in the block file index, which takes less memory. */
+export type Owner = BlockFileId | number;
+
 /** One pack file. Its I/O methods throw system errors, or `Unavailable` if the disk hangs. */
 export class Pack {
   readonly path: string;
@@ -79,15 +92,12 @@ export class Pack {
   deadBytes = 0;
   readonly #packs: Packs;
   /** The block files in this pack, by their position in its index. Undefined for deleted ones. */
-  readonly #records: (PackRecord | undefined)[] = [];
+  readonly #records: (Owner | undefined)[] = [];
   #exists: boolean;
   #isNameSynced = false;
   #hasFailedSync = false;
-  // Data writes and index writes go in separate batches. A deletion only writes the index, and must
-  // not fail because a data write in its batch found the disk full.
-  readonly #writeData = batched((writes: Write[]) => this.#write(writes));
-  readonly #writeSlot = batched((writes: Write[]) => this.#write(writes));
-  readonly #syncSoon = batched<undefined>(() => this.#sync());
+  /** Exists only during calls, because a worker can have millions of packs. */
+  #batches: Batches | undefined;
 
   /**
    * Pass `fileBytes` to open an existing pack file. All its data counts as garbage until `adopt`
@@ -101,8 +111,12 @@ export class Pack {
     packs.all.add(this);
   }
 
-  get records(): readonly PackRecord[] {
-    return this.#records.filter((record) => record !== undefined);
+  get directory(): TierDirectory {
+    return this.#packs.directory;
+  }
+
+  get owners(): readonly Owner[] {
+    return this.#records.filter((owner) => owner !== undefined);
   }
 
   get hasSlot(): boolean {
@@ -110,7 +124,11 @@ export class Pack {
   }
 
   has(record: PackRecord): boolean {
-    return this.#records[record.slot] === record;
+    return this.#records[record.slot] !== undefined;
+  }
+
+  setRow(record: PackRecord, row: number): void {
+    if (this.has(record)) this.#records[record.slot] = row;
   }
 
   reserve(id: BlockFileId, length: number): PackRecord {
@@ -122,7 +140,8 @@ export class Pack {
   adopt({ id, slot, offset, length }: Omit<PackRecord, "pack">): PackRecord {
     this.#extendTo(offset + length);
     this.#addDead(-length);
-    return (this.#records[slot] = { id, pack: this, slot, offset, length });
+    this.#records[slot] = id;
+    return { id, pack: this, slot, offset, length };
   }
 
   /** Stops adding records to this pack. */
@@ -131,13 +150,13 @@ export class Pack {
   }
 
   writeData({ offset }: PackRecord, bytes: Uint8Array): Promise<void> {
-    return this.#writeData({ position: offset, bytes });
+    return this.#inBatch(({ writeData }) => writeData({ position: offset, bytes }));
   }
 
   /** Writes a block file's index entry, unless it has been removed. Write its data first. */
   async writeSlot({ slot }: PackRecord, bytes: Uint8Array): Promise<void> {
     if (this.#records[slot] === undefined) return;
-    await this.#writeSlot({ position: slot * slotBytes, bytes });
+    await this.#writeSlot(slot, bytes);
   }
 
   /**
@@ -145,7 +164,7 @@ export class Pack {
    * later calls fail too.
    */
   sync(): Promise<void> {
-    return this.#syncSoon(undefined);
+    return this.#inBatch(({ sync }) => sync(undefined));
   }
 
   /**
@@ -157,7 +176,7 @@ export class Pack {
     this.#records[slot] = undefined;
     if (this.deadBytes === this.dataBytes) await this.delete();
     else if (this.#exists) {
-      await ignoring(this.#writeSlot({ position: slot * slotBytes, bytes: emptySlot }), "ENOENT");
+      await ignoring(this.#writeSlot(slot, emptySlot), "ENOENT");
     }
   }
 
@@ -184,6 +203,25 @@ export class Pack {
   #addDead(bytes: number): void {
     this.deadBytes += bytes;
     this.#packs.deadBytes += bytes;
+  }
+
+  #writeSlot(slot: number, bytes: Uint8Array): Promise<void> {
+    return this.#inBatch(({ writeSlot }) => writeSlot({ position: slot * slotBytes, bytes }));
+  }
+
+  async #inBatch(call: (batches: Batches) => Promise<void>): Promise<void> {
+    const batches = (this.#batches ??= {
+      writeData: batched((writes: Write[]) => this.#write(writes)),
+      writeSlot: batched((writes: Write[]) => this.#write(writes)),
+      sync: batched<undefined>(() => this.#sync()),
+      callCount: 0,
+    });
+    batches.callCount += 1;
+    try {
+      await call(batches);
+    } finally {
+      if (--batches.callCount === 0) this.#batches = undefined;
+    }
   }
 
   async #write(writes: Write[]): Promise<void> {

@@ -66,11 +66,11 @@ export function serveLocations(
     const places = ranges.map((range) => {
       const found = placeOf(blockStore, range);
       if (found === undefined) return undefined;
-      const { blockFile, ...place } = found;
+      const { blockFile, index, ...place } = found;
       const { directory, path } = blockFile;
       // Reading a hung disk would block the client's I/O threads too.
       if (!directories.has(directory) || directory.hangs) return undefined;
-      if (range.ufs !== undefined) blockStore.touch(blockFile);
+      if (range.ufs !== undefined) blockStore.touch(blockFile, index);
       if (promote === true) blockStore.promoteSoon(blockFile);
       if (!paths.has(path)) paths.set(path, paths.size);
       return { file: paths.get(path)!, ...place };
@@ -125,18 +125,18 @@ function placeOf(blockStore: BlockStore, range: PageRange) {
   const end = range.offset + range.length;
   const found = blockStore.stripes.find(range, range.offset, end);
   if (found === undefined || found.end < end) return undefined;
-  const { blockFile } = found;
+  const { blockFile, index } = found;
   const { blocks, blockSizeBytes } = blockFile;
   const start = range.offset - (range.offset % stripeBytes);
   if (blockFile.id.stripe === undefined) {
-    if (blockFile.damaged.has(found.index)) return undefined;
-    const block = blocks.get(found.index)!;
+    if (blockFile.damaged.has(index)) return undefined;
+    const block = blocks.get(index)!;
     const length = Math.min(stripeBytes, block.length - start);
     const crcs = [...block.crcs.subarray(start / unitBytes, (start + stripeBytes) / unitBytes)];
-    const position = blockFile.offset + found.index * blockSizeBytes + start;
-    return { blockFile, position, offset: start, length, crcs };
+    const position = blockFile.offset + index * blockSizeBytes + start;
+    return { blockFile, index, position, offset: start, length, crcs };
   }
-  let first = found.index;
+  let first = index;
   while (blocks.has(first - 1)) first--;
   const crcs: number[] = [];
   let length = 0;
@@ -145,7 +145,7 @@ function placeOf(blockStore: BlockStore, range: PageRange) {
     length += blocks.get(page)!.length;
   }
   const position = first * pageBytes;
-  return { blockFile, position, offset: start + position, length, crcs };
+  return { blockFile, index, position, offset: start + position, length, crcs };
 }
 
 function requireFew(count: number): void {

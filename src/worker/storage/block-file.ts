@@ -27,7 +27,6 @@ import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { type PackRecord, Packs } from "../packs/pack.ts";
 import { BlockTable } from "./block-table.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
-import { IndexedHeap } from "../../lib/collections/indexed-heap.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
 
 /** V8 stores a Uint32Array of up to this many elements inline, without a separate ArrayBuffer. */
@@ -77,8 +76,11 @@ export class BlockFile {
   directory: TierDirectory;
   /** The tier that contains `directory`. */
   tier: Tier;
-  /** The replica is dirty: it must not be evicted until the masters release it. */
-  kept: boolean;
+  #kept: boolean;
+  /** The block file's row in the index, unless it has been dropped. */
+  row: number | undefined = undefined;
+  /** Set by the index, which may discard this object and restore it later. */
+  onChange: ((blockFile: BlockFile) => void) | undefined = undefined;
   /**
    * Set if this block file is stored inside a shared pack file. It then has one block and cannot
    * grow.
@@ -100,12 +102,12 @@ export class BlockFile {
   isOwn = false;
   /** Bytes charged to the tier, including reservations for blocks in flight. */
   bytes = 0;
-  leases = 0;
-  writers = 0;
+  #leases = 0;
+  #writers = 0;
   /** The replica is dirty, its disk is failing, and no other local disk has space for it. */
   isStranded = false;
-  /** Time of the last access, for eviction. Reads in quick succession count as one access. */
-  usedMs: number | undefined = undefined;
+  /** A bit set of the blocks that have been read, by index modulo 32. */
+  readBlocks = 0;
   /**
    * The block file has been deleted. Writes and loads that are still in flight must not make their
    * blocks readable.
@@ -137,9 +139,37 @@ export class BlockFile {
     this.key = blockFileName(options.id);
     this.blockSizeBytes = options.blockSizeBytes;
     this.loaded = options.loaded;
-    this.kept = options.kept;
+    this.#kept = options.kept;
     this.directory = options.directory;
     this.tier = options.tier;
+  }
+
+  /** The replica is dirty: it must not be evicted until the masters release it. */
+  get kept(): boolean {
+    return this.#kept;
+  }
+
+  set kept(kept: boolean) {
+    this.#kept = kept;
+    this.onChange?.(this);
+  }
+
+  get leases(): number {
+    return this.#leases;
+  }
+
+  set leases(leases: number) {
+    this.#leases = leases;
+    this.onChange?.(this);
+  }
+
+  get writers(): number {
+    return this.#writers;
+  }
+
+  set writers(writers: number) {
+    this.#writers = writers;
+    this.onChange?.(this);
   }
 
   /**
@@ -149,6 +179,7 @@ export class BlockFile {
   takeFormerFiles(): readonly FormerFile[] {
     const taken = this.formerFiles;
     this.formerFiles = noFiles;
+    if (taken.length > 0) this.onChange?.(this);
     return taken;
   }
 
@@ -326,7 +357,7 @@ export function areEqual(one: BlockInfo, other: BlockInfo): boolean {
 }
 
 /**
- * Capacity accounting and eviction order for the block files on one medium. Usage stays within the
+ * Capacity accounting for the block files on one medium. Usage stays within the
  * quota and known disk space, except for data found at startup.
  */
 export class Tier {
@@ -335,8 +366,6 @@ export class Tier {
   readonly medium: Medium;
   readonly directories: readonly TierDirectory[];
   quotaBytes: number;
-  /** The tier's block files, ordered by eviction score. */
-  readonly blockFiles = new IndexedHeap<BlockFile>();
   readonly #packs: readonly Packs[];
 
   constructor(options: Pick<Tier, "place" | "medium" | "directories" | "quotaBytes">) {

@@ -6,7 +6,7 @@
  * 1. Bytes never change once they are readable. Deletion only unlinks a file, so readers that have
  *    it open are unaffected.
  * 2. Block files that are dirty, leased, being written or being loaded are never evicted.
- * 3. `#blockFiles` holds exactly the block files that are readable or being created. Their bytes
+ * 3. `index` holds exactly the block files that are readable or being created. Their bytes
  *    count toward their tiers' usage.
  */
 import { pageBytes } from "../../blocks/pages.ts";
@@ -14,7 +14,6 @@ import { type BlockFileId, blockFileName, type Demand } from "../../blocks/types
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { DiskTrouble, TierUsage } from "../../rpc/protocol/namespace.ts";
 import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import { ChangeLog } from "../heartbeat/change-log.ts";
@@ -29,7 +28,9 @@ import { ReplicaChecks, type Opened, type ReadOthers } from "../integrity/replic
 import { isFullDisk } from "../integrity/disk-errors.ts";
 import { isDiskError } from "../integrity/disk-errors.ts";
 import { isEvictable } from "../eviction/eviction.ts";
-import { type EvictionOrder, oneUseMs, evictionScoreOfUse } from "../eviction/eviction-order.ts";
+import { CacheUses, type MissReason } from "../eviction/cache-uses.ts";
+import type { Usage } from "../eviction/eviction-policy.ts";
+import { BlockFileIndex } from "./block-file-index.ts";
 import { FileRemovals } from "./file-removals.ts";
 import { DirtyBlockFiles } from "./dirty-block-files.ts";
 import { Placement } from "../tiers/placement.ts";
@@ -41,31 +42,29 @@ import { limitMemory } from "../tiers/tiers.ts";
 export interface BlockStoreOptions {
   readonly tiers: readonly Tier[];
   readonly blockSizeBytes: number;
-  readonly order: EvictionOrder;
+  /** How much longer reused data stays cached than data that was used once. */
+  readonly protectMs: number;
   readonly watermarks: WatermarkParts;
   readonly clock: Clock;
   readonly logger: Logger;
 }
 
-/** Maximum number of queued promotion candidates. */
-const maxPromotionCandidates = 1000;
-/** Block files visited per event loop iteration in a full scan. */
-const perTurn = 1000;
+/** Deletions that `dropCache` starts before it waits for them. */
+const dropsAtOnce = 1000;
 /** How long the store counts as full after it has refused a write. */
 const fullForMs = 3000;
 
 export class BlockStore {
   readonly blockSizeBytes: number;
-  readonly changes = new ChangeLog();
+  readonly index: BlockFileIndex;
+  readonly changes = new ChangeLog((row) => this.index.idAt(row));
+  readonly uses: CacheUses;
   readonly stripes: Stripes = new Stripes(this);
   readonly checks: ReplicaChecks;
   readonly space: Capacity;
   readonly placement: Placement;
   readonly #options: BlockStoreOptions;
-  readonly #blockFiles = new Map<string, BlockFile>();
   readonly #dirty = new DirtyBlockFiles();
-  /** Block files that may move to a faster tier. The value is true if a reader asked for that. */
-  #promotionCandidates = new Map<BlockFile, boolean>();
   readonly #removals: FileRemovals;
   readonly #moves: BlockFileMoves;
   #fullUntilMs = Number.NEGATIVE_INFINITY;
@@ -75,7 +74,8 @@ export class BlockStore {
   private constructor(options: BlockStoreOptions) {
     this.#options = options;
     this.blockSizeBytes = options.blockSizeBytes;
-    const { tiers, watermarks, clock, logger } = options;
+    const { tiers, watermarks, protectMs, clock, logger } = options;
+    const index = (this.index = new BlockFileIndex(options));
     this.#removals = new FileRemovals(logger);
     const open = (blockFile: BlockFile) =>
       this.#open(blockFile, (directory, path) => directory.openFile(path, "r"));
@@ -96,9 +96,18 @@ export class BlockStore {
       logger,
     });
     const drop = (blockFile: BlockFile) => this.drop(blockFile);
-    this.space = new Capacity({ tiers, watermarks, drop, clock, logger });
+    this.space = new Capacity({ tiers, index, watermarks, drop, clock, logger });
+    this.uses = new CacheUses({ tiers, index, space: this.space, protectMs, clock });
     this.placement = new Placement({
-      ...{ tiers, space: this.space, moves: this.#moves, checks: this.checks, changed, drop },
+      ...{
+        tiers,
+        index,
+        space: this.space,
+        moves: this.#moves,
+        checks: this.checks,
+        changed,
+        drop,
+      },
     });
   }
 
@@ -112,10 +121,16 @@ export class BlockStore {
     const blockStore = new BlockStore(options);
     const found = (blockFile: BlockFile, ageMs: number) => {
       blockFile.directory.found(blockFile.bytes);
-      blockStore.#add(blockFile, ageMs);
-      blockStore.#changed(blockFile);
+      blockStore.changes.note(blockStore.#add(blockFile, blockStore.uses.recovered(ageMs)));
     };
-    const scan = await BlockFileScan.begin({ ...options, found });
+    const takeBack = (id: BlockFileId) => {
+      const blockFile = blockStore.peek(id);
+      if (blockFile === undefined) return undefined;
+      blockFile.directory.found(-blockFile.bytes);
+      blockStore.#delete(blockFile);
+      return blockFile;
+    };
+    const scan = await BlockFileScan.begin({ ...options, found, takeBack });
     blockStore.#scan = scan;
     const finish = async (): Promise<void> => {
       // If the scan was stopped early, leave `#scan` set, so that `isScanned` remains false.
@@ -150,23 +165,17 @@ export class BlockStore {
     }));
   }
 
+  /** Creates an object for every block file. Prefer `index.inTurns`, unless there are few. */
   get blockFiles(): Iterable<BlockFile> {
-    return this.#blockFiles.values();
+    return this.index;
+  }
+
+  get dirtyBlockFiles(): Iterable<BlockFile> {
+    return this.#dirty;
   }
 
   get count(): number {
-    return this.#blockFiles.size;
-  }
-
-  /** Iterates over the current block files, yielding to the event loop periodically. */
-  async *inTurns(signal: AbortSignal): AsyncGenerator<BlockFile, void> {
-    let left = this.#blockFiles.size;
-    for (const blockFile of this.#blockFiles.values()) {
-      // Skip block files added during the iteration, which come last.
-      if (left-- === 0 || signal.aborted) return;
-      if (left % perTurn === 0) await ownLoopIteration();
-      yield blockFile;
-    }
+    return this.index.size;
   }
 
   /** Known disk problems, or undefined if there are none. */
@@ -204,7 +213,7 @@ export class BlockStore {
 
   /** Returns a known block file without recording an access. */
   peek(id: BlockFileId): BlockFile | undefined {
-    return this.#blockFiles.get(blockFileName(id));
+    return this.index.get(id);
   }
 
   /**
@@ -215,51 +224,26 @@ export class BlockStore {
     const block = blockFile?.blocks.get(blockIndex);
     if (blockFile === undefined || block === undefined || endOffset > block.length)
       return undefined;
-    this.touch(blockFile);
+    this.touch(blockFile, blockIndex);
     return block;
   }
 
-  /** Records a read, for eviction and promotion. */
-  touch(blockFile: BlockFile): void {
-    const { order, clock } = this.#options;
-    const { tier, usedMs } = blockFile;
-    const evictionScore = tier.blockFiles.rankOf(blockFile);
-    const nowMs = clock.monotonicMs();
-    const isSameUse = usedMs !== undefined && nowMs < usedMs + oneUseMs;
-    if (evictionScore === undefined || (isSameUse && order.halfLifeMs > 0)) return;
-    tier.blockFiles.set(blockFile, evictionScoreOfUse(order, nowMs, evictionScore));
-    if (isSameUse) return;
-    blockFile.usedMs = nowMs;
-    if (usedMs !== undefined) this.#noteRead(blockFile, false);
+  /** Records a read of a block, or of a page of a stripe, for eviction and promotion. */
+  touch(blockFile: BlockFile, blockIndex = 0): void {
+    this.uses.touch(blockFile, blockIndex);
   }
 
   /**
    * Decides, before the fetch, whether to cache `bytes` more of a block file. Call it once per miss.
+   * In a stripe, the missing bytes start at `page`.
    */
-  admits(_id: BlockFileId, bytes: number, reason: "read" | "prefetch" | "load"): boolean {
-    return reason === "load" || this.tiers.some((tier) => bytes <= tier.limitBytes);
+  admits(id: BlockFileId, bytes: number, reason: MissReason, page = 0): boolean {
+    return this.uses.admits(id, bytes, reason, page);
   }
 
   /** Queues a block file for background promotion to the fastest tier. */
   promoteSoon(blockFile: BlockFile): void {
-    this.#noteRead(blockFile, true);
-  }
-
-  /**
-   * Drains the queue of block files that may move to a faster tier. Each comes with a flag that is
-   * true if a reader explicitly asked for the move.
-   */
-  takePromotionCandidates(): Iterable<readonly [BlockFile, boolean]> {
-    const taken = this.#promotionCandidates;
-    this.#promotionCandidates = new Map();
-    return taken;
-  }
-
-  #noteRead(blockFile: BlockFile, isAsked: boolean): void {
-    if (blockFile.tier.place === 0 || blockFile.dropped) return;
-    const known = this.#promotionCandidates.get(blockFile);
-    if (known === undefined && this.#promotionCandidates.size >= maxPromotionCandidates) return;
-    this.#promotionCandidates.set(blockFile, isAsked || known === true);
+    this.uses.nominate(blockFile, true);
   }
 
   /**
@@ -374,7 +358,7 @@ export class BlockStore {
 
   #create(id: BlockFileId, options: NewBlockFile): BlockFile {
     const key = blockFileName(id);
-    if (this.#blockFiles.has(key)) {
+    if (this.peek(id) !== undefined) {
       throw new WeirError("AlreadyExists", `Cannot create block file "${key}": it already exists`);
     }
     const { loaded, kept, bytes, blockLength } = options;
@@ -395,7 +379,7 @@ export class BlockStore {
     // same name may reappear when a hung disk recovers, and recovery keeps the higher revision.
     blockFile.revision = 1000 * Math.floor(this.#options.clock.wallMs());
     this.#charge(blockFile, bytes);
-    this.#add(blockFile, 0);
+    this.#add(blockFile, this.uses.created(blockFile));
     return blockFile;
   }
 
@@ -407,6 +391,7 @@ export class BlockStore {
     if (!this.space.make(blockFile.tier, bytes, blockFile.kept)) return false;
     if (blockFile.directory.freeBytes < bytes) return false;
     this.#charge(blockFile, bytes);
+    if (blockFile.loaded && !blockFile.dropped) this.uses.grown(blockFile, bytes);
     return true;
   }
 
@@ -552,11 +537,7 @@ export class BlockStore {
   drop(blockFile: BlockFile): void {
     if (blockFile.dropped) return;
     blockFile.dropped = true;
-    this.#blockFiles.delete(blockFile.key);
-    this.#dirty.delete(blockFile);
-    this.stripes.delete(blockFile);
-    blockFile.tier.blockFiles.delete(blockFile);
-    this.changes.note(blockFile.key, blockFile.id, true);
+    this.#delete(blockFile);
     this.#charge(blockFile, -blockFile.bytes);
     blockFile.leases = 0;
     this.settleLeases(blockFile);
@@ -573,6 +554,8 @@ export class BlockStore {
   /** Returns a block file's heartbeat report, or undefined if it is missing or empty. */
   report(id: BlockFileId): BlockFileReport | undefined {
     if (id.stripe !== undefined) return this.stripes.report(id);
+    const idle = this.index.idleReport(id);
+    if (idle !== undefined) return idle;
     const blockFile = this.peek(id);
     if (blockFile === undefined || blockFile.blocks.size === 0) return undefined;
     const { kept, loaded, damaged, isEndangered } = blockFile;
@@ -600,11 +583,14 @@ export class BlockStore {
     return this.#dirty.countIn(directory);
   }
 
-  /** Drops all evictable block files in `directory`. */
-  dropCache(directory: TierDirectory): void {
-    for (const blockFile of [...this.#blockFiles.values()]) {
-      if (blockFile.directory === directory && isEvictable(blockFile)) this.drop(blockFile);
+  /** Deletes all evictable block files in `directory`. */
+  async dropCache(directory: TierDirectory): Promise<void> {
+    let count = 0;
+    for await (const blockFile of this.index.inTurns((each) => each.directory === directory)) {
+      if (isEvictable(blockFile)) this.drop(blockFile);
+      if (++count % dropsAtOnce === 0) await this.settle();
     }
+    await this.settle();
   }
 
   /** Waits for pending file deletions. */
@@ -621,13 +607,18 @@ export class BlockStore {
     }
   }
 
-  #add(blockFile: BlockFile, ageMs: number): void {
-    const { order, clock } = this.#options;
-    this.#blockFiles.set(blockFile.key, blockFile);
+  /** Returns the block file's row in the index. */
+  #add(blockFile: BlockFile, usage: Usage): number {
     if (blockFile.kept) this.#dirty.add(blockFile);
     this.stripes.add(blockFile);
-    const score = evictionScoreOfUse(order, clock.monotonicMs() - ageMs);
-    blockFile.tier.blockFiles.set(blockFile, score);
+    return this.index.add(blockFile, usage);
+  }
+
+  #delete(blockFile: BlockFile): void {
+    this.#dirty.delete(blockFile);
+    this.stripes.delete(blockFile);
+    this.changes.noteRemoval(blockFile.row!);
+    this.index.delete(blockFile);
   }
 
   #charge(blockFile: BlockFile, bytes: number): void {
@@ -637,8 +628,8 @@ export class BlockStore {
     blockFile.directory.usedBytes += bytes;
   }
 
-  #changed(blockFile: BlockFile): void {
-    this.changes.note(blockFile.key, blockFile.id, false);
+  #changed({ row }: BlockFile): void {
+    if (row !== undefined) this.changes.note(row);
   }
 
   #full({ key, loaded }: Pick<BlockFile, "key" | "loaded">): WeirError {

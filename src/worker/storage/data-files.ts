@@ -67,10 +67,12 @@ async function writeSlot(blockFile: BlockFile, record: PackRecord, sync: boolean
   const revision = ++blockFile.revision;
   // Data in a pack file is immutable, so once it has been synced it always counts as synced.
   const synced = sync || blockFile.syncedRevision > 0;
+  blockFile.onChange?.(blockFile);
   await record.pack.writeSlot(record, encodeSlot(blockFile, { synced }));
   if (!sync) return;
   await record.pack.sync();
   blockFile.syncedRevision = revision;
+  blockFile.onChange?.(blockFile);
 }
 
 async function replaceFile(

@@ -182,19 +182,14 @@ export class BlockFileMoves {
     }
   }
 
-  /** Updates a block file's location and accounting, preserving its eviction score. */
+  /** Updates a block file's location and accounting, preserving its eviction rank. */
   #setLocation(
     blockFile: BlockFile,
     place: Pick<BlockFile, "directory" | "tier" | "bytes" | "record" | "syncedRevision">,
   ): void {
-    const { blockFiles } = blockFile.tier;
-    const evictionScore = blockFiles.rankOf(blockFile);
-    blockFiles.delete(blockFile);
     this.#options.grown(blockFile, place.bytes - blockFile.bytes);
     Object.assign(blockFile, place);
-    // Add the block file to the new tier's eviction order, unless it was deleted and so has no
-    // score.
-    if (evictionScore !== undefined) place.tier.blockFiles.set(blockFile, evictionScore);
+    blockFile.onChange?.(blockFile);
   }
 }
 

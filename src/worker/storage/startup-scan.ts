@@ -11,6 +11,7 @@ import { opendir } from "node:fs/promises";
 import { join } from "node:path";
 import pMap from "p-map";
 import { pageBytes } from "../../blocks/pages.ts";
+import type { BlockFileId } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
@@ -55,6 +56,8 @@ export interface BlockFileScanOptions {
   readonly logger: Logger;
   /** Called once per recovered block file, with the time since its last write. */
   readonly found: (blockFile: BlockFile, ageMs: number) => void;
+  /** Undoes `found` and returns that block file, if there was one. Only `begin` calls this. */
+  readonly takeBack: (id: BlockFileId) => BlockFile | undefined;
 }
 
 interface Searched extends Home {
@@ -76,8 +79,8 @@ export class BlockFileScan {
   readonly #options: BlockFileScanOptions;
   readonly #homes: readonly Searched[];
   /**
-   * Block files found inside pack files and not yet added to the block store. After `begin`, only
-   * those that need individual recovery remain, and they are also listed in `Searched.left`.
+   * Block files found inside pack files that are duplicated or need verification. They are also
+   * listed in `Searched.left`, for `look` to recover individually.
    */
   readonly #packed = new Map<string, BlockFile[]>();
   readonly #inFlight = new Map<string, Promise<void>>();
@@ -96,8 +99,12 @@ export class BlockFileScan {
   /** Lists all file names. Nothing may be written to the directories until this resolves. */
   static async begin(options: BlockFileScanOptions): Promise<BlockFileScan> {
     const scan = new BlockFileScan(options);
-    for (const home of scan.#homes) await scan.#list(home);
-    scan.#takePacked();
+    // List everything first, so that each record can be checked for duplicates as it is read.
+    const packNames = new Map(scan.#homes.map((home) => [home, [] as string[]]));
+    for (const [home, names] of packNames) await scan.#guarded(home, scan.#list(home, names));
+    for (const [home, names] of packNames) {
+      await scan.#guarded(home, scan.#readPacks(home, names));
+    }
     return scan;
   }
 
@@ -161,22 +168,23 @@ export class BlockFileScan {
     });
   }
 
-  async #list(home: Searched): Promise<void> {
-    const { directory, left } = home;
+  async #list({ directory, left }: Searched, packNames: string[]): Promise<void> {
     const { blockFilesPath } = directory;
-    try {
-      for await (const names of namesIn(directory)) {
-        const read = (name: string) => this.#readPack(home, name);
-        await pMap(names.filter(isPackName), read, { concurrency: parallel });
-        for (const name of names) {
-          if (isPackName(name)) continue;
-          const [, key, unsynced] = fileName.exec(name) ?? [];
-          if (key === undefined) {
-            await tolerateDiskError(directory, removeFile(directory, join(blockFilesPath, name)));
-          } else if (unsynced !== undefined) left.set(key, true);
-          else if (!left.has(key)) left.set(key, false);
-        }
+    for await (const names of namesIn(directory)) {
+      for (const name of names) {
+        const [, key, unsynced] = fileName.exec(name) ?? [];
+        if (isPackName(name)) packNames.push(name);
+        else if (key === undefined) {
+          await tolerateDiskError(directory, removeFile(directory, join(blockFilesPath, name)));
+        } else if (unsynced !== undefined) left.set(key, true);
+        else if (!left.has(key)) left.set(key, false);
       }
+    }
+  }
+
+  async #guarded({ directory }: Searched, listing: Promise<unknown>): Promise<void> {
+    try {
+      await listing;
     } catch (error) {
       // A failed disk is taken out of service instead of failing startup.
       if (directory.failure === undefined && !isDiskError(error)) throw error;
@@ -187,12 +195,21 @@ export class BlockFileScan {
     }
   }
 
+  /** Settles only when no read is left that could still add a record. */
+  async #readPacks(home: Searched, names: readonly string[]): Promise<void> {
+    let hang: unknown;
+    const read = async (name: string) => {
+      if (hang === undefined)
+        await this.#readPack(home, name).catch((error: unknown) => (hang = error));
+    };
+    await pMap(names, read, { concurrency: parallel });
+    if (hang !== undefined) throw hang as Error;
+  }
+
   async #readPack(home: Searched, name: string): Promise<void> {
     try {
       for (const blockFile of await retryOnExhaustion(() => readPack(home, name, this.#options))) {
-        const others = this.#packed.get(blockFile.key);
-        if (others === undefined) this.#packed.set(blockFile.key, [blockFile]);
-        else others.push(blockFile);
+        this.#takePacked(home, blockFile);
       }
     } catch (err) {
       if (isHang(err)) throw err;
@@ -201,23 +218,16 @@ export class BlockFileScan {
     }
   }
 
-  /**
-   * Adds the block files found inside pack files to the block store. Those that are duplicated or
-   * need verification are left for `look` to recover individually.
-   */
-  #takePacked(): void {
-    const { blockSizeBytes, found } = this.#options;
-    const nowMs = Date.now();
-    for (const [key, copies] of this.#packed) {
-      const blockFile = copies[0]!;
-      if (this.#homes.some(({ left }) => left.has(key))) continue;
-      if (copies.length > 1 || isSuspect(blockFile) || isOfOtherSize(blockFile, blockSizeBytes)) {
-        this.#homes.find((home) => home.directory === blockFile.directory)!.left.set(key, false);
-      } else {
-        this.#packed.delete(key);
-        found(blockFile, Math.max(0, nowMs - createdMs(blockFile)));
-      }
-    }
+  /** Adds a record to the block store at once if possible, so that its object can be freed. */
+  #takePacked(home: Searched, blockFile: BlockFile): void {
+    const { blockSizeBytes, found, takeBack } = this.#options;
+    const { id, key } = blockFile;
+    const isListed = this.#homes.some(({ left }) => left.has(key));
+    const twin = takeBack(id);
+    if (isListed || twin || isSuspect(blockFile) || isOfOtherSize(blockFile, blockSizeBytes)) {
+      this.#packed.set(key, [...(twin ? [twin] : (this.#packed.get(key) ?? [])), blockFile]);
+      if (!isListed) home.left.set(key, false);
+    } else found(blockFile, Date.now() - createdMs(blockFile));
   }
 
   /** Scans a large directory with threads, registering the block files that need no repair. */

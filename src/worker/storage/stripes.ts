@@ -25,6 +25,7 @@ interface Store {
     index: number,
     range: { offset: number; length: number },
   ): AsyncIterable<Uint8Array>;
+  admits(id: BlockFileId, bytes: number, reason: "load"): boolean;
   create(id: BlockFileId, options: NewBlockFile): Promise<BlockFile>;
   grow(blockFile: BlockFile, bytes: number): boolean;
   shrink(blockFile: BlockFile, bytes: number): void;
@@ -128,6 +129,8 @@ export class Stripes {
     // Making space for the copy must not evict its source.
     for (const stripe of stripes) stripe.leases += 1;
     try {
+      // Announce the copy as loaded data, so that it is not the first to be evicted.
+      store.admits(id, bytes, "load");
       const whole = await store.create(id, { loaded: true, kept: false, bytes });
       await this.#write(whole, { position: 0, bytes }, chunks());
     } finally {

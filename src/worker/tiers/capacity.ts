@@ -11,7 +11,8 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
 import type { BlockFile, Tier } from "../storage/block-file.ts";
-import { chooseVictims, type Watermarks } from "../eviction/eviction.ts";
+import type { BlockFileIndex } from "../storage/block-file-index.ts";
+import { chooseVictims, isEvictable, isMovable, type Watermarks } from "../eviction/eviction.ts";
 
 /** Fractions of a tier's capacity. Above `high`, space is freed until usage reaches `low`. */
 export interface WatermarkParts {
@@ -28,6 +29,7 @@ const longSearchCount = 1000;
 
 export interface CapacityOptions {
   readonly tiers: readonly Tier[];
+  readonly index: BlockFileIndex;
   readonly watermarks: WatermarkParts;
   readonly clock: Clock;
   readonly drop: (blockFile: BlockFile) => void;
@@ -64,6 +66,49 @@ export class Capacity {
     return tier.isInService && tier.usedBytes + bytes <= this.watermarksOf(tier).highBytes;
   }
 
+  /** Returns how many bytes the tier can take before it reaches its high watermark. */
+  roomIn(tier: Tier): number {
+    return Math.max(0, this.watermarksOf(tier).highBytes - tier.usedBytes);
+  }
+
+  fitsWithoutEviction(bytes: number): boolean {
+    return this.#options.tiers.some(
+      (tier) => tier.isInService && tier.usedBytes + bytes <= tier.limitBytes,
+    );
+  }
+
+  /** Returns the replica to evict first for `bytes` of new cached data, if any may be evicted. */
+  coldestFor(bytes: number): BlockFile | undefined {
+    const tiers = this.#options.tiers.filter((tier) => bytes <= tier.limitBytes);
+    return this.#coldestOf(tiers, (tier) => this.#evictable(tier));
+  }
+
+  /** Returns the replica to demote first from any of these tiers. */
+  coldestDemotable(tiers: readonly Tier[]): BlockFile | undefined {
+    return this.#coldestOf(tiers, (tier) => this.demotable(tier));
+  }
+
+  /** Evicts a tier's coldest unpinned replicas until they have freed `bytes`, and returns them. */
+  evictColdest(tier: Tier, bytes: number): readonly BlockFile[] {
+    const victims: BlockFile[] = [];
+    let left = bytes;
+    for (const victim of this.#evictable(tier)) {
+      victims.push(victim);
+      left -= victim.bytes;
+      if (left <= 0) break;
+    }
+    for (const victim of victims) this.evict(victim);
+    return victims;
+  }
+
+  /** Yields the replicas that may leave a tier for a slower one, the coldest first. */
+  *demotable(tier: Tier): Iterable<BlockFile> {
+    const isPinnedHere = (inode: InodeId) => this.pinned.get(inode) === tier.medium;
+    for (const each of this.#options.index.coldestFirst(tier, ["free", "held"], isPinnedHere)) {
+      if (isMovable(each)) yield each;
+    }
+  }
+
   /**
    * Picks the tier for a new block file. Prefers the medium that the file is pinned to, then the
    * fastest tier with free space, then the fastest in which enough can be evicted. Returns
@@ -92,8 +137,8 @@ export class Capacity {
     const isAsMuch = known !== undefined && bytes >= known.bytes;
     const fits = tier.usedBytes + bytes <= tier.limitBytes;
     if (isAsMuch && !fits && beganMs < known.untilMs) return false;
-    if (this.#make(tier, bytes, tier.blockFiles, kept)) return true;
-    if (tier.blockFiles.size > longSearchCount) {
+    if (this.#make(tier, bytes, this.#candidates(tier, kept), kept)) return true;
+    if (this.#options.index.countIn(tier) > longSearchCount) {
       const untilMs = beganMs + 11 * (clock.monotonicMs() - beganMs);
       backoff.set(tier, { bytes, untilMs });
     }
@@ -109,18 +154,53 @@ export class Capacity {
   }
 
   /**
-   * Tries to make room for `bytes` by evicting only block files that are colder than
-   * `evictionScore`. Examines at most `longSearchCount` of them, and returns whether it succeeded.
+   * Tries to make room for a block file by evicting only colder ones. Examines at most
+   * `longSearchCount` of them, and returns whether it succeeded.
    */
-  makeOfColder(tier: Tier, bytes: number, evictionScore: number): boolean {
-    const colder = firstOf(colderThan(tier, evictionScore), longSearchCount);
-    return this.#make(tier, bytes, colder, false);
+  makeOfColder(tier: Tier, blockFile: BlockFile): boolean {
+    const colder = this.colderThan(blockFile, this.#candidates(tier, false));
+    return this.#make(tier, blockFile.bytes, firstOf(colder, longSearchCount), false);
+  }
+
+  /** Yields the start of `coldestFirst` that is colder than `blockFile`. */
+  *colderThan(blockFile: BlockFile, coldestFirst: Iterable<BlockFile>): Iterable<BlockFile> {
+    const { index } = this.#options;
+    for (const other of coldestFirst) {
+      if (index.rankOf(other) >= index.rankOf(blockFile)) return;
+      yield other;
+    }
   }
 
   evict(blockFile: BlockFile): void {
     this.#evictions += 1;
     this.#options.logger.debug({ blockFile: blockFile.key, bytes: blockFile.bytes }, "evicted");
     this.#options.drop(blockFile);
+  }
+
+  #coldestOf(
+    tiers: readonly Tier[],
+    coldestFirst: (tier: Tier) => Iterable<BlockFile>,
+  ): BlockFile | undefined {
+    const { index } = this.#options;
+    const firsts = tiers.flatMap((tier) => {
+      const [first] = tier.isInService ? coldestFirst(tier) : [];
+      return first ?? [];
+    });
+    return firsts.sort((a, b) => index.rankOf(a) - index.rankOf(b))[0];
+  }
+
+  *#evictable(tier: Tier): Iterable<BlockFile> {
+    const isPinned = (inode: InodeId) => this.pinned.has(inode);
+    for (const each of this.#options.index.coldestFirst(tier, ["free"], isPinned)) {
+      if (isEvictable(each)) yield each;
+    }
+  }
+
+  /** Yields possible victims in order. Only dirty data (`kept`) may displace pinned replicas. */
+  *#candidates(tier: Tier, kept: boolean): Iterable<BlockFile> {
+    const { index } = this.#options;
+    yield* index.coldestFirst(tier, ["free"]);
+    if (kept && index.pinnedCount > 0) yield* index.coldestFirst(tier, ["held"]);
   }
 
   #make(tier: Tier, bytes: number, coldestFirst: Iterable<BlockFile>, kept: boolean): boolean {
@@ -130,19 +210,12 @@ export class Capacity {
     if (needed <= 0) return true;
     if (bytes > limitBytes) return false;
     const victims = chooseVictims(coldestFirst, needed, {
-      isPinned: ({ id }) => this.pinned.has(id.inode),
+      // Replicas that the index knows to be pinned already come last.
+      isPinned: (each) => this.pinned.has(each.id.inode) && !this.#options.index.isPinned(each),
       giveWay: kept,
     });
     for (const victim of victims ?? []) this.evict(victim);
     return victims !== undefined;
-  }
-}
-
-/** The block files of a tier that are colder than `evictionScore`, the coldest first. */
-export function* colderThan({ blockFiles }: Tier, evictionScore: number): Iterable<BlockFile> {
-  for (const blockFile of blockFiles) {
-    if (blockFiles.rankOf(blockFile)! >= evictionScore) return;
-    yield blockFile;
   }
 }
 

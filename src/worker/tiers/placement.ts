@@ -9,11 +9,12 @@ import type { BlockFileMoves, Rewrite } from "../storage/moves.ts";
 import type { ReplicaChecks } from "../integrity/replica-checks.ts";
 import { isFullDisk } from "../integrity/disk-errors.ts";
 import { isEvictable, isMovable } from "../eviction/eviction.ts";
-import { isClearlyWarmer } from "../eviction/eviction-order.ts";
-import { colderThan, type Capacity } from "./capacity.ts";
+import type { BlockFileIndex } from "../storage/block-file-index.ts";
+import type { Capacity } from "./capacity.ts";
 
 export interface PlacementOptions {
   readonly tiers: readonly Tier[];
+  readonly index: BlockFileIndex;
   readonly space: Capacity;
   readonly moves: BlockFileMoves;
   readonly checks: ReplicaChecks;
@@ -139,24 +140,19 @@ export class Placement {
     if (!isMovable(blockFile) || blockFile.dropped) return false;
     const { space } = this.#options;
     const { bytes } = blockFile;
-    const evictionScore = blockFile.tier.blockFiles.rankOf(blockFile)!;
     const tier = this.#below(blockFile)
       .filter((each) => this.#canTake(each, blockFile))
-      .find(
-        (each) =>
-          space.fitsBelowWatermark(each, bytes) || space.makeOfColder(each, bytes, evictionScore),
-      );
+      .find((each) => space.fitsBelowWatermark(each, bytes) || space.makeOfColder(each, blockFile));
     return this.#moveTo(tier, blockFile);
   }
 
   /**
-   * Moves a block file to the fastest tier where it fits, displacing much colder files if needed.
-   * If a reader asked for the move (`isAsked`), any colder file may be displaced. Returns whether
-   * it moved.
+   * Moves a block file to the fastest tier where it fits, displacing colder files if it has been
+   * reused or a reader asked for the move (`isAsked`). Returns whether it moved.
    * @throws WeirError as `place`
    */
   async promote(blockFile: BlockFile, { isAsked } = { isAsked: false }): Promise<boolean> {
-    const { tiers, space } = this.#options;
+    const { tiers, index, space } = this.#options;
     for (const tier of tiers) {
       const isWorthIt = () =>
         tier.place < blockFile.tier.place &&
@@ -166,8 +162,9 @@ export class Placement {
         space.pinned.get(blockFile.id.inode) === undefined &&
         this.#canTake(tier, blockFile);
       if (!isWorthIt()) continue;
-      if (!space.fitsBelowWatermark(tier, blockFile.bytes))
-        await this.#clear(tier, blockFile, isAsked);
+      const mayDisplace = isAsked || index.usageOf(blockFile).isReused;
+      if (mayDisplace && !space.fitsBelowWatermark(tier, blockFile.bytes))
+        await this.#clear(tier, blockFile);
       // Check again: a write or another move may have started meanwhile.
       if (isWorthIt() && space.fitsBelowWatermark(tier, blockFile.bytes))
         return this.#moveTo(tier, blockFile);
@@ -206,25 +203,18 @@ export class Placement {
     }
   }
 
-  /** Whether the replica is pinned to its current medium. */
-  isPinnedHere({ id, tier }: BlockFile): boolean {
-    return this.#options.space.pinned.get(id.inode) === tier.medium;
-  }
-
   /**
-   * Makes space in `tier` for `blockFile` by demoting or evicting much colder block files, or any
-   * colder ones if `anyColder` is set. Does nothing if that would not free enough.
+   * Makes space in `tier` for `blockFile` by demoting or evicting colder block files. Does nothing if
+   * that would not free enough.
    */
-  async #clear(tier: Tier, blockFile: BlockFile, anyColder: boolean): Promise<void> {
+  async #clear(tier: Tier, blockFile: BlockFile): Promise<void> {
     const { space } = this.#options;
-    const evictionScore = blockFile.tier.blockFiles.rankOf(blockFile)!;
     const { highBytes } = space.watermarksOf(tier);
     let left = tier.usedBytes + blockFile.bytes;
     const leaving: BlockFile[] = [];
-    for (const other of colderThan(tier, evictionScore)) {
-      const isWorthIt = anyColder || isClearlyWarmer(evictionScore, tier.blockFiles.rankOf(other)!);
-      if (left <= highBytes || !isWorthIt) break;
-      if (!isMovable(other) || this.isPinnedHere(other)) continue;
+    if (blockFile.bytes > highBytes) return;
+    for (const other of space.colderThan(blockFile, space.demotable(tier))) {
+      if (left <= highBytes) break;
       leaving.push(other);
       left -= other.bytes;
     }

@@ -185,10 +185,10 @@ export class BlockLoader {
   async #noteRead(request: BlockRead, fetch: Fetch): Promise<void> {
     const { blockStore } = this.#options;
     await fetch.until(() => fetch.state === "over", this.#closing.signal).catch(() => undefined);
-    const stored = blockStore.stripes.find(request, fetch.from, fetch.to)?.blockFile;
+    const stored = blockStore.stripes.find(request, fetch.from, fetch.to);
     if (stored === undefined) return;
-    blockStore.touch(stored);
-    if (request.promote === true) blockStore.promoteSoon(stored);
+    blockStore.touch(stored.blockFile, stored.index);
+    if (request.promote === true) blockStore.promoteSoon(stored.blockFile);
   }
 
   #fetchAt(block: Block, offset: number): Fetch | undefined {
@@ -253,7 +253,8 @@ export class BlockLoader {
     const first = missing[0]!;
     const isObject = this.#isObject(block, first);
     const id = isObject ? block.blockFile : blockStore.stripes.idOf(block, first.from);
-    return this.#fits(block, bytes, reason) && blockStore.admits(id, bytes, reason);
+    const page = (first.from % stripeBytes) / pageBytes;
+    return this.#fits(block, bytes, reason) && blockStore.admits(id, bytes, reason, page);
   }
 
   /** A load must fit beside the rest of its object, or it would evict that and report success. */

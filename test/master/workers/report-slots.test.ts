@@ -27,11 +27,8 @@ describe("full reports", () => {
    * long report.
    */
   function worker(id: number, count = blockFiles) {
-    const changes = new ChangeLog();
-    for (let inode = 1; inode <= count; inode++) {
-      const blockFile = { inode: inode as InodeId, writeId: id as WriteId };
-      changes.note(String(inode), blockFile, false);
-    }
+    const changes = new ChangeLog((row) => ({ inode: row as InodeId, writeId: id as WriteId }));
+    for (let inode = 1; inode <= count; inode++) changes.note(inode);
     const reporter = new Reporter({
       ...{ changes, isScanned: true, dirtyReports: () => none() },
       report: (blockFile) => ({ ...blockFile, blocks: [0], kept: false, length: 1 }),

@@ -91,7 +91,7 @@ describe("the tier balancer", () => {
     assert.deepEqual(placesOf([9, 10, 11]), [0, 0, 1], "there is no room for it above");
     use(11, 1);
     assert.deepEqual(
-      [...blockStore.takePromotionCandidates()],
+      [...blockStore.uses.takePromotionCandidates()],
       [],
       "one read alone changes nothing",
     );

@@ -62,10 +62,12 @@ describe("eviction", () => {
           const [lowBytes, highBytes] = [Math.min(one, other), Math.max(one, other)];
           const usedBytes = all.reduce((sum, each) => sum + each.candidate.bytes, 0);
           const allowed = new Map(all.map((each) => [each.candidate, each.canLeave]));
-          const leavers = chooseDemotions(
-            ...[allowed.keys(), usedBytes, { highBytes, lowBytes }],
-            (each) => allowed.get(each)!,
-          );
+          const leavers = [
+            ...chooseDemotions(
+              ...[allowed.keys(), usedBytes, { highBytes, lowBytes }],
+              (each) => allowed.get(each)!,
+            ),
+          ];
           const left = leavers.reduce((rest, each) => rest - each.bytes, usedBytes);
           assert.ok(leavers.every((each) => isMovable(each) && allowed.get(each)));
           if (usedBytes <= highBytes) assert.deepEqual(leavers, []);

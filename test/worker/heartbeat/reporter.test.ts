@@ -52,12 +52,9 @@ describe("a worker's block report", () => {
   const known = () => [1, 2].filter((inode) => locations.blockFilesOf(blockFileOf(inode).inode)[0]);
 
   it("completes for many block files, regardless of earlier removals", () => {
-    const changes = new ChangeLog();
-    const note = (inode: number, removed: boolean) => {
-      changes.note(String(inode), blockFileOf(inode), removed);
-    };
-    for (let inode = 1; inode <= 6_000; inode++) note(inode, false);
-    for (let inode = 20_000; inode < 120_500; inode++) note(inode, true);
+    const changes = new ChangeLog(blockFileOf);
+    for (let inode = 1; inode <= 6_000; inode++) changes.note(inode);
+    for (let inode = 20_000; inode < 120_500; inode++) changes.noteRemoval(inode);
     const report = (id: BlockFileId) =>
       id.inode > 6_000 ? undefined : { ...id, blocks: [0], kept: false, length: 1 };
     const dirtyReports = function* (): Generator<never, undefined> {};
@@ -82,7 +79,7 @@ describe("a worker's block report", () => {
       }
       return undefined;
     };
-    const changes = new ChangeLog();
+    const changes = new ChangeLog(blockFileOf);
     const turns = new Reporter({ changes, isScanned: true, report: () => undefined, dirtyReports });
     const told = Array.from({ length: 4 }, () => {
       const { changed } = turns.next();

@@ -93,12 +93,14 @@ async function compare(world: World, model: Model): Promise<void> {
     if (kept) dirtyBytes += length;
   }
   assert.equal(blockStore.dirtyBytes, dirtyBytes);
-  for (const { blockFiles, usedBytes, deadBytes, place } of blockStore.tiers) {
+  for (const tier of blockStore.tiers) {
+    const { usedBytes, deadBytes, place } = tier;
+    const blockFiles = [...blockStore.index.coldestFirst(tier, ["free", "held"])];
     assert.equal(
       usedBytes,
-      [...blockFiles].reduce((sum, each) => sum + each.prefixLength, 0),
+      blockFiles.reduce((sum, each) => sum + each.prefixLength, 0),
     );
-    const packed = [...blockFiles].reduce((sum, each) => sum + (each.record?.length ?? 0), 0);
+    const packed = blockFiles.reduce((sum, each) => sum + (each.record?.length ?? 0), 0);
     // A cancelled move leaves a range that counts as dead but may never have been written.
     assert.ok(world.packBytes(place) <= packed + deadBytes);
     if (packed === 0) assert.equal(deadBytes, 0);

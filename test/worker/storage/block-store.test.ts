@@ -9,7 +9,6 @@ import { hasCode } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { BlockStore } from "../../../src/worker/storage/block-store.ts";
-import { ChangeReader } from "../../../src/worker/heartbeat/change-log.ts";
 import { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import { Reporter } from "../../../src/worker/heartbeat/reporter.ts";
 import { openTiers } from "../../../src/worker/tiers/tiers.ts";
@@ -444,8 +443,8 @@ describe("block store", () => {
       length: undefined,
     });
     assert.deepEqual(
-      new ChangeReader(blockStore.changes).since(before, 10)!.map(({ removed }) => removed),
-      [false],
+      blockStore.changes.since(before, 10)!.map(({ blockFile }) => blockFile),
+      [id],
     );
     assert.equal(blockStore.peek(id)!.soundLength, MiB);
     await flipByte(blockStore.peek(id)!.path, MiB + 200_000);

@@ -1,0 +1,206 @@
+/**
+ * Applies the eviction policy to a block store: records reads, admits misses, and nominates block
+ * files for a faster tier. A read from a slower tier is a miss of the faster ones, so promotion
+ * follows the admission rule too, and a scan does not move data back and forth.
+ */
+import { pageBytes } from "../../blocks/pages.ts";
+import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
+import type { Clock } from "../../lib/clock.ts";
+import type { BlockFile, Tier } from "../storage/block-file.ts";
+import type { BlockFileIndex } from "../storage/block-file-index.ts";
+import { hashOf } from "../storage/id-rows.ts";
+import type { Capacity } from "../tiers/capacity.ts";
+import { Admission, type Miss, type Usage } from "./eviction-policy.ts";
+
+/** `load` is an explicit load, a pin or a replica. */
+export type MissReason = "read" | "prefetch" | "load";
+
+export interface CacheUsesOptions {
+  readonly tiers: readonly Tier[];
+  readonly index: BlockFileIndex;
+  readonly space: Capacity;
+  readonly protectMs: number;
+  readonly clock: Clock;
+}
+
+/** Maximum number of queued promotion candidates. */
+const maxPromotionCandidates = 1000;
+/** How long an admitted fetch keeps its space, and prefetched data is safe from other prefetches. */
+const patienceMs = 30_000;
+/** Separates simultaneous uses, so that they are evicted in order. */
+const stepMs = 0.001;
+
+export class CacheUses {
+  readonly #options: CacheUsesOptions;
+  readonly #admission: Admission;
+  readonly #promotion: Admission;
+  readonly #startMs: number;
+  #lastMs: number;
+  /** Admitted misses that are not stored yet, by block file name, the oldest first. */
+  readonly #expected = new Map<string, { bytes: number; isReused: boolean; untilMs: number }>();
+  #expectedBytes = 0;
+  #refusedBytes = 0;
+  /** Block files that may move to a faster tier. The value is true if a reader asked for that. */
+  #promotionCandidates = new Map<BlockFile, boolean>();
+
+  constructor(options: CacheUsesOptions) {
+    this.#options = options;
+    const { tiers, protectMs, clock } = options;
+    const cacheBytes = tiers.reduce((sum, { quotaBytes }) => sum + quotaBytes, 0);
+    this.#admission = new Admission({ protectMs, cacheBytes });
+    this.#promotion = new Admission({ protectMs, cacheBytes: cacheBytes / 8 });
+    this.#startMs = this.#lastMs = clock.monotonicMs();
+  }
+
+  /** Bytes that were read but not admitted since startup. */
+  get refusedBytes(): number {
+    return this.#refusedBytes;
+  }
+
+  /**
+   * Decides whether to cache a miss, and if so makes room for it. In a stripe, the missing bytes
+   * start at `page`. A refused prefetch does not count as a use, because the read follows.
+   */
+  admits(id: BlockFileId, bytes: number, reason: MissReason, page: number): boolean {
+    const { index, space } = this.#options;
+    const nowMs = this.#nowMs();
+    this.#expire(nowMs);
+    if (reason === "load" || space.pinned.has(id.inode)) {
+      this.#expect(id, { bytes, isReused: true }, nowMs);
+      return true;
+    }
+    const needed = this.#expectedBytes + bytes;
+    const hasRoom = this.#options.tiers.some((tier) => space.fitsBelowWatermark(tier, needed));
+    const coldest = hasRoom ? undefined : space.coldestFor(bytes);
+    const victim = coldest && index.usageOf(coldest);
+    const fits = hasRoom || coldest !== undefined || space.fitsWithoutEviction(needed);
+    const isEarly = coldest?.loaded && coldest.readBlocks === 0 && this.#isFresh(victim!, nowMs);
+    // The history is lost at a restart, so it is incomplete while recovered data is the coldest.
+    const mayBeOld = victim !== undefined && victim.usedMs <= this.#startMs;
+    const pageCount = id.stripe === undefined ? 1 : Math.ceil(bytes / pageBytes);
+    const missOf = (i: number): Miss => {
+      return { key: keyOf(id, page + i), bytes: bytes / pageCount, nowMs, victim, mayBeOld };
+    };
+    const first = missOf(0);
+    const verdict = fits ? this.#admission.judge(first) : "refused";
+    if (reason === "prefetch" && (verdict === "refused" || isEarly === true)) return false;
+    if (verdict === "refused" && !this.#admission.isRepeated(first)) this.#refusedBytes += bytes;
+    for (let i = 0; i < pageCount; i++) this.#admission.note(missOf(i));
+    if (verdict === "refused") return false;
+    if (coldest !== undefined) this.#evict(coldest.tier, bytes);
+    this.#expect(id, { bytes, isReused: verdict === "reused" }, nowMs);
+    return true;
+  }
+
+  /** Returns the initial usage of a block file that is created with `bytes`. */
+  created({ key, bytes }: BlockFile): Usage {
+    return { usedMs: this.#nowMs(), isReused: this.#arrived(key, bytes) };
+  }
+
+  /** Call when a clean block file grows. */
+  grown(blockFile: BlockFile, bytes: number): void {
+    const { index } = this.#options;
+    const isReused = this.#arrived(blockFile.key, bytes) || index.usageOf(blockFile).isReused;
+    index.setUsage(blockFile, { usedMs: this.#nowMs(), isReused });
+  }
+
+  /**
+   * Returns the initial usage of a block file that was found at startup. Reads are not recorded on
+   * disk, so all count as reused just before the start, in the order in which they were written.
+   */
+  recovered(ageMs: number): Usage {
+    return { usedMs: this.#startMs - Math.log1p(Math.max(0, ageMs)), isReused: true };
+  }
+
+  /** Records a read. Only a later read of the same block, or page of a stripe, counts as reuse. */
+  touch(blockFile: BlockFile, blockIndex: number): void {
+    if (blockFile.dropped) return;
+    const { index } = this.#options;
+    const nowMs = this.#nowMs();
+    const { usedMs, isReused } = index.usageOf(blockFile);
+    const bit = 1 << (blockIndex % 32);
+    const wasRead = (blockFile.readBlocks & bit) !== 0;
+    if (wasRead && this.#admission.isSameUse(usedMs, nowMs)) return;
+    index.setUsage(blockFile, { usedMs: nowMs, isReused: isReused || wasRead });
+    if (!wasRead) {
+      blockFile.readBlocks |= bit;
+      blockFile.onChange?.(blockFile);
+    } else if (blockFile.tier.place > 0 && this.#deservesPromotion(blockFile, blockIndex, nowMs)) {
+      this.nominate(blockFile, false);
+    }
+  }
+
+  /** Queues a block file for promotion. `isAsked` means that a reader asked for it. */
+  nominate(blockFile: BlockFile, isAsked: boolean): void {
+    if (blockFile.tier.place === 0 || blockFile.dropped) return;
+    const known = this.#promotionCandidates.get(blockFile);
+    if (known === undefined && this.#promotionCandidates.size >= maxPromotionCandidates) return;
+    this.#promotionCandidates.set(blockFile, isAsked || known === true);
+  }
+
+  /** Drains the queue of `nominate`. */
+  takePromotionCandidates(): Iterable<readonly [BlockFile, boolean]> {
+    const taken = this.#promotionCandidates;
+    this.#promotionCandidates = new Map();
+    return taken;
+  }
+
+  #deservesPromotion({ id, tier, bytes }: BlockFile, blockIndex: number, nowMs: number): boolean {
+    const { tiers, index, space } = this.#options;
+    const faster = tiers.slice(0, tier.place);
+    if (faster.some((each) => space.fitsBelowWatermark(each, bytes))) return true;
+    const coldest = space.coldestDemotable(faster);
+    if (coldest === undefined) return false;
+    const victim = index.usageOf(coldest);
+    const miss = { key: keyOf(id, blockIndex), bytes, nowMs, victim, mayBeOld: true };
+    return this.#promotion.note(miss) === "reused" || !victim.isReused;
+  }
+
+  #evict(tier: Tier, bytes: number): void {
+    for (const { id, blocks } of this.#options.space.evictColdest(tier, bytes)) {
+      for (const [page, { length }] of blocks) this.#admission.noteEvicted(keyOf(id, page), length);
+    }
+  }
+
+  #isFresh({ usedMs }: Usage, nowMs: number): boolean {
+    return usedMs > this.#startMs && nowMs < usedMs + patienceMs;
+  }
+
+  #expect(id: BlockFileId, miss: { bytes: number; isReused: boolean }, nowMs: number): void {
+    const key = blockFileName(id);
+    const earlier = this.#expected.get(key);
+    this.#expected.delete(key);
+    this.#expected.set(key, {
+      bytes: miss.bytes + (earlier?.bytes ?? 0),
+      isReused: miss.isReused || earlier?.isReused === true,
+      untilMs: nowMs + patienceMs,
+    });
+    this.#expectedBytes += miss.bytes;
+  }
+
+  /** Ends the wait for `bytes` of a block file, and returns whether they were admitted as reused. */
+  #arrived(key: string, bytes: number): boolean {
+    const expected = this.#expected.get(key);
+    if (expected === undefined) return false;
+    const arrived = Math.min(bytes, expected.bytes);
+    expected.bytes -= arrived;
+    this.#expectedBytes -= arrived;
+    if (expected.bytes === 0) this.#expected.delete(key);
+    return expected.isReused;
+  }
+
+  #expire(nowMs: number): void {
+    for (const [key, { untilMs }] of this.#expected) {
+      if (untilMs > nowMs) return;
+      this.#arrived(key, Infinity);
+    }
+  }
+
+  #nowMs(): number {
+    return (this.#lastMs = Math.max(this.#options.clock.monotonicMs(), this.#lastMs + stepMs));
+  }
+}
+
+function keyOf(id: BlockFileId, page: number): number {
+  return hashOf(id, 2 * page) * 0x10000 + (hashOf(id, 2 * page + 1) & 0xffff);
+}

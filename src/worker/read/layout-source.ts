@@ -11,6 +11,7 @@ import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
 import { type AskForLayout, layoutPages } from "./layout-pages.ts";
 import type { Others } from "../ufs-load/block-loader.ts";
+import { ObjectPieces, type Outcome, pieceBytes } from "./object-pieces.ts";
 import { shareEventLoop } from "../../lib/event-loop.ts";
 
 export interface LayoutSourceOptions {
@@ -22,10 +23,6 @@ export interface LayoutSourceOptions {
   readonly ask: AskForLayout;
 }
 
-/** Maximum chunk size for local reads. */
-const pieceBytes = 4 * 1024 * 1024;
-/** Pieces of a UFS object that are requested before the reader needs them. */
-const piecesAhead = 3;
 /**
  * Number of 64 KiB ranges to cache for small reads. Each checksum covers 64 KiB, so without a cache
  * every tiny read would fetch and verify that much again.
@@ -130,30 +127,15 @@ export async function* readRangeOf(
   const units = lru<string, Uint8Array>(unitsHeld);
   /** The error of the latest local or UFS read. */
   let failure: unknown;
-  const here = (request: BlockRead) =>
-    readHere(request, options, signal, (error) => {
-      failure = error;
-    });
-  const ahead = lru<string, Promise<Uint8Array | undefined>>(2 * piecesAhead);
-  /** Reads the first piece of a range. The worker fetches only what it is asked for, so ask early. */
-  const firstPiece = (request: BlockRead) => {
-    const { blockFile, blockIndex, offset, length, ufs } = request;
-    const nameAt = (at: number) => `${blockFile.writeId}.${blockIndex}.${at}.${offset + length}`;
-    const count = ufs === undefined ? 0 : piecesAhead;
-    for (let at = offset, i = 0; at < offset + length && i <= count; i++) {
-      const size = Math.min(offset + length - at, pieceBytes - (at % pieceBytes));
-      if (!ahead.has(nameAt(at))) {
-        const piece = here({ ...request, offset: at, length: size });
-        // The reader gets the error when it reaches this piece.
-        piece.catch(() => undefined);
-        ahead.set(nameAt(at), piece);
-      }
-      at += size;
-    }
-    const first = ahead.get(nameAt(offset))!;
-    ahead.delete(nameAt(offset));
-    return first;
+  const pieces = new ObjectPieces(layout, range, (request) => readHere(request, options, signal));
+  /** Bytes before an error are valid. The caller fetches the rest elsewhere. */
+  const bytesOf = ({ bytes, error }: Outcome) => {
+    signal.throwIfAborted();
+    if (hasCode(error, "Stale")) throw error;
+    failure = error;
+    return bytes.length === 0 ? undefined : bytes;
   };
+  const here = async (request: BlockRead) => bytesOf(await readHere(request, options, signal));
   const bytes = readLayout(others, range, {
     client: options.client,
     anyWorker: () => [],
@@ -166,7 +148,12 @@ export async function* readRangeOf(
       const blockLength = found.length;
       const source = sourceOf(layout, found);
       const base = { blockFile, blockIndex, blockLength, ufs: source, cache: true };
-      if (length >= unitBytes) return firstPiece({ ...base, offset, length });
+      const early = await pieces.read({ ...base, offset, length });
+      // If the object has changed or is gone, the cache may still have just these bytes.
+      if (early !== undefined && !hasCode(early.error, "Stale", "NotFound")) return bytesOf(early);
+      if (length >= unitBytes) {
+        return here({ ...base, offset, length: Math.min(length, pieceBytes) });
+      }
       const start = offset - (offset % unitBytes);
       const name = `${block}.${start}`;
       let unit = units.get(name);
@@ -190,26 +177,19 @@ export async function* readRangeOf(
   }
 }
 
-/**
- * Reads a range through this worker's block service. If the read fails partway, returns the bytes
- * read so far, or undefined if there are none.
- */
+/** Reads a range through this worker's block service. Never rejects. */
 async function readHere(
   request: BlockRead,
   { read }: LayoutSourceOptions,
   signal: AbortSignal,
-  onFailure: (error: unknown) => void,
-): Promise<Uint8Array | undefined> {
+): Promise<Outcome> {
   const parts: Uint8Array[] = [];
   try {
     for await (const part of read(request, signal)) parts.push(part);
+    return { bytes: Buffer.concat(parts) };
   } catch (error) {
-    signal.throwIfAborted();
-    if (hasCode(error, "Stale")) throw error;
-    onFailure(error);
+    return { bytes: Buffer.concat(parts), error };
   }
-  // Bytes before an error are valid. The caller fetches the rest elsewhere.
-  return parts.length === 0 ? undefined : Buffer.concat(parts);
 }
 
 /** Returns a function that reads ranges of a block from other workers' replicas. */

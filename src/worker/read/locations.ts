@@ -2,7 +2,6 @@
  * Tells clients on this machine where ranges of blocks are in the tier files, so that they can read
  * them directly. No lease is taken, so the data may move afterwards.
  */
-import { setMaxListeners } from "node:events";
 import { allowsRead } from "../../blocks/access.ts";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import type { BlockClient, BlockFileId } from "../../blocks/types.ts";
@@ -50,7 +49,6 @@ export function serveLocations(
     const directories = shared(connection.id) ?? new Set();
     // Loaded pages are served to everybody, and the worker reads the UFS with its own rights.
     const valid = maySeeTiers(principal) ? undefined : (request.tokens ?? []).filter(isValid);
-    setMaxListeners(0, signal);
     const load = async (range: PageRange) => {
       const { ufs, from = [] } = range;
       const read = { ...range, cache: true };

@@ -29,7 +29,8 @@ export async function loadObjects(
       { blockOffset: 0, onAttributes, ...ufs },
       { reason: isPrefetch === true ? "prefetch" : "load", signal },
     );
-    if (blockStore.peek(blockFile) === undefined) striped.push(index);
+    if (blockStore.stripes.pagesOf(blockFile, 0).isWhole) striped.push(index);
+    else if (blockStore.peek(blockFile) === undefined) return undefined;
     return { attributes };
   };
   const outcomes = await pMap(objects, (object, i) => load(object, i).catch(() => undefined), {

@@ -1,4 +1,5 @@
 /** Fetches of adjacent pages, and the queue that bounds their memory. */
+import { setMaxListeners } from "node:events";
 import type { WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 
@@ -54,6 +55,8 @@ export class Fetch {
           resolve();
         };
         this.#waiting.add(wake);
+        // One request or task may wait for many fetches.
+        setMaxListeners(0, signal);
         signal.addEventListener("abort", wake);
       });
     }

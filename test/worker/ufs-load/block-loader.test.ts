@@ -229,12 +229,12 @@ describe("the block loader", () => {
   it("streams bytes as they arrive, and stores none if the object changes midway", async () => {
     await start();
     const go = closeGate(2 * MiB);
-    const whole = read(1, 0, stripeBytes);
+    const whole = assert.rejects(read(1, 0, stripeBytes), (error) => hasCode(error, "Stale"));
     await until(() => storeReads.length === 1, "the fetch to begin");
     await read(1, 500_000, 1000);
     await writeFile(join(root.path, "under", "file"), randomBytes(bytes.length));
     go();
-    await assert.rejects(whole, (error) => hasCode(error, "Stale"));
+    await whole;
     assert.deepEqual([storeReads.length, stripeOf(1)], [1, undefined]);
   });
 

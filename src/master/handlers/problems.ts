@@ -93,9 +93,11 @@ export async function leaderProblems(
 ): Promise<Problem[]> {
   const { workerSuspectMs } = workerTimeoutsOf(config.master);
   const workers = liveWorkers(reader).map(({ id }) => id);
+  const mounts = mountsOf(reader);
+  const dataSets = mounts.filter(({ immutable }) => immutable === true).map(({ id }) => id);
   const [problems] = await Promise.all([
     masterChecks.all(),
-    ufsChecks.refresh(mountsOf(reader).map(mountTargetOf), workers, thorough),
+    ufsChecks.refresh(mounts.map(mountTargetOf), workers, thorough, dataSets),
   ]);
   problems.push(...findFrequentElections(leadership.elections, clock.wallMs()));
   const sources = {

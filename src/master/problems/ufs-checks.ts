@@ -60,16 +60,18 @@ export class UfsChecks {
 
   /**
    * Runs the UFS tests that are due, or all of them if `thorough`. Drops the results for workers
-   * and mounts that are no longer listed, and for mounts whose settings have changed.
+   * and mounts that are no longer listed, and for mounts whose settings have changed. Reading a
+   * cached data set must cost no request, so `dataSets` are due only after a failed test.
    */
   async refresh(
     targets: readonly MountTarget[],
     workers: readonly WorkerId[],
     thorough: boolean,
+    dataSets: readonly MountId[] = [],
   ): Promise<void> {
     this.#mounts = new Map(targets.map((target) => [target.id, this.#testsOf(target, workers)]));
     const running = [...this.#mounts.values()].flatMap(({ target, tests }) =>
-      (thorough ? tests : this.#due(tests)).map(
+      (thorough ? tests : this.#due(tests, dataSets.includes(target.id) ? 0 : workersPerRound)).map(
         (test) => (test.running ??= this.#run(target, test, thorough)),
       ),
     );
@@ -92,7 +94,7 @@ export class UfsChecks {
    * healthy workers, only the few that were tested longest ago are selected, once per
    * `healthyIntervalMs`.
    */
-  #due(tests: readonly WorkerTest[]): WorkerTest[] {
+  #due(tests: readonly WorkerTest[], healthyCount: number): WorkerTest[] {
     const nowMs = this.#options.clock.monotonicMs();
     const failed = tests.filter(
       ({ failure, startedMs }) => failure !== undefined && nowMs - startedMs >= failingIntervalMs,
@@ -101,7 +103,7 @@ export class UfsChecks {
     const isRoundDue = passed.every(({ startedMs }) => nowMs - startedMs >= healthyIntervalMs);
     const isIdle = ({ running }: WorkerTest) => running === undefined;
     const oldest = passed.filter(isIdle).sort((a, b) => a.startedMs - b.startedMs);
-    return [...failed.filter(isIdle), ...oldest.slice(0, isRoundDue ? workersPerRound : 0)];
+    return [...failed.filter(isIdle), ...oldest.slice(0, isRoundDue ? healthyCount : 0)];
   }
 
   async #run(mount: MountTarget, test: WorkerTest, urgent: boolean): Promise<void> {

@@ -24,10 +24,10 @@ function setUp() {
   /** Returns the workers that were asked. */
   const refreshAfter = async (
     delayMs: number,
-    { target = mount, workers = all, thorough = false } = {},
+    { target = mount, workers = all, thorough = false, isDataSet = false } = {},
   ) => {
     clock.advance(delayMs);
-    await checks.refresh([target], workers, thorough);
+    await checks.refresh([target], workers, thorough, isDataSet ? [target.id] : []);
     return asked.splice(0);
   };
   const failing = () => checks.failuresOf(mount.id).map(({ worker }) => worker);
@@ -41,6 +41,14 @@ describe("UFS checks", () => {
     assert.deepEqual(await refreshAfter(29_000), []);
     assert.deepEqual(await refreshAfter(1000), [3, 4]);
     assert.deepEqual(await refreshAfter(0, { thorough: true }), all);
+  });
+
+  it("test a data set only on request, and then until it succeeds", async () => {
+    const { codes, refreshAfter } = setUp();
+    assert.deepEqual(await refreshAfter(60_000, { isDataSet: true }), []);
+    codes.set(1, "PermissionDenied");
+    assert.deepEqual(await refreshAfter(0, { isDataSet: true, thorough: true }), all);
+    assert.deepEqual(await refreshAfter(60_000, { isDataSet: true }), [1]);
   });
 
   it("keep a failure until the same worker succeeds", async () => {

@@ -81,7 +81,7 @@ export function serveLocations(
     for (const page of pages) {
       const found = blockStore.stripes.find(page, page.offset, page.offset + 1);
       if (found === undefined || !shared(connection.id)?.has(found.blockFile.directory)) continue;
-      blockStore.touch(found.blockFile);
+      blockStore.touch(found.blockFile, found.index);
     }
     return {};
   });

@@ -26,7 +26,8 @@ export async function statKey(
   }
   if (key === store.root) return statDirectory(store, key, true, operation);
   if (hint === "likelyFile" || hint === "unknown" || hint === "known") {
-    return lookUp(store, key, hint, operation);
+    // Without stored attributes, a listing tells everything.
+    return lookUp(store, key, store.options.attributes ? hint : "known", operation);
   }
   const statAs = hint === "directory" ? statPrefix : statObject;
   const listed = hint && (await statAs(store, key, operation));

@@ -103,6 +103,7 @@ export class StateMaster {
     const services = {
       layouts,
       revalidation,
+      loader: { isUnlisted: () => false },
       writebackDelay: { flush: () => [] },
     };
     const appliedIndex = () => machine.index;

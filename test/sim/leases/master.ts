@@ -122,6 +122,7 @@ export class Master {
     const withoutUfs = {
       revalidation: { namesFor: () => [] },
       attributes: { load: () => undefined },
+      loader: { isUnlisted: () => false },
     };
     const leading = () =>
       this.#leases && { ...withoutUfs, leases: this.#leases, leaderTerm: leadership.leaderTerm };

@@ -576,13 +576,13 @@ async function known(parts: MasterParts, find: () => Found, signal: AbortSignal)
       continue;
     }
     if (found.found || found.unloaded === undefined) return found;
-    const { directory, name } = found.unloaded;
+    const { directory, name, isAncestor } = found.unloaded;
     if (directory === asked?.directory && name === asked.name) return found;
     asked = found.unloaded;
     // A lookup returns final attributes, which no entry may have before its ancestors.
     await attributes.load([directory], signal);
     const sinceMs = freshSinceOf(parts, existingInode(parts.metastore, directory));
-    await loader.loadName(directory, name, signal, sinceMs);
+    await loader.loadName(directory, name, signal, { sinceMs, isAncestor });
   }
 }
 

@@ -186,7 +186,7 @@ export class DirectoryLoader {
     directory: InodeId,
     name: string,
     signal: AbortSignal,
-    sinceMs = -Infinity,
+    { sinceMs = -Infinity, isAncestor }: { sinceMs?: number; isAncestor?: true | undefined } = {},
   ): Promise<void> {
     const running = this.#lookups.get(lookupKey(directory, name));
     if (running !== undefined) await abortable(running, signal, waitingToLoad);
@@ -200,8 +200,8 @@ export class DirectoryLoader {
     for (let count = 0; count < maxLookups && this.#isUnknown(directory, name); count++) {
       const inode = inodeOf(this.#options.reader, directory)!;
       const withSelf = this.#hasOldRights(directory, sinceMs);
-      const request = { hint: this.#history.hintFor(inode), withSelf };
-      const end = await this.#share(directory, name, request, signal);
+      const hint = isAncestor ? "unknown" : this.#history.hintFor(inode);
+      const end = await this.#share(directory, name, { hint, withSelf }, signal);
       if (end === "unsure") continue;
       this.#history.record(inode, name);
       return;

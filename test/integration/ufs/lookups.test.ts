@@ -108,6 +108,12 @@ describe("A lookup in a bucket", function () {
     assert.equal((await resolve("marked/dir")).status.kind, "directory");
   });
 
+  it("expects no file where the path continues", async () => {
+    const names = Array.from({ length: 9 }, (_, i) => `d${i}/file`);
+    await mount([...names, "last/a", "last/a/b"]);
+    for (const name of [...names, "last/a/b"]) await resolve(name);
+  });
+
   it("finds a directory behind an object of its name and many siblings", async () => {
     await mount(["a", "a/b", ...Array.from({ length: 12 }, (_, i) => `a-${i}`)]);
     assert.equal(await text(admin.readFile(`${root}/a/b`)), "a/b");

@@ -68,7 +68,7 @@ export class NamespaceView {
     const nowMs = clusterTimeMs();
     const sinceMs = freshSinceMs(reader, inode, syncIntervalMs, nowMs);
     await loader.freshen(directory, { name, maxAgeMs: nowMs - sinceMs }, signal);
-    if (name !== undefined) await loader.loadName(directory, name, signal, sinceMs);
+    if (name !== undefined) await loader.loadName(directory, name, signal, { sinceMs });
     else if (!inode.loaded) await loader.load(directory, signal);
   }
 

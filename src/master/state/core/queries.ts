@@ -287,6 +287,8 @@ function readAcl(reader: PointReader, id: InodeId, name: string): Acl {
 export interface UnloadedName {
   readonly directory: InodeId;
   readonly name: string;
+  /** The path continues below this name. */
+  readonly isAncestor?: true;
 }
 
 /**

@@ -43,6 +43,8 @@ export function* pathSteps(
     const name = rest.pop()!;
     yield { directory: above.id, name };
     at = lookup(reader, above.id, name, caller);
+    if (!at.found && at.unloaded !== undefined && rest.length > 0)
+      return { ...at, unloaded: { ...at.unloaded, isAncestor: true } };
     const target: string | undefined = at.found && !noSymlinks ? at.inode.target : undefined;
     if (!at.found || target === undefined || (rest.length === 0 && !followsLast)) continue;
     if (!mayFollow(caller, above, at.inode)) return deniedBy(above);

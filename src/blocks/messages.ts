@@ -57,7 +57,6 @@ export const header = union({
     credit: unsigned(),
     promote: appended(boolean),
     token: appended(blockToken),
-    eager: appended(boolean),
   },
   /**
    * Starts a write. `chain` lists the workers to forward the data to, in order. A worker that does

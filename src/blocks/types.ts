@@ -39,8 +39,6 @@ export interface BlockRead {
   readonly ufs?: UfsSource | undefined;
   /** Whether the worker caches the missing pages. */
   readonly cache: boolean;
-  /** Whether even a small read caches its whole block. Has no effect if `cache` is false. */
-  readonly eager?: boolean | undefined;
   /** Whether to move the block to the worker's fastest tier. */
   readonly promote?: boolean | undefined;
   /** Authorizes the read. Required unless the cluster runs without security. */

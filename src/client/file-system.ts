@@ -94,8 +94,6 @@ export interface OpenOptions {
   readonly followsCuts?: boolean | undefined;
   /** Reads only the version that was committed at the open, or fails with `Stale`. */
   readonly snapshot?: boolean | undefined;
-  /** Makes even a small read cache its whole block, unless the read type is `NO_CACHE`. */
-  readonly cachesEagerly?: boolean | undefined;
   /**
    * The result of a path lookup in which the masters already checked the permissions for this open.
    * The open then contacts them only to locate the data. `lazy` postpones that until the first
@@ -228,6 +226,11 @@ export interface FileHandle {
    *   read was replaced and its blocks are gone
    */
   read(offset: number, length: number): Promise<Uint8Array>;
+  /**
+   * Announces that the caller will read `range` in order. Reads within it then fetch the rest
+   * concurrently, and nothing beyond it. A handle that lacks this method reads ahead as usual.
+   */
+  expect?(range: ReadRange): void;
   /** Like `read`, but fills `target` and returns the byte count, short only at end of file. */
   readInto(target: Uint8Array, offset: number): Promise<number>;
   /**
@@ -252,8 +255,8 @@ export interface FileHandle {
    */
   localFile(): Promise<LocalFile | undefined>;
   /**
-   * Speeds up the first read by taking a lease on the first block, if a co-located worker has it
-   * cached. Waits at most a few milliseconds and never rejects.
+   * Speeds up the first read by taking a lease on the first block, if it is dirty and on a
+   * co-located worker. Waits at most a few milliseconds and never rejects.
    */
   prepareRead(): Promise<void>;
   /** Punches a hole at [from, to) without changing the size. @throws WeirError as `write` */

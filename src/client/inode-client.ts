@@ -122,10 +122,6 @@ export class InodeClient implements FileSystem {
     return this.#shared.writtenBytes;
   }
 
-  get partitions(): SharedParts["partitions"] {
-    return this.#shared.partitions;
-  }
-
   get prefetcher(): SharedParts["prefetcher"] {
     return this.#shared.prefetcher;
   }
@@ -398,7 +394,7 @@ export class InodeClient implements FileSystem {
   async close(): Promise<void> {
     const { atimes, awakeClock, background, local } = this.#shared;
     this.#shared.prefetcher?.close();
-    this.#shared.partitions.close();
+    this.#shared.pages.close();
     await this.#files.close();
     // The data is committed, and the rest is not worth waiting out an outage for.
     this.#options.masters.endOutageWaits();

@@ -19,7 +19,7 @@ import type { MetadataCache } from "./metadata/cache.ts";
 import type { SharedFile } from "./files/open-file.ts";
 import { LockOwners } from "./locks/lock-owners.ts";
 import { OwnVersions } from "./files/own-versions.ts";
-import { PartitionPrefetcher } from "./prefetch/partitions.ts";
+import { LocatedPages } from "./read/located-pages.ts";
 import { Prefetcher } from "./prefetch/prefetcher.ts";
 import { ReadBudget } from "./read/read-ahead.ts";
 import type { Session } from "./session/session.ts";
@@ -58,9 +58,9 @@ export interface SharedParts {
   readonly reservations: Reservations;
   readonly smallWrites: SmallWrites;
   readonly local: LocalStorage;
-  /** Undefined without directory leases, or if prefetching is off. */
+  readonly pages: LocatedPages;
+  /** Undefined if prefetching is off. */
   readonly prefetcher: Prefetcher | undefined;
-  readonly partitions: PartitionPrefetcher;
   /** Files that are open, being opened or being truncated. */
   readonly files: Map<InodeId, SharedFile>;
   /** Background tasks, awaited when the client closes. */
@@ -107,10 +107,10 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     distance: (id) => distanceTo(workers.get(id)?.address, local.sharesNow(id)),
     distrusts: (id) => workers.distrusts(id) || workers.isSilent(id),
   });
-  const { leaseHolder } = options;
+  const pages = new LocatedPages(clock);
   const prefetcher =
-    leaseHolder !== undefined && config.client.prefetchBytes > 0
-      ? new Prefetcher({ ...options, leaseHolder, workers, replicas, sharing: local.sharing })
+    config.client.prefetchBytes > 0
+      ? new Prefetcher({ ...options, workers, replicas, pages, sharing: local.sharing })
       : undefined;
   const files = new Map<InodeId, SharedFile>();
   const reservations = new Reservations({ session, masters, clock, operationTimeoutMs });
@@ -137,7 +137,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     smallWrites: new SmallWrites({ ...options, config: config.client, reservations, workers }),
     local,
     prefetcher,
-    partitions: new PartitionPrefetcher({ ...options, workers, sharing: local.sharing }),
+    pages,
     replicas,
     files,
     background: new Set(),

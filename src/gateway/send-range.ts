@@ -33,6 +33,7 @@ export async function sendRange(
   { offset, length }: ReadRange,
   writeHead: () => boolean,
 ): Promise<void> {
+  file.expect?.({ offset, length });
   if (length <= smallChunkBytes) {
     const body = Buffer.allocUnsafe(length);
     const size = length === 0 ? 0 : await file.readInto(body, offset);

@@ -93,8 +93,6 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     return { address: { path, offset, length, leaseMs, blockSizeBytes, firstBlock } };
   });
 
-  server.handle(workerApi.leaseBlock, async () => ({ address: undefined }));
-
   serveLocations(server, options, shared);
   serveChecksums(server, blockStore, shared);
 

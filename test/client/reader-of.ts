@@ -5,6 +5,7 @@
 import type { BlockClient } from "../../src/blocks/types.ts";
 import { ReplicaChoice } from "../../src/client/read/replica-choice.ts";
 import { FileReader, type ReadSources } from "../../src/client/read/file-reader.ts";
+import { LocatedPages } from "../../src/client/read/located-pages.ts";
 import { ReadBudget } from "../../src/client/read/read-ahead.ts";
 import { seededRandom, systemClock } from "../../src/lib/clock.ts";
 import type { InodeId, MountId, WorkerId, WriteId } from "../../src/lib/ids.ts";
@@ -37,7 +38,7 @@ export function layoutInStore(file: {
 const nothingShared = {
   opened: () => undefined,
   open: () => Promise.resolve(undefined),
-  openedBlock: () => undefined,
+  sharing: { prove: () => Promise.resolve(undefined) },
   shares: () => Promise.resolve(false),
   sharesNow: () => false,
 };
@@ -46,17 +47,19 @@ export function readerOf(
   layout: FileLayout,
   blocks: Pick<BlockClient, "read">,
   live: readonly WorkerId[],
-  local: object = nothingShared,
+  others: { readonly [Key in keyof ReadSources]?: object } = {},
 ): FileReader {
   const workers = live.map((id) => ({ id }));
   const sources = {
     layouts: { cached: () => layout, fetch: () => Promise.resolve(layout) },
-    local,
+    local: nothingShared,
+    pages: new LocatedPages(systemClock),
     workers: {
       live: () => Promise.resolve(workers),
       liveNow: () => workers,
       refresh: () => Promise.resolve(),
       distrusts: () => false,
+      get: (id: WorkerId) => ({ id, address: "localhost:1" }),
     },
     blocks,
     budget: new ReadBudget(),
@@ -68,6 +71,7 @@ export function readerOf(
     clock: systemClock,
     operationTimeoutMs: 10_000,
     recoveryWaitMs: 10_000,
+    ...others,
   };
   return new FileReader(sources as unknown as ReadSources, layout.status);
 }

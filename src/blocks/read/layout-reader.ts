@@ -51,8 +51,6 @@ export interface LayoutSources {
   readonly signal: AbortSignal;
   /** Whether the worker caches data that it reads from the UFS. Default: true. */
   readonly cache?: boolean;
-  /** Whether even a small read caches its whole block. Has no effect if `cache` is false. */
-  readonly eager?: boolean | undefined;
   /** Whether the worker moves the blocks that are read to its fastest tier. */
   readonly promote?: boolean | undefined;
 }
@@ -147,6 +145,8 @@ async function* readSegment(
       if (!holders.includes(worker)) places.push({ worker, ufs: source, hasReplica: false });
     }
   }
+  /** Set once the UFS object is known to have changed. Only cached data can help then. */
+  let stale: WeirError | undefined;
   const read = (place: ReadSource, signal: AbortSignal): AsyncIterable<Uint8Array> => {
     const request = {
       blockFile,
@@ -154,9 +154,8 @@ async function* readSegment(
       blockLength: block.length,
       offset: offsetInBlock(),
       length: range.to - at,
-      ufs: place.ufs,
+      ufs: stale ? undefined : place.ufs,
       cache: sources.cache ?? true,
-      ...(sources.eager === true ? { eager: true } : {}),
       ...(sources.promote === true ? { promote: true } : {}),
     };
     const token = layout.tokens?.find((each) => allowsRead(each, request, layout.blockSizeBytes));
@@ -168,10 +167,9 @@ async function* readSegment(
     const damaged: ReadSource[] = [];
     failures = [];
     const onFailure = (place: ReadSource, error: unknown): void => {
-      // Failover cannot help if the UFS object has changed.
-      if (!(error instanceof WeirError) || sources.signal.aborted || hasCode(error, "Stale")) {
-        throw error;
-      }
+      if (!(error instanceof WeirError) || sources.signal.aborted) throw error;
+      if (hasCode(error, "Stale")) stale ??= error;
+      if (stale && !left.some(({ hasReplica }) => hasReplica)) throw stale;
       failures.push(error);
       if (hasCode(error, "Corrupt")) damaged.push(place);
     };
@@ -188,6 +186,7 @@ async function* readSegment(
     left = at > before ? damaged : [];
   }
   if (at >= range.to) return;
+  if (stale) throw stale;
   const [first] = failures;
   const areAll = (...codes: ErrorCode[]) =>
     first !== undefined && failures.every((error) => hasCode(error, ...codes));

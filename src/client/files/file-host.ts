@@ -62,7 +62,7 @@ export function makeFileHost(
     reads: {
       ...{ layouts, local, workers, blocks, budget, replicas, clock, outages },
       ...{ operationTimeoutMs, recoveryWaitMs, readBytes, prefetcher: shared.prefetcher },
-      partitions: shared.partitions,
+      pages: shared.pages,
     },
     writes: writeTargets(parts),
     defaultWriteType: writeType,

@@ -14,6 +14,7 @@ export async function* bytesOf(
   try {
     let offset = range.offset ?? 0;
     const end = offset + (range.length ?? Number.MAX_SAFE_INTEGER - offset);
+    handle.expect?.({ offset, length: end - offset });
     while (offset < end) {
       const chunk = await handle.read(offset, Math.min(chunkBytes, end - offset));
       if (chunk.length === 0) return;

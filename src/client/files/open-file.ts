@@ -167,7 +167,7 @@ export class OpenFile implements FileHandle {
     const reads = mayBePrevious
       ? { ...host.reads, layouts: host.reads.layouts.ofPrevious(status.version) }
       : host.reads;
-    this.#reader = new FileReader(reads, status, options.cachesEagerly);
+    this.#reader = new FileReader(reads, status);
     this.#snapshot = options.snapshot === true ? status : undefined;
     file.handles.add(this);
     const session = options.draft && host.writes.session.current;
@@ -254,6 +254,10 @@ export class OpenFile implements FileHandle {
       const count = await this.readInto(target, offset);
       if (count < target.length || length <= limit) return target.subarray(0, count);
     }
+  }
+
+  expect(range: ReadRange): void {
+    this.#reader.expect(range);
   }
 
   async readInto(target: Uint8Array, offset: number): Promise<number> {

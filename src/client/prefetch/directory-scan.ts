@@ -1,15 +1,16 @@
 /**
  * Decides which files of a directory to prefetch. The sorted listing is divided into fixed-size
- * groups called parts. Reading a file triggers a prefetch of its part and the next one, which helps
- * whether files are read in order or shuffled. Does no I/O.
+ * groups called parts. Once enough of the directory is in use, or it is read in order, reading a
+ * file triggers a prefetch of its part and the next one. Does no I/O.
  */
 import { bisect } from "../../lib/collections/sorted-ids.ts";
-import { maxBulkLoadFiles } from "../../rpc/protocol/bulk-reads.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import { filesPerRead, maxBulkLoadFiles, nearNames } from "../../rpc/protocol/bulk-reads.ts";
 
-/** Prefetching starts when this many different files have been read. */
+/** Prefetching starts no sooner than when this many different files have been read. */
 const leadingReads = 3;
 /** After this long without a read, the directory's read history is reset. */
-const idleMs = 60_000;
+export const idleMs = 60_000;
 /**
  * How long after prefetching a group of files a cache miss may trigger the same prefetch again. By
  * then the files may have moved, or more prefetch memory may be free.
@@ -26,42 +27,60 @@ export interface Part {
   endedMs: number;
 }
 
+interface ScannedListing {
+  /** In byte order. May be only the first names of the directory. */
+  readonly names: readonly string[];
+  readonly self: { readonly status: { readonly size: number } };
+}
+
 export class DirectoryScan {
-  readonly #listing: { readonly names: readonly string[] };
-  /** The names read in this pass over the directory. */
-  readonly #read = new Set<string>();
+  /** The files read in this pass over the directory. */
+  readonly #read = new Set<InodeId>();
+  /** The places in `#names` of the latest reads. */
+  #places: number[] = [];
+  #isInUse = false;
   /** The groups of files already chosen for prefetching, keyed by each group's first name. */
   readonly #parts = new Map<string, Part>();
   #names: readonly string[] = [];
   #sortedMs = Number.NEGATIVE_INFINITY;
   #readMs = Number.NEGATIVE_INFINITY;
 
-  /** `listing.names` is in byte order. */
-  constructor(listing: { readonly names: readonly string[] }) {
-    this.#listing = listing;
+  wasRead(inode: InodeId): boolean {
+    return this.#read.has(inode);
   }
 
-  wasRead(name: string): boolean {
-    return this.#read.has(name);
-  }
-
-  /** Records a file's first read after an open. Returns the groups of files to prefetch now. */
-  onRead(name: string, isHit: boolean, nowMs: number): Part[] {
+  /** Records a file's first read after an open. */
+  onRead(inode: InodeId, nowMs: number): void {
     const isMostlyRead = this.#read.size >= Math.max(leadingReads, this.#names.length / 2);
-    const isNextPass = isMostlyRead && this.#read.has(name);
-    if (isNextPass || nowMs - this.#readMs > idleMs) {
+    if ((isMostlyRead && this.#read.has(inode)) || nowMs - this.#readMs > idleMs) {
       this.#read.clear();
       this.#parts.clear();
+      this.#places = [];
+      this.#isInUse = false;
     }
     this.#readMs = nowMs;
-    if (this.#read.add(name).size < leadingReads) return [];
-    if (nowMs - this.#sortedMs >= resortMs && this.#names !== this.#listing.names) {
-      this.#names = this.#listing.names;
+    this.#read.add(inode);
+  }
+
+  /** Returns the groups of files to prefetch after `onRead` of the file called `name`. */
+  partsAt(listing: ScannedListing, name: string, isHit: boolean): Part[] {
+    const nowMs = this.#readMs;
+    if (nowMs - this.#sortedMs >= resortMs && this.#names !== listing.names) {
+      this.#names = listing.names;
       this.#sortedMs = nowMs;
       this.#forgetRemoved();
     }
     const place = this.#placeOf(name);
     if (place === undefined) return [];
+    if (!this.#isInUse) {
+      const places = [...this.#places.filter((each) => each !== place), place].slice(-leadingReads);
+      const isInOrder =
+        places.length === leadingReads && Math.max(...places) - Math.min(...places) < nearNames;
+      const files = Math.max(this.#names.length, listing.self.status.size);
+      this.#places = places;
+      this.#isInUse = this.#read.size >= Math.max(leadingReads, files / filesPerRead);
+      if (!this.#isInUse && !isInOrder) return [];
+    }
     const start = place - (place % maxBulkLoadFiles);
     return [start, start + maxBulkLoadFiles].flatMap((from) => {
       const first = this.#names[from];
@@ -81,7 +100,7 @@ export class DirectoryScan {
   }
 
   #forgetRemoved(): void {
-    if (this.#read.size > this.#names.length) this.#read.clear();
+    if (this.#read.size > 2 * this.#names.length) this.#read.clear();
     for (const first of this.#parts.keys()) {
       if ((this.#placeOf(first) ?? 1) % maxBulkLoadFiles !== 0) this.#parts.delete(first);
     }

@@ -1,58 +1,47 @@
 /**
- * When a program reads small files in a directory on which this client has a lease, prefetches the
- * directory's other small files. If a worker on this machine has a file, only its location is
- * fetched. If a remote worker has it, its content is fetched. Otherwise a worker is asked to load
- * it from the UFS.
+ * Chooses the files to prefetch, and hands them to the `Scheduler` in batches. Small files are
+ * chosen from the listing of a leased directory. If a worker on this machine has one, only its
+ * place is fetched, and if a remote worker has it, its content. Partitions of a data set, such as
+ * zarr chunks, are chosen by the leader, because they can be spread over many directories.
  *
  * Invariants
  * 1. Prefetched data is keyed by inode, write id and size, so it cannot be mistaken for another
  *    version. Opening a file still selects the version and checks permissions.
- * 2. A read never fails because of a prefetch. It waits only for a load of its own file from the
- *    UFS, and all reads that wait for the same batch share a timeout of `maxWaitMs`.
+ * 2. A read never fails because of a prefetch. It waits only for a load of its own small file from
+ *    the UFS, and all reads that wait for the same batch share a timeout of `maxWaitMs`.
+ * 3. Only a read starts a batch, so prefetching stops when the program stops reading.
  */
 import pMap from "p-map";
-import type { InodeId, WorkerId } from "../../lib/ids.ts";
-import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
-import type { Entry, Listing } from "../directory-leases/listings.ts";
-import { DirectoryScan, type Part } from "./directory-scan.ts";
-import { batchesOf, FetchedFiles } from "./fetched-files.ts";
-import { LocatedFiles } from "./located-files.ts";
-import { isSmallSize, type SmallFile, smallFileOf } from "./small-file.ts";
-import { Slots } from "./slots.ts";
-import { loadBudgetBytes, UnreadFiles } from "./unread-files.ts";
 import type { BlockClient } from "../../blocks/types.ts";
+import { lru } from "../../lib/collections/lru.ts";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import { isPartitionSize, partitionSamples } from "../../rpc/protocol/bulk-reads.ts";
+import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { LeaseHolder } from "../directory-leases/holder.ts";
+import type { Entry, Listing } from "../directory-leases/listings.ts";
 import { PageLoader, type PageLoaderOptions } from "../directory-leases/page-loader.ts";
+import type { LocatedPages } from "../read/located-pages.ts";
 import type { ReplicaChoice } from "../read/replica-choice.ts";
-import type { ColocatedWorkers } from "../short-circuit/colocated-workers.ts";
-import type { Workers } from "../workers.ts";
-import type { Logger } from "../../lib/logger.ts";
+import { DirectoryScan, idleMs, type Part } from "./directory-scan.ts";
+import { Scheduler, type SchedulerOptions } from "./scheduler.ts";
+import { batchesOf, isSmallSize, rangeOf, type SmallFile, smallFileOf } from "./small-file.ts";
 
-/**
- * Maximum concurrent requests to load files from the UFS. Each request reads `bulkLoadConcurrency`
- * files at once, for a total of 32.
- */
-const loadsAtOnce = 2;
-const fetchesAtOnce = 8;
+/** Concurrent requests of one batch for the content of files on one remote worker. */
+const fetchesAtOnce = 4;
 /** Minimum number of files worth prefetching. For fewer, reading on demand takes fewer requests. */
 const minFiles = 4;
-const maxWaitMs = 2000;
-/**
- * Reads do not wait for a prefetch when more batches than this are queued, because it would be
- * unlikely to finish within `maxWaitMs`.
- */
-const maxAwaitedParts = 32;
-/** Queued work is dropped once no small file has been read for this long. */
-const abandonMs = 5000;
+const maxWaitMs = 5000;
+/** Queued small files are dropped once none has been read for this long. */
+const abandonMs = 2 * maxWaitMs;
+/** Number of directories, and of partitions, whose reads are remembered. */
+const maxRemembered = 20_000;
 
-export interface PrefetcherOptions extends PageLoaderOptions {
-  readonly leaseHolder: LeaseHolder;
+export interface PrefetcherOptions extends PageLoaderOptions, SchedulerOptions {
+  /** Without directory leases, only partitions are prefetched. */
+  readonly leaseHolder?: LeaseHolder | undefined;
   readonly blocks: BlockClient;
-  readonly workers: Workers;
-  readonly sharing: ColocatedWorkers;
+  readonly pages: LocatedPages;
   readonly replicas: ReplicaChoice;
-  readonly logger: Logger;
 }
 
 export class Prefetcher {
@@ -61,125 +50,185 @@ export class Prefetcher {
    * misses, because to the worker these reads look like hits.
    */
   missBytes = 0;
-  /** Number of prefetch batches that are running or queued. Each covers part of a directory. */
-  runningParts = 0;
+  readonly scheduler: Scheduler;
   readonly #options: PrefetcherOptions;
-  readonly #pages: PageLoader;
-  readonly #located: LocatedFiles;
-  readonly #fetched: FetchedFiles;
-  readonly #loaded: UnreadFiles<{ readonly size: number; isDone: boolean }>;
-  readonly #scans = new WeakMap<Listing, DirectoryScan>();
-  readonly #loads = new Slots(loadsAtOnce);
-  readonly #fetches = new Slots(fetchesAtOnce);
-  #readMs = Number.NEGATIVE_INFINITY;
+  readonly #scans = lru<InodeId, DirectoryScan>(maxRemembered);
+  #smallReadMs = Number.NEGATIVE_INFINITY;
+  /** When partitions were read. Their cached layouts may still show them as uncached. */
+  readonly #partitionReadMs = lru<InodeId, number>(maxRemembered);
+  /** The latest partitions that were read, oldest first, and how many were read without a pause. */
+  #samples: InodeId[] = [];
+  #partitionReads = 0;
+  /** The leader has to list directories to judge the reads, so it is not asked after each. */
+  #neededReads = partitionSamples;
+  /** The partition after which the next batch starts. Undefined if nothing is left to load. */
+  #cursor: InodeId | undefined;
+  #partitionBatch: "none" | "running" | "due again" = "none";
 
   constructor(options: PrefetcherOptions) {
-    const { blocks, clock, config, leaseHolder } = options;
-    const { prefetchBytes, readAheadBytes } = config.client;
     this.#options = options;
-    this.#pages = new PageLoader(options, leaseHolder);
-    this.#located = new LocatedFiles(clock);
-    this.#fetched = new FetchedFiles(blocks, clock, Math.min(prefetchBytes, readAheadBytes));
-    this.#loaded = new UnreadFiles(clock);
+    this.scheduler = new Scheduler(options);
   }
 
-  /** Returns whether `read` is likely to succeed. */
+  /** Returns whether the content or the place of a small file is known. */
   has(layout: FileLayout): boolean {
     const file = smallFileOf(layout);
     return file !== undefined && this.#has(file);
   }
 
-  /** Fills `target` from `position` of a prefetched file, and returns where the bytes came from. */
-  async read(
-    layout: FileLayout,
-    target: Uint8Array,
-    position: number,
-  ): Promise<"local" | "remote" | undefined> {
+  /** Fills `target` from `position`, if the file's content was prefetched. */
+  read(layout: FileLayout, target: Uint8Array, position: number): boolean {
     const file = smallFileOf(layout);
-    if (file === undefined || position + target.length > file.size) return undefined;
-    if (this.#fetched.read(file, target, position)) return "remote";
-    return (await this.#located.read(file, target, position)) ? "local" : undefined;
+    return file !== undefined && this.scheduler.unread.read(file, target, position);
   }
 
-  /** Records the first read of an open file, which may start prefetching its neighbours. */
-  onRead(layout: FileLayout): void {
-    const { leaseHolder, clock, logger } = this.#options;
+  /** Records the first read of an open file, which may start prefetching its small neighbours. */
+  onFirstRead(layout: FileLayout): void {
+    const { leaseHolder, clock } = this.#options;
     const file = smallFileOf(layout);
-    if (file === undefined) return;
-    if (this.#loaded.get(file.inode)?.isDone === true) this.missBytes += file.size;
-    this.#loaded.delete(file.inode);
+    if (file === undefined || leaseHolder === undefined) return;
+    this.#onUsed(file.inode);
     const entry = leaseHolder.listings.covered(file.inode);
+    const directory = entry?.listing.directory ?? leaseHolder.demand.parents.get(file.inode);
+    if (directory === undefined) return;
+    const scan = this.#scans.get(directory) ?? new DirectoryScan();
+    this.#scans.set(directory, scan);
+    this.#smallReadMs = clock.monotonicMs();
+    // Reads from before the lease count too, because each file that is read on demand costs more.
+    scan.onRead(file.inode, this.#smallReadMs);
     if (entry === undefined) return;
     const { listing, name } = entry;
-    if (!this.#scans.has(listing)) this.#scans.set(listing, new DirectoryScan(listing));
-    this.#readMs = clock.monotonicMs();
-    for (const part of this.#scans.get(listing)!.onRead(name, this.#has(file), this.#readMs)) {
-      this.runningParts++;
-      void this.#prefetch(listing, part, layout.cache !== false)
-        .catch((err: unknown) => logger.debug({ err }, "prefetch failed"))
-        .then(() => {
-          part.endedMs = clock.monotonicMs();
-          this.runningParts--;
-        });
+    for (const part of scan.partsAt(listing, name, this.#has(file))) {
+      const entries = part.names.flatMap((each) => listing.entries.get(each) ?? []);
+      const mayCache = layout.cache !== false;
+      const batch = this.scheduler.enqueue(() => this.#prefetch(listing, part, entries, mayCache));
+      void batch.done.then(() => (part.endedMs = clock.monotonicMs()));
+      // A file without attributes has not been read before, so the batch will have to load it.
+      const cold = entries.filter(({ state }) => state === "unknown");
+      if (mayCache && this.scheduler.mayLoad) void this.#announce(cold, batch.done, batch.hurry);
     }
   }
 
+  /** Records that half of a file has been read. Reading only headers prefetches no partitions. */
+  onHalfRead({ status: { inode, size }, ufs, cache, segments }: FileLayout): void {
+    if (!isPartitionSize(size) || ufs === undefined || cache === false) return;
+    if (this.#wasRead(inode)) return;
+    this.#partitionReadMs.set(inode, this.#options.clock.monotonicMs());
+    if (!this.#onUsed(inode)) {
+      if (segments[0]?.locations.length !== 0) return;
+      this.#cursor = inode;
+    }
+    if (!this.#wasRead(this.#samples.at(-1))) {
+      this.#partitionReads = 0;
+      this.#neededReads = partitionSamples;
+    }
+    this.#samples = [...this.#samples, inode].slice(-partitionSamples);
+    if (++this.#partitionReads >= this.#neededReads) this.#schedulePartitions();
+  }
+
   close(): void {
-    this.#readMs = Number.NEGATIVE_INFINITY;
-    this.#located.close();
+    this.#smallReadMs = Number.NEGATIVE_INFINITY;
+    this.#cursor = undefined;
+  }
+
+  /** Counts the first read of a file, and returns whether it was prefetched. */
+  #onUsed(inode: InodeId): boolean {
+    const file = this.scheduler.unread.get(inode);
+    if (file === undefined) return false;
+    if (file.isMiss) this.missBytes += file.size;
+    file.isMiss = false;
+    if (file.content?.bytes === undefined) this.scheduler.unread.delete(inode);
+    return true;
+  }
+
+  #wasRead(partition: InodeId | undefined): boolean {
+    const atMs = partition && this.#partitionReadMs.get(partition);
+    return atMs !== undefined && this.#options.clock.monotonicMs() - atMs < idleMs;
+  }
+
+  /** Runs one batch of partitions at a time, because each continues where the last one ended. */
+  #schedulePartitions(): void {
+    const isRunning = this.#partitionBatch !== "none";
+    this.#partitionBatch = isRunning ? "due again" : "running";
+    if (isRunning) return;
+    this.scheduler.enqueue(() =>
+      this.#loadPartitions().finally(() => {
+        const isDue = this.#partitionBatch === "due again";
+        this.#partitionBatch = "none";
+        if (isDue) this.#schedulePartitions();
+      }),
+    );
+  }
+
+  async #loadPartitions(): Promise<void> {
+    const { unread, budgetBytes, mayLoad } = this.scheduler;
+    const [after, maxBytes] = [this.#cursor, unread.freeBytes(budgetBytes)];
+    if (after === undefined || maxBytes <= 0 || !mayLoad) return;
+    const partitions = { samples: this.#samples, reads: this.#partitionReads, after, maxBytes };
+    const { loaded, isSparse } = await this.scheduler.load({ partitions });
+    if (isSparse) this.#neededReads = 2 * partitions.reads;
+    for (const { inode, size } of loaded) {
+      const file = this.#wasRead(inode) ? undefined : unread.add(inode, size, budgetBytes);
+      if (file === undefined) this.missBytes += size;
+      else file.isMiss = true;
+    }
+    if (this.#cursor === after) this.#cursor = loaded.at(-1)?.inode;
   }
 
   get #isActive(): boolean {
-    return this.#options.clock.monotonicMs() - this.#readMs < abandonMs;
+    return this.#options.clock.monotonicMs() - this.#smallReadMs < abandonMs;
   }
 
   #has(file: SmallFile): boolean {
-    return this.#located.has(file) || this.#fetched.has(file);
+    return (
+      this.scheduler.unread.hasContent(file) || this.#options.pages.has(rangeOf(file), file.size)
+    );
   }
 
-  #isWanted({ listing, name }: Entry): boolean {
-    return this.#isActive && !this.#scans.get(listing)!.wasRead(name);
+  #isWanted({ listing, inode }: Entry): boolean {
+    return this.#isActive && this.#scans.peek(listing.directory)?.wasRead(inode) === false;
   }
 
-  async #prefetch(listing: Listing, part: Part, mayCache: boolean): Promise<void> {
-    const entries = part.names.flatMap((name) => listing.entries.get(name) ?? []);
+  async #prefetch(
+    listing: Listing,
+    part: Part,
+    entries: Entry[],
+    mayCache: boolean,
+  ): Promise<void> {
     if (entries.filter((entry) => this.#isWanted(entry)).length < minFiles) return;
     const missing = (await this.#gather(entries)).filter((entry) => this.#isWanted(entry));
-    if (missing.length === 0 || !mayCache) return;
+    if (missing.length === 0 || !mayCache || !this.scheduler.mayLoad) return;
     await this.#announce(missing, this.#loadAndGather(listing, part, missing));
   }
 
-  /**
-   * Marks these files as being prefetched, so that readers wait for `work` instead of loading each
-   * file themselves.
-   */
-  async #announce(entries: readonly Entry[], work: Promise<void>): Promise<void> {
+  /** Makes readers of these files wait for `work`, instead of loading each file themselves. */
+  async #announce(entries: readonly Entry[], work: Promise<void>, hurry?: () => void) {
     let waiting: Promise<void> | undefined;
-    const wait = async () => {
-      if (this.runningParts > maxAwaitedParts) return;
-      await (waiting ??= new Promise((resolve) => {
+    const wait = () => {
+      hurry?.();
+      return (waiting ??= new Promise((resolve) => {
         const cancel = this.#options.clock.after(maxWaitMs, resolve);
         void work.then(cancel, cancel).then(resolve);
       }));
     };
-    for (const entry of entries) entry.untilPrefetched = wait;
-    try {
-      await work;
-    } finally {
+    for (const entry of entries) entry.untilPrefetched ??= wait;
+    await work.finally(() => {
       for (const entry of entries) entry.untilPrefetched = undefined;
-    }
+    });
   }
 
   async #loadAndGather(listing: Listing, { after, names }: Part, entries: Entry[]): Promise<void> {
     const { directory } = listing;
-    const { loading, listings } = this.#options.leaseHolder;
-    if (!(await this.#loads.run(() => this.#load(directory, entries)))) return;
+    const leaseHolder = this.#options.leaseHolder!;
+    const { loading, listings } = leaseHolder;
+    if (!(await this.#load(directory, entries))) return;
     const missing = await this.#gather(entries);
     if (missing.length === 0) return;
     // List the files again, to get their attributes and locations now that they are cached.
     while (loading.has(directory)) await loading.get(directory);
     if (!this.#isActive || listings.of(directory) !== listing) return;
-    await this.#pages.load(directory, { after, limit: names.length, namesOnly: true });
+    const request = { after, limit: names.length, namesOnly: true };
+    await new PageLoader(this.#options, leaseHolder).load(directory, request);
     await this.#gather(missing);
   }
 
@@ -205,18 +254,15 @@ export class Prefetcher {
     return [...missing, ...lacking.map((file) => files.get(file)!)];
   }
 
-  /**
-   * Looks for the files on the workers on this machine. Asks all of them, because the locations in
-   * the directory listing may be out of date.
-   */
+  /** Asks all workers on this machine, because the listing's locations may be out of date. */
   async #locate(left: () => SmallFile[]): Promise<void> {
-    const { sharing, workers, replicas } = this.#options;
+    const { sharing, workers, replicas, pages } = this.#options;
     const holders = new Set(left().flatMap(({ locations }) => locations));
     for (const { id } of await workers.live()) {
       if (!this.#isActive || replicas.avoids(id)) continue;
       const worker = holders.has(id) || sharing.isProven(id) ? await sharing.prove(id) : undefined;
       const files = worker === undefined ? [] : left();
-      if (files.length > 0) await this.#located.locate(worker!, files);
+      if (files.length > 0) await pages.locate(worker!, files.map(rangeOf));
     }
   }
 
@@ -224,46 +270,56 @@ export class Prefetcher {
   async #fetch(files: SmallFile[], isWanted: (file: SmallFile) => boolean): Promise<SmallFile[]> {
     const { replicas } = this.#options;
     const order = replicas.inOrder([...new Set(files.flatMap(({ locations }) => locations))]);
-    const sourceOf = ({ locations }: SmallFile): WorkerId | undefined =>
-      order.find((id) => locations.includes(id));
+    const sourceOf = ({ locations }: SmallFile) => order.find((id) => locations.includes(id));
     const fetchFrom = (worker: WorkerId) =>
       pMap(
         batchesOf(files.filter((file) => sourceOf(file) === worker)),
-        (batch) => this.#fetches.run(() => this.#fetched.fetch(worker, batch.filter(isWanted))),
-        { concurrency: fetchesAtOnce / 2 },
+        (batch) => this.#fetchBatch(worker, batch.filter(isWanted)),
+        { concurrency: fetchesAtOnce },
       );
     const lacking = await Promise.all(order.filter((id) => !replicas.avoids(id)).map(fetchFrom));
     return [...files.filter(({ locations }) => locations.length === 0), ...lacking.flat(2)];
   }
 
-  /**
-   * Asks a worker to load files from the UFS, as many as the prefetch size limit allows. Returns
-   * false if no file was requested.
-   */
-  async #load(directory: InodeId, entries: readonly Entry[]): Promise<boolean> {
-    const { masters, workers, sharing, config } = this.#options;
-    const live = workers.liveNow();
-    const near = live.filter(({ id }) => sharing.isProven(id));
-    const budgetBytes = loadBudgetBytes(config.client.prefetchBytes, near.length > 0 ? near : live);
-    const files = entries
-      .filter((entry) => this.#isWanted(entry))
-      .map(({ inode, status }) => ({ inode, size: status.size, isDone: false }))
-      .filter((file) => this.#loaded.add(file.inode, file, budgetBytes));
-    if (files.length === 0) return false;
+  /** Fetches as many files as fit in the budget. Returns those that the worker does not have. */
+  async #fetchBatch(worker: WorkerId, batch: readonly SmallFile[]): Promise<SmallFile[]> {
+    const { unread, budgetBytes } = this.scheduler;
+    const contents = batch.flatMap((file) => unread.reserve(file, budgetBytes) ?? []);
+    if (contents.length === 0) return [];
+    const files = contents.map(({ file }) => ({ length: file.size, ...file }));
+    const lacking = () => contents.flatMap(({ file, bytes }) => (bytes ? [] : file));
     try {
-      const { loaded } = await masters.call(
-        masterApi.prefetch,
-        { directory, inodes: files.map(({ inode }) => inode), near: near.map(({ id }) => id) },
-        { deadlineMs: config.client.operationTimeoutMs, idempotent: true },
-      );
-      for (const file of files) file.isDone = loaded.includes(file.inode);
+      const found = await this.#options.blocks.readBatch?.(worker, {
+        files,
+        token: batch[0]!.token,
+      });
+      for (const [index, content] of contents.entries()) content.bytes = found?.[index];
+      return lacking();
+    } finally {
+      for (const { inode } of lacking()) unread.delete(inode);
+    }
+  }
+
+  /** Loads as many files from the UFS as fit in the budget. Returns false if none was requested. */
+  async #load(directory: InodeId, entries: readonly Entry[]): Promise<boolean> {
+    const { unread, budgetBytes } = this.scheduler;
+    const inodes = entries
+      .filter(({ inode, status }) => unread.add(inode, status.size, budgetBytes) !== undefined)
+      .map(({ inode }) => inode);
+    if (inodes.length === 0) return false;
+    const left = new Set(inodes);
+    try {
+      const { loaded } = await this.scheduler.load({ files: { directory, inodes } });
+      for (const { inode, size } of loaded) {
+        left.delete(inode);
+        const file = unread.get(inode);
+        // If the file is gone, the program read it while it was loading.
+        if (file === undefined) this.missBytes += size;
+        else file.isMiss = true;
+      }
       return true;
     } finally {
-      for (const { inode, size, isDone } of files) {
-        if (!isDone) this.#loaded.delete(inode);
-        // The program read the file while it was loading, so `onRead` did not count the miss.
-        else if (this.#loaded.get(inode) === undefined) this.missBytes += size;
-      }
+      for (const inode of left) unread.delete(inode);
     }
   }
 }

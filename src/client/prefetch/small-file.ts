@@ -1,8 +1,10 @@
 /** Decides which files are small and simple enough to be prefetched in batches. */
+import { maxReadBatchBytes, maxReadBatchFiles } from "../../blocks/read/read-batch.ts";
 import type { BlockFileId } from "../../blocks/types.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import { maxBulkFileBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { PageRange } from "../../rpc/protocol/worker-api.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 
 /** A file version stored as the first `size` bytes of one block file. Those bytes are immutable. */
@@ -27,4 +29,31 @@ export function smallFileOf(layout: FileLayout): SmallFile | undefined {
   const { block, locations } = segment;
   if (block?.blockIndex !== 0 || block.offset !== 0) return undefined;
   return { inode, writeId: block.writeId, size, locations, token: layout.tokens?.[0] };
+}
+
+export function rangeOf({ inode, writeId, size }: SmallFile): PageRange {
+  return {
+    blockFile: { inode, writeId },
+    blockIndex: 0,
+    blockLength: size,
+    offset: 0,
+    length: size,
+  };
+}
+
+/** Divides files into batches that each use one access token and fit in one message. */
+export function batchesOf(files: readonly SmallFile[]): SmallFile[][] {
+  const batches: SmallFile[][] = [];
+  let bytes = 0;
+  for (const file of files) {
+    const last = batches.at(-1) ?? [];
+    bytes += file.size;
+    const hasRoom = last.length < maxReadBatchFiles && bytes <= maxReadBatchBytes;
+    if (last.length > 0 && hasRoom && last[0]!.token === file.token) last.push(file);
+    else {
+      batches.push([file]);
+      bytes = file.size;
+    }
+  }
+  return batches;
 }

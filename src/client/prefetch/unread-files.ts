@@ -1,78 +1,100 @@
 /**
- * Tracks files that were prefetched but not read yet. Their total size is capped, to limit the
- * waste from prefetching files that nobody reads.
+ * Tracks files that were prefetched but not read yet, and holds the content of those that came from
+ * remote workers. Their total size is capped, to limit the waste if nobody reads them.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import type { SmallFile } from "./small-file.ts";
 
 /** After this long, an unread prefetched file may be forgotten to make space for another. */
 const keepMs = 60_000;
-/**
- * Prefetched files that have not been read yet may fill this fraction of the workers' tiers. The
- * limit keeps them from evicting each other.
- */
-const tierShare = 1 / 4;
 
-/** Returns how many bytes of unread files may be loaded onto `workers`. */
-export function loadBudgetBytes(
-  prefetchBytes: number,
-  workers: readonly { readonly tiers: readonly { readonly quotaBytes: number }[] }[],
-): number {
-  const tiers = workers.flatMap((worker) => worker.tiers);
-  const tierBytes = tiers.reduce((sum, { quotaBytes }) => sum + quotaBytes, 0);
-  return Math.min(prefetchBytes, Math.floor(tierShare * tierBytes));
+interface Unread {
+  readonly size: number;
+  readonly atMs: number;
+  /** Whether the file was loaded from the UFS. */
+  isMiss: boolean;
+  /** Set once memory is reserved. `bytes` is undefined while the request is in flight. */
+  content?: { readonly file: SmallFile; bytes?: Uint8Array | undefined; readBytes: number };
 }
 
-export class UnreadFiles<T extends { readonly size: number }> {
+export class UnreadFiles {
   readonly #clock: Pick<Clock, "monotonicMs">;
-  /** The prefetched files that have not been read, oldest first. */
-  readonly #files = new Map<InodeId, { readonly file: T; readonly atMs: number }>();
+  readonly #maxContentBytes: number;
+  /** Oldest first. */
+  readonly #files = new Map<InodeId, Unread>();
   #bytes = 0;
+  #contentBytes = 0;
 
-  constructor(clock: Pick<Clock, "monotonicMs">) {
+  constructor(clock: Pick<Clock, "monotonicMs">, maxContentBytes: number) {
     this.#clock = clock;
+    this.#maxContentBytes = maxContentBytes;
   }
 
-  /**
-   * Tracks a prefetched file, or returns false if it does not fit in `budgetBytes`. Only files
-   * older than `keepMs` are dropped to make space.
-   */
-  add(inode: InodeId, file: T, budgetBytes: number): boolean {
-    const atMs = this.#clock.monotonicMs();
-    this.delete(inode);
-    const fits = () => this.#bytes + weightOf(file) <= budgetBytes;
-    for (const [other, known] of this.#files) {
-      if (fits() || atMs - known.atMs < keepMs) break;
-      this.delete(other);
-    }
-    if (!fits()) return false;
-    this.#files.set(inode, { file, atMs });
-    this.#bytes += weightOf(file);
+  /** Tracks a file, unless it does not fit in `budgetBytes`. */
+  add(inode: InodeId, size: number, budgetBytes: number): Unread | undefined {
+    const isMiss = this.delete(inode)?.isMiss ?? false;
+    if (!this.#makeSpace(() => this.#bytes + weightOf(size) <= budgetBytes)) return undefined;
+    const unread = { size, atMs: this.#clock.monotonicMs(), isMiss };
+    this.#files.set(inode, unread);
+    this.#bytes += weightOf(size);
+    return unread;
+  }
+
+  /** Like `add`, but also reserves memory. The caller stores the content in the result. */
+  reserve(file: SmallFile, budgetBytes: number): Unread["content"] {
+    const fits = () => this.#contentBytes + weightOf(file.size) <= this.#maxContentBytes;
+    const unread = this.#makeSpace(fits) && this.add(file.inode, file.size, budgetBytes);
+    if (!unread) return undefined;
+    this.#contentBytes += weightOf(file.size);
+    return (unread.content = { file, readBytes: 0 });
+  }
+
+  /** Returns the part of `budgetBytes` that is free, or held by files that `add` would drop. */
+  freeBytes(budgetBytes: number): number {
+    this.#makeSpace(() => this.#bytes <= budgetBytes / 2);
+    return budgetBytes - this.#bytes;
+  }
+
+  get(inode: InodeId): Unread | undefined {
+    return this.#files.get(inode);
+  }
+
+  hasContent({ inode, writeId, size }: SmallFile): boolean {
+    const { file, bytes } = this.#files.get(inode)?.content ?? {};
+    return bytes !== undefined && file!.writeId === writeId && file!.size === size;
+  }
+
+  /** Fills `target` from `position`. Returns false if the content is not held. */
+  read(file: SmallFile, target: Uint8Array, position: number): boolean {
+    if (!this.hasContent(file)) return false;
+    const content = this.#files.get(file.inode)!.content!;
+    target.set(content.bytes!.subarray(position, position + target.length));
+    if ((content.readBytes += target.length) >= file.size) this.delete(file.inode);
     return true;
   }
 
-  /** Returns the bytes of the files that are too recent to be dropped by `add`. */
-  recentBytes(): number {
-    const nowMs = this.#clock.monotonicMs();
-    const recent = [...this.#files.values()].filter(({ atMs }) => nowMs - atMs < keepMs);
-    return recent.reduce((sum, { file }) => sum + weightOf(file), 0);
+  delete(inode: InodeId): Unread | undefined {
+    const unread = this.#files.get(inode);
+    if (unread === undefined) return undefined;
+    this.#files.delete(inode);
+    this.#bytes -= weightOf(unread.size);
+    if (unread.content !== undefined) this.#contentBytes -= weightOf(unread.size);
+    return unread;
   }
 
-  get(inode: InodeId): T | undefined {
-    return this.#files.get(inode)?.file;
-  }
-
-  /** Returns whether the file was present. */
-  delete(inode: InodeId): boolean {
-    const file = this.get(inode);
-    if (file !== undefined) this.#bytes -= weightOf(file);
-    return this.#files.delete(inode);
+  /** Drops files older than `keepMs` until `fits` returns true, and returns whether it does. */
+  #makeSpace(fits: () => boolean): boolean {
+    if (fits()) return true;
+    for (const [inode, { atMs }] of this.#files) {
+      if (fits() || this.#clock.monotonicMs() - atMs < keepMs) break;
+      this.delete(inode);
+    }
+    return fits();
   }
 }
 
-/**
- * Returns the bytes charged to the prefetch budget. The 4 KiB minimum bounds the number of files.
- */
-function weightOf({ size }: { readonly size: number }): number {
+/** Returns the bytes charged for a file. The 4 KiB minimum bounds the number of files. */
+function weightOf(size: number): number {
   return Math.max(size, 4096);
 }

@@ -10,13 +10,12 @@
  *    read yet.
  */
 import { backoffMs } from "../../lib/backoff.ts";
-import { readLayout, sourceOf } from "../../blocks/read/layout-reader.ts";
-import type { BlockClient, BlockFileId } from "../../blocks/types.ts";
+import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
+import { sourceOf } from "../../blocks/read/layout-reader.ts";
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { FileLayout, FileStatus, Segment } from "../../rpc/protocol/namespace.ts";
-import type { ReplicaChoice } from "./replica-choice.ts";
 import type { BytesTaker, LocalFile, ReadRange } from "../file-system.ts";
 import {
   firstIn,
@@ -24,15 +23,18 @@ import {
   type Layouts,
   layoutWindowBytes,
   nextSegmentStart,
+  objectWindow,
   samePlaces,
   segmentAt,
 } from "./layouts.ts";
-import type { LocalStorage, UfsBlock } from "../short-circuit/local-storage.ts";
-import type { PartitionPrefetcher } from "../prefetch/partitions.ts";
 import type { Prefetcher } from "../prefetch/prefetcher.ts";
-import { isSmallSize } from "../prefetch/small-file.ts";
-import { ReadAhead, type ReadBudget, ReadRun } from "./read-ahead.ts";
-import type { Workers } from "../workers.ts";
+import { type Read, ReadAhead, type ReadBudget } from "./read-ahead.ts";
+import {
+  blockOffsetOf,
+  type Cursor,
+  SegmentReader,
+  type SegmentSources,
+} from "./segment-reader.ts";
 import { isSilence, type Outages, OutageWait } from "../../rpc/leader-discovery/outages.ts";
 
 /**
@@ -43,16 +45,8 @@ import { isSilence, type Outages, OutageWait } from "../../rpc/leader-discovery/
 const maxWindows = 256;
 /** Number of concurrent layout requests. The leader serves them with one quorum round trip. */
 const windowsAtOnce = 8;
-/** After this many sequential bytes, loading whole blocks is worthwhile. */
-const runBytes = 128 * 1024;
-/**
- * The prefetch distance is `aheadOfRun` times the bytes read sequentially so far, clamped to
- * between `aheadOfBlock` and `maxAhead` blocks. A remote UFS reaches full throughput only when
- * several blocks load at once.
- */
-const aheadOfRun = 2;
-const aheadOfBlock = 1 / 4;
-const maxAhead = 3;
+/** Up to this size, a copy costs less than a zero-copy read. */
+const maxCopiedFileBytes = 128 * 1024;
 /**
  * How long opening a file waits for a lease on its first block, which speeds up the first read. The
  * wait is short, because the caller may never read.
@@ -60,15 +54,10 @@ const maxAhead = 3;
 const firstLeaseMs = 10;
 
 /** Dependencies shared by all readers of a client. */
-export interface ReadSources {
+export interface ReadSources extends SegmentSources {
   readonly layouts: Layouts;
-  readonly local: LocalStorage;
   readonly prefetcher: Prefetcher | undefined;
-  readonly partitions?: PartitionPrefetcher;
-  readonly workers: Workers;
-  readonly blocks: BlockClient;
   readonly budget: ReadBudget;
-  readonly replicas: ReplicaChoice;
   /** Counters that the readers update. */
   readonly readBytes: { local: number; remote: number };
   readonly clock: Clock;
@@ -79,16 +68,8 @@ export interface ReadSources {
 
 export class FileReader {
   readonly #sources: ReadSources;
-  readonly #cachesEagerly: boolean;
+  readonly #segments: SegmentReader;
   readonly #readAhead: ReadAhead;
-  readonly #run = new ReadRun();
-  /**
-   * Bytes read contiguously from the start of the file. Used to detect that a small file was read
-   * in full and should be cached on this machine. Infinity once that is done or unnecessary.
-   */
-  #readUpTo = 0;
-  /** File offsets of the blocks being prefetched. */
-  #loadedAhead: readonly number[] = [];
   #status: FileStatus;
   /**
    * The block locations of this version, keyed by window (a fixed-size range of the file). They are
@@ -97,6 +78,8 @@ export class FileReader {
   readonly #windows = new Map<number, FileLayout>();
   /** The running `locateAll`, shared by concurrent callers. */
   #locating: { readonly version: number; readonly done: Promise<void> } | undefined;
+  /** The request for each window of this version, unless it has failed. */
+  readonly #fetching = new Map<number, Promise<void>>();
   #relocating: Promise<void> = Promise.resolve();
   #closed = false;
   #hasToldPrefetcher = false;
@@ -107,12 +90,15 @@ export class FileReader {
    */
   #hasRead = false;
 
-  constructor(sources: ReadSources, status: FileStatus, cachesEagerly = false) {
+  constructor(sources: ReadSources, status: FileStatus) {
     this.#sources = sources;
-    this.#cachesEagerly = cachesEagerly;
     this.#status = status;
+    this.#segments = new SegmentReader(sources);
     this.#readAhead = new ReadAhead(
-      (offset, length, signal) => this.#fetch(offset, length, signal),
+      {
+        partEnd: (offset, maxBytes) => this.#partEnd(offset, maxBytes),
+        fetch: (range, signal) => this.#fetchPart(range, signal),
+      },
       sources.budget,
     );
   }
@@ -126,8 +112,8 @@ export class FileReader {
     if (status.version !== this.#status.version) {
       this.#readAhead.clear();
       this.#hasRead = false;
-      this.#readUpTo = 0;
       this.#windows.clear();
+      this.#fetching.clear();
     }
     this.#status = status;
   }
@@ -136,6 +122,7 @@ export class FileReader {
    * Whether all block locations are known. If so, this version stays readable after an overwrite.
    */
   get isLocated(): boolean {
+    if (this.#wholeObject !== undefined) return true;
     for (let at = 0; at < this.#status.size; at += layoutWindowBytes) {
       if (this.#known(at) === undefined) return false;
     }
@@ -144,6 +131,7 @@ export class FileReader {
 
   /** Fetches all block locations (up to `maxWindows` ranges). Stops if the file changes. */
   locateAll(): Promise<void> {
+    if (this.#wholeObject !== undefined) return Promise.resolve();
     const { version } = this.#status;
     if (this.#locating?.version !== version) {
       const done = this.#locateWindows().finally(() => {
@@ -184,7 +172,7 @@ export class FileReader {
     let end = 0;
     let first: { readonly layout: FileLayout; readonly segment: Segment } | undefined;
     while (end < size) {
-      const layout = this.#known(end);
+      const layout = this.#described(end);
       const segment = layout && segmentAt(layout, end);
       if (layout === undefined || segment?.block === undefined) return undefined;
       const { writeId, blockIndex, offset } = segment.block;
@@ -204,15 +192,15 @@ export class FileReader {
   }
 
   /**
-   * Speeds up the first read by opening the file's first block in advance, if a worker on this
-   * machine has it. Never rejects.
+   * Speeds up the first read by opening the file's first block in advance, if it is dirty and
+   * a worker on this machine has it. Never rejects.
    */
   async prepareRead(): Promise<void> {
     const layout = this.#known(0);
     const segment = layout && segmentAt(layout, 0);
     if (layout === undefined || segment?.block === undefined) return;
     const { local, clock, prefetcher } = this.#sources;
-    if (prefetcher?.has(layout) === true) return;
+    if (sourceOf(layout, segment.block) !== undefined || prefetcher?.has(layout) === true) return;
     const near = segment.locations.filter((worker) => local.sharesNow(worker));
     if (near.length === 0) return;
     const { writeId, blockIndex, offset } = segment.block;
@@ -226,13 +214,17 @@ export class FileReader {
     });
   }
 
+  /** Implements `FileHandle.expect`. */
+  expect(range: ReadRange): void {
+    this.#readAhead.expect(range);
+  }
+
   /** Fills `target` from `offset`. Returns the byte count, which is short only at end of file. */
   async readInto(target: Uint8Array, offset: number): Promise<number> {
     const { clock, operationTimeoutMs, recoveryWaitMs } = this.#sources;
     const startMs = clock.monotonicMs();
     let endMs = startMs + operationTimeoutMs;
     const wait = new OutageWait(this.#sources.outages);
-    this.#run.note(offset, target.length);
     for (let attempt = 0; ; attempt++) {
       const { version, size } = this.#status;
       const length = Math.max(0, Math.min(target.length, size - offset));
@@ -241,8 +233,6 @@ export class FileReader {
         await this.#readOnce(target.subarray(0, length), offset);
         this.#hasRead = true;
         if (this.#status.version !== version) continue;
-        if (offset <= this.#readUpTo) this.#readUpTo = Math.max(this.#readUpTo, offset + length);
-        if (size <= runBytes && this.#readUpTo >= size) this.#cacheLocally();
         this.#countRead(length);
         return length;
       } catch (error) {
@@ -267,22 +257,20 @@ export class FileReader {
   /**
    * Zero-copy read: if the range is in a block file that is already open on this machine, passes
    * its location to `take` (see `FileHandle.readInPlace`). Returns false if a normal read is
-   * needed, as it is for small files and for blocks that are still loading.
+   * needed, as it is for small files.
    */
   readInPlace({ offset, length }: ReadRange, take: BytesTaker): boolean {
-    const { inode, size } = this.#status;
+    const { size } = this.#status;
     const end = offset + length;
-    const layout = size > runBytes && end <= size ? this.#known(offset) : undefined;
+    const layout = size > maxCopiedFileBytes && end <= size ? this.#known(offset) : undefined;
     const segment = layout && segmentAt(layout, offset);
     if (layout === undefined || segment?.block === undefined) return false;
     if (end > segment.fileOffset + segment.length) return false;
-    const blockFile = this.#sources.local.opened({ inode, writeId: segment.block.writeId });
-    if (!blockFile?.show(inBlockFile(layout, segment, offset), length, take)) return false;
+    if (!this.#segments.show({ layout, segment, position: offset }, length, take)) return false;
     this.#hasRead = true;
-    this.#run.note(offset, length);
     this.#countRead(length);
     this.#sources.readBytes.local += length;
-    if (this.#isSequential) this.#loadAhead(layout, segment, end);
+    this.#readAhead.advance(this.#readAhead.begin(offset, length), end);
     return true;
   }
 
@@ -295,7 +283,7 @@ export class FileReader {
     const { size } = this.#status;
     if (offset >= size) return undefined;
     for (let at = offset; at < size; ) {
-      const layout = this.#known(at);
+      const layout = this.#described(at);
       if (layout === undefined) return this.#sources.layouts.seek(this.#status, at, whence);
       const to = Math.min(size, (Math.floor(at / layoutWindowBytes) + 1) * layoutWindowBytes);
       const found = firstIn(layout.segments, { from: at, to }, whence);
@@ -307,106 +295,89 @@ export class FileReader {
 
   close(): void {
     this.#closed = true;
-    this.#readAhead.clear();
+    this.#readAhead.close();
   }
 
-  get #isSequential(): boolean {
-    return this.#run.streak > 0 && this.#run.bytes >= runBytes;
-  }
-
-  /**
-   * Counts bytes read, and notifies the prefetcher once half of the file has been read. A program
-   * that reads only file headers thus triggers no prefetch.
-   */
+  /** Counts bytes read, and notifies the prefetcher once half of the file has been read. */
   #countRead(bytes: number): void {
     const half = this.#status.size / 2;
     if (this.#bytesRead >= half) return;
     this.#bytesRead += bytes;
     const layout = this.#windows.get(0);
-    if (this.#bytesRead >= half && layout !== undefined) this.#sources.partitions?.onRead(layout);
+    if (this.#bytesRead >= half && layout !== undefined)
+      this.#sources.prefetcher?.onHalfRead(layout);
   }
 
   async #readOnce(target: Uint8Array, offset: number): Promise<void> {
-    let done = 0;
-    while (done < target.length) {
+    const read = this.#readAhead.begin(offset, target.length);
+    for (let done = 0; done < target.length; ) {
       const position = offset + done;
       const layout = this.#known(position) ?? (await this.#locate(position));
-      const windowEnd = Math.min(
-        this.#status.size,
-        (Math.floor(position / layoutWindowBytes) + 1) * layoutWindowBytes,
-      );
-      const left = Math.min(target.length - done, windowEnd - position);
       // The file was replaced by a shorter version during this read. `readInto` will retry.
-      if (left <= 0) return;
+      if (position >= layout.status.size || layout.status.version !== this.#status.version) return;
       const segment = segmentAt(layout, position);
-      if (segment?.block === undefined) {
-        const end =
-          segment === undefined
-            ? nextSegmentStart(layout, position, windowEnd)
-            : segment.fileOffset + segment.length;
-        const length = Math.min(left, end - position);
-        target.fill(0, done, done + length);
-        done += length;
-        continue;
-      }
-      const length = Math.min(left, segment.fileOffset + segment.length - position);
-      const part = target.subarray(done, done + length);
-      if (isSmallSize(layout.status.size) && (await this.#readPrefetched(layout, part, position))) {
-        done += length;
-        continue;
-      }
-      if (
-        (await this.#readLocally(layout, segment, part, position)) ||
-        (await this.#readLoaded(layout, segment, part, position))
-      ) {
-        done += length;
-        this.#sources.readBytes.local += length;
-        if (this.#isSequential) this.#loadAhead(layout, segment, position + length);
-        continue;
-      }
-      // The data is not on this machine. Read all remaining bytes over the network, since the
-      // read-ahead buffer can cross block boundaries.
-      await this.#readAhead.read(target.subarray(done, done + left), position, windowEnd);
-      this.#sources.readBytes.remote += left;
-      done += left;
+      const part = target.subarray(done, done + segmentEnd(layout, position) - position);
+      if (segment?.block === undefined) done += part.fill(0).length;
+      else done += await this.#readSegment(read, { layout, segment, position }, part);
     }
   }
 
-  async #readPrefetched(
-    layout: FileLayout,
-    target: Uint8Array,
-    position: number,
-  ): Promise<boolean> {
+  /** Reads at least one byte into the start of `target`, and returns the byte count. */
+  async #readSegment(read: Read, cursor: Cursor, target: Uint8Array): Promise<number> {
     const { prefetcher, readBytes } = this.#sources;
-    if (!this.#hasToldPrefetcher) prefetcher?.onRead(layout);
+    const { layout, position } = cursor;
+    if (!this.#hasToldPrefetcher) prefetcher?.onFirstRead(layout);
     this.#hasToldPrefetcher = true;
-    const source = await prefetcher?.read(layout, target, position);
-    if (source === undefined) return false;
-    readBytes[source] += target.length;
-    if (source === "local") this.#readUpTo = Number.POSITIVE_INFINITY;
-    return true;
+    if (prefetcher?.read(layout, target, position) === true) {
+      readBytes.remote += target.length;
+      return target.length;
+    }
+    let count = await this.#segments.readLocally(cursor, target);
+    if (count > 0) this.#readAhead.advance(read, position + count);
+    else {
+      const { length, isCopied } = await this.#readAhead.read(read, target, position);
+      if (!isCopied) count = await this.#segments.readLocally(cursor, target.subarray(0, length));
+      if (!isCopied && count === 0) await this.#readRemotely(cursor, target.subarray(0, length));
+      if (count === 0) {
+        readBytes.remote += length;
+        return length;
+      }
+    }
+    readBytes.local += count;
+    return count;
   }
 
-  async #readLocally(
-    layout: FileLayout,
-    segment: Segment,
-    target: Uint8Array,
-    position: number,
-  ): Promise<boolean> {
-    const block = segment.block!;
-    const { local } = this.#sources;
-    const blockFile: BlockFileId = { inode: layout.status.inode, writeId: block.writeId };
-    const start = inBlockFile(layout, segment, position);
-    const end = start + target.length;
-    const open = local.opened(blockFile);
-    if (open !== undefined && open.length >= end && (await open.read(target, start))) return true;
-    // If no worker had this block when the file was opened, a lease request would almost certainly
-    // fail. For a small block, save that round trip and read through a worker instead.
-    const isNew = segment.locations.length === 0 && !this.#hasRead;
-    if (isNew && block.length < runBytes) return false;
-    const { promote } = layout;
-    const leased = await local.open(blockFile, this.#holders(layout, segment), end, { promote });
-    return leased !== undefined && (await leased.read(target, start));
+  /** Reads through a worker after data that was just located has proved unreadable. */
+  async #readRemotely(cursor: Cursor, target: Uint8Array): Promise<void> {
+    let done = 0;
+    const { signal } = new AbortController();
+    for await (const chunk of this.#segments.stream(cursor, target.length, signal)) {
+      target.set(chunk, done);
+      done += chunk.length;
+    }
+  }
+
+  /** Ends a part at a page boundary, and no later than its stripe and its segment. */
+  #partEnd(position: number, maxBytes: number): number | undefined {
+    if (position >= this.#status.size) return undefined;
+    const layout = this.#known(position);
+    if (layout === undefined) {
+      this.#fetchWindow(position).catch(() => undefined);
+      return undefined;
+    }
+    const segment = segmentAt(layout, position);
+    const offset = segment?.block ? blockOffsetOf({ layout, segment, position }).offset : 0;
+    const length = Math.min(maxBytes - (offset % pageBytes), stripeBytes - (offset % stripeBytes));
+    return Math.min(position + length, segmentEnd(layout, position));
+  }
+
+  async *#fetchPart({ offset, length }: ReadRange, signal: AbortSignal): AsyncIterable<Uint8Array> {
+    const layout = this.#known(offset)!;
+    const segment = segmentAt(layout, offset);
+    if (segment?.block === undefined) return;
+    const cursor = { layout, segment, position: offset };
+    if (await this.#segments.makeLocal(cursor, length)) return;
+    yield* this.#segments.stream(cursor, length, signal);
   }
 
   /** Returns whether a co-located worker may have the first block. */
@@ -437,117 +408,16 @@ export class FileReader {
     });
   }
 
-  /**
-   * For sequential reads: has a worker on this machine load the block from the UFS, and reads the
-   * worker's file directly as it fills. Returns false if the read cannot be served this way.
-   */
-  async #readLoaded(
-    layout: FileLayout,
-    segment: Segment,
-    target: Uint8Array,
-    position: number,
-  ): Promise<boolean> {
-    const block = storedBlock(layout, segment);
-    if (block === undefined) return false;
-    const { local } = this.#sources;
-    const start = segment.block!.offset + position - segment.fileOffset;
-    const end = start + target.length;
-    const open = local.openedBlock(block);
-    const isHere = open !== undefined && open.length >= end;
-    if (!isHere && !this.#isSequential) return false;
-    if (isHere) return open.read(target, start);
-    const worker = await this.#loaderOf(layout, block);
-    const loaded = worker && (await local.openBlock(block, worker, end));
-    return loaded !== undefined && loaded.read(target, start);
-  }
-
-  /** Prefetches the blocks that a sequential reader at `position` will reach soon. */
-  #loadAhead(layout: FileLayout, { fileOffset, length }: Segment, position: number): void {
-    const reach = Math.max(aheadOfRun * this.#run.bytes, aheadOfBlock * layout.blockSizeBytes);
-    const starts: number[] = [];
-    for (let at = fileOffset + length; at < position + reach && starts.length < maxAhead; ) {
-      const known = this.#known(at);
-      const next = known && segmentAt(known, at);
-      const block = next && storedBlock(known, next);
-      if (next === undefined || block === undefined) break;
-      if (!this.#loadedAhead.includes(at)) void this.#load(layout, block);
-      starts.push(at);
-      at = next.fileOffset + next.length;
-    }
-    this.#loadedAhead = starts;
-  }
-
-  async #load(layout: FileLayout, block: UfsBlock): Promise<void> {
-    const end = block.blockIndex * layout.blockSizeBytes + block.blockLength;
-    if (end <= (this.#sources.local.opened(block.blockFile)?.length ?? 0)) return;
-    const worker = await this.#loaderOf(layout, block);
-    if (worker !== undefined) await this.#sources.local.openBlock(block, worker, 0);
-  }
-
-  /**
-   * After a small file has been read completely, caches it on a worker on this machine in the
-   * background. Larger files get cached by sequential prefetching, which small ones never trigger.
-   */
-  #cacheLocally(): void {
-    if (this.#readUpTo === Number.POSITIVE_INFINITY) return;
-    this.#readUpTo = Number.POSITIVE_INFINITY;
+  /** The first window's layout, if it says that this version is all of one UFS object. */
+  get #wholeObject(): FileLayout | undefined {
     const layout = this.#known(0);
-    for (const segment of layout?.segments ?? []) {
-      const block = storedBlock(layout!, segment);
-      // Skip a block that no worker had cached: reading it has already loaded it on the nearest
-      // worker.
-      if (block === undefined || block.locations.length === 0) continue;
-      void this.#loaderOf(layout!, block)
-        .then(async (near) => {
-          if (near === undefined || block.locations.includes(near)) return;
-          await this.#sources.local.openBlock(block, near, 0);
-        })
-        .catch(() => undefined);
-    }
+    return layout?.objectHolders === undefined ? undefined : layout;
   }
 
-  /** Picks the co-located worker to load a block, preferring one that already has it. */
-  async #loaderOf(layout: FileLayout, { locations }: UfsBlock): Promise<WorkerId | undefined> {
-    const { local, workers } = this.#sources;
-    const live = workers.liveNow().map(({ id }) => id);
-    const near = (await this.#preferred(layout, live)).filter((id) => local.sharesNow(id));
-    return near.find((id) => locations.includes(id)) ?? near[0];
-  }
-
-  async *#fetch(offset: number, length: number, signal: AbortSignal): AsyncGenerator<Uint8Array> {
-    const layout = this.#known(offset) ?? (await this.#locate(offset));
-    const { workers, blocks, replicas } = this.#sources;
-    const live = await workers.live();
-    const order = await this.#preferred(
-      layout,
-      live.map((worker) => worker.id),
-    );
-    yield* readLayout(
-      layout,
-      { offset, length },
-      {
-        ...{ client: blocks, replicas, anyWorker: () => order, signal },
-        ...{ cache: layout.cache ?? true, promote: layout.promote, eager: this.#cachesEagerly },
-      },
-    );
-  }
-
-  /**
-   * Orders workers for UFS reads, with those on this machine first and unhealthy ones last. The
-   * list is rotated by inode number, so that different files go to different workers.
-   */
-  async #preferred(layout: FileLayout, live: WorkerId[]): Promise<WorkerId[]> {
-    if (live.length < 2) return live;
-    const turn = layout.status.inode % live.length;
-    const spread = [...live.slice(turn), ...live.slice(0, turn)];
-    const { replicas, local } = this.#sources;
-    const trusted = spread.filter((worker) => !replicas.avoids(worker));
-    const shared = await Promise.all(trusted.map((worker) => local.shares(worker)));
-    return [
-      ...trusted.filter((_, index) => shared[index]),
-      ...trusted.filter((_, index) => !shared[index]),
-      ...spread.filter((worker) => !trusted.includes(worker)),
-    ];
+  /** Like `#known`, but does not need to know where the blocks of a whole object are cached. */
+  #described(position: number): FileLayout | undefined {
+    const whole = this.#wholeObject;
+    return this.#known(position) ?? (whole && objectWindow(whole, position));
   }
 
   #known(position: number): FileLayout | undefined {
@@ -560,24 +430,48 @@ export class FileReader {
   }
 
   async #locateWindows(): Promise<void> {
-    const { inode, version, size } = this.#status;
+    const { version, size } = this.#status;
     const count = Math.min(Math.ceil(size / layoutWindowBytes), maxWindows);
     let next = 0;
     const lane = async () => {
-      while (next < count && !this.#closed) {
-        const window = next++;
-        if (this.#known(window * layoutWindowBytes) !== undefined) continue;
-        const layout = await this.#sources.layouts.fetch(inode, window * layoutWindowBytes);
-        if (layout.status.version !== version || this.#status.version !== version) return;
-        this.#windows.set(window, layout);
+      while (next < count && !this.#closed && this.#wholeObject === undefined) {
+        const position = next++ * layoutWindowBytes;
+        if (this.#known(position) === undefined) await this.#fetchWindow(position);
+        if (this.#status.version !== version || this.#known(position) === undefined) return;
       }
     };
     await Promise.all(Array.from({ length: Math.min(count, windowsAtOnce) }, lane));
   }
 
-  /** Fetches the layout at `position`, switching to the current version if it has changed. */
+  /** Fetches this version's layout at `position`. It stays unknown if the version is gone. */
+  #fetchWindow(position: number): Promise<void> {
+    const { inode, version } = this.#status;
+    const window = Math.floor(position / layoutWindowBytes);
+    const fetch = async () => {
+      const found = await this.#sources.layouts.fetch(inode, position).catch((error: unknown) => {
+        // A whole object needs the masters only to learn where its blocks are cached.
+        if (this.#wholeObject === undefined) throw error;
+      });
+      if (this.#status.version !== version) return;
+      const layout = found?.status.version === version ? found : this.#described(position);
+      if (layout !== undefined) this.#windows.set(window, layout);
+    };
+    // Keep the result, so that read-ahead does not ask again and again for a version that is gone.
+    if (!this.#fetching.has(window)) {
+      const forget = (error: unknown) => {
+        this.#fetching.delete(window);
+        throw error;
+      };
+      this.#fetching.set(window, fetch().catch(forget));
+    }
+    return this.#fetching.get(window)!;
+  }
+
+  /** Fetches the layout at `position`. Switches to the current version if this one has none. */
   async #locate(position: number): Promise<FileLayout> {
-    const layout = await this.#sources.layouts.fetch(this.#status.inode, position);
+    if (this.#wholeObject !== undefined) await this.#fetchWindow(position);
+    const layout =
+      this.#known(position) ?? (await this.#sources.layouts.fetch(this.#status.inode, position));
     if (layout.status.version !== this.#status.version) this.adopt(layout.status);
     this.#windows.set(Math.floor(position / layoutWindowBytes), layout);
     return layout;
@@ -606,19 +500,13 @@ export class FileReader {
   }
 }
 
-/** Converts a file position to a block file offset. The segment must not be a hole. */
-function inBlockFile(layout: FileLayout, { block, fileOffset }: Segment, position: number): number {
-  return block!.blockIndex * layout.blockSizeBytes + block!.offset + position - fileOffset;
-}
-
-/** Returns a segment's block if it is in the UFS and may be cached. */
-function storedBlock(layout: FileLayout, { block, locations }: Segment): UfsBlock | undefined {
-  const ufs = block === undefined ? undefined : sourceOf(layout, block);
-  if (block === undefined || ufs === undefined || layout.cache === false) return undefined;
-  const { writeId, blockIndex, length } = block;
-  const blockFile = { inode: layout.status.inode, writeId };
-  const { promote } = layout;
-  return { blockFile, blockIndex, blockLength: length, ufs, locations, promote };
+/** Returns the end of the segment or the hole that contains `position`. */
+function segmentEnd(layout: FileLayout, position: number): number {
+  const windowEnd = (Math.floor(position / layoutWindowBytes) + 1) * layoutWindowBytes;
+  const end = Math.min(layout.status.size, windowEnd);
+  const segment = segmentAt(layout, position);
+  if (segment === undefined) return nextSegmentStart(layout, position, end);
+  return Math.min(end, segment.fileOffset + segment.length);
 }
 
 /** Returns whether the failure means that the UFS object has changed or is gone. */

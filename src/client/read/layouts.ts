@@ -273,6 +273,25 @@ export class Layouts {
   }
 }
 
+/** Derives the window that contains `offset` from another layout with `objectHolders`. */
+export function objectWindow(layout: FileLayout, offset: number): FileLayout {
+  const { status, blockSizeBytes, ufs, objectHolders } = layout;
+  const from = offset - (offset % layoutWindowBytes);
+  const to = Math.min(status.size, from + layoutWindowBytes);
+  const segments: Segment[] = [];
+  for (
+    let blockIndex = Math.floor(from / blockSizeBytes);
+    blockIndex * blockSizeBytes < to;
+    blockIndex++
+  ) {
+    const fileOffset = blockIndex * blockSizeBytes;
+    const length = Math.min(blockSizeBytes, status.size - fileOffset);
+    const block = { writeId: ufs!.writeId, blockIndex, offset: 0, length };
+    segments.push({ fileOffset, length, block, locations: objectHolders! });
+  }
+  return { ...layout, segments };
+}
+
 /** Returns whether data has moved to other block files since the layout was fetched. */
 export function isMoved(layout: FileLayout, now: FileStatus): boolean {
   return (layout.status.placement ?? 0) < (now.placement ?? 0);

@@ -1,136 +1,128 @@
 /**
- * Read-ahead buffers (windows) for one version of a file. Sequential readers get growing,
- * prefetched windows; random reads are only rounded to whole pages.
+ * The read-ahead window of one version of a file. Reads that follow each other form a stream. A
+ * stream fetches as far ahead as it has already read, so its window doubles with each round trip.
+ * The window is divided into parts, which are fetched concurrently. A far seek starts a new stream.
  *
  * Invariants
- * 1. Windows of one reader never overlap, and at most `windowsPerReader` exist.
- * 2. All readers share a memory budget. When it is exhausted, windows have the minimum size.
- * 3. A window is at most `growth` times the sequential run so far, or the page-aligned request.
+ * 1. How far a stream reads ahead depends on the reads alone, never on what is cached.
+ * 2. Nothing is fetched beyond the range given to `expect`.
+ * 3. Parts never overlap. Only a part that a read is waiting for may exceed the memory budget.
  */
+import { pageBytes } from "../../blocks/pages.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
+import type { ReadRange } from "../file-system.ts";
 
-/** Alignment of random reads. */
-const pageBytes = 16 * 1024;
-/** Size of a sequential read-ahead buffer once the client's read-ahead memory is used up. */
-const smallestWindowBytes = 128 * 1024;
-const largestWindowBytes = 4 * 1024 * 1024;
-const growth = 4;
-const windowsPerReader = 4;
+const MiB = 1024 * 1024;
+/** A small read is extended to a multiple of this. */
+const alignmentBytes = 16 * 1024;
+/** The first window of a range that the caller is known to want. */
+const minWindowBytes = 8 * MiB;
+const maxWindowBytes = 64 * MiB;
+/** Parts are small enough that a window has at least this many. */
+const minParts = 8;
+const maxPartBytes = 4 * MiB;
+/** Limits the parts of one stream if the file is fragmented. */
+const maxParts = 64;
+const maxStreams = 32;
+/**
+ * The kernel may deliver sequential reads out of order. A read still continues a stream if its
+ * distance from the expected offset is at most `jitterReads` times its length, up to `jitterBytes`.
+ */
+const jitterReads = 16;
+const jitterBytes = 2 * MiB;
 
-/** Fetches [offset, offset + length) in order; ends after exactly `length` bytes or rejects. */
-export type Fetch = (
-  offset: number,
-  length: number,
-  signal: AbortSignal,
-) => AsyncIterable<Uint8Array>;
+export interface PartSource {
+  /**
+   * Returns the end of a part that starts at `offset` and has at most `maxBytes`. Returns undefined
+   * at the end of the file, or if the location of the data is not known yet.
+   */
+  partEnd(offset: number, maxBytes: number): number | undefined;
+  /** Yields the bytes in order, or nothing if they can now be read on this machine. */
+  fetch(range: ReadRange, signal: AbortSignal): AsyncIterable<Uint8Array>;
+}
 
 /** Limits the total memory that a client uses for read-ahead, across all open files. */
 export class ReadBudget {
+  usedBytes = 0;
+  /** The bytes that all streams have read. Serves as the clock by which streams become idle. */
+  readBytes = 0;
+  /** The streams that have parts, least recently read first. */
+  readonly streams = new Set<Stream>();
   readonly #limitBytes: number;
-  #usedBytes = 0;
 
-  constructor(limitBytes = 128 * 1024 * 1024) {
+  constructor(limitBytes = 128 * MiB) {
     this.#limitBytes = limitBytes;
   }
 
-  get usedBytes(): number {
-    return this.#usedBytes;
-  }
-
   /**
-   * Returns the size to allocate for a read-ahead buffer: `requested`, or less if memory is low.
+   * Returns whether a stream may have `bytes` more. It gets at most as much as stays free, which
+   * divides the memory evenly among busy streams. Idle streams give theirs up.
    */
-  affordable(requested: number): number {
-    const left = this.#limitBytes - this.#usedBytes;
-    return Math.min(requested, Math.max(smallestWindowBytes, Math.floor(left / 8)));
-  }
-
-  take(bytes: number): void {
-    this.#usedBytes += bytes;
-  }
-
-  giveBack(bytes: number): void {
-    this.#usedBytes -= bytes;
+  allows(stream: Stream, bytes: number): boolean {
+    const fits = () => stream.heldBytes + bytes <= this.#limitBytes - this.usedBytes;
+    for (const other of this.streams) {
+      if (fits() || other === stream || this.readBytes - other.readAt < this.#limitBytes) break;
+      other.restart(other.end);
+    }
+    return fits();
   }
 }
 
-class Window {
+class Part {
   readonly start: number;
   readonly end: number;
-  readonly #bytes: Buffer;
-  readonly #abort = new AbortController();
-  #filled = 0;
-  #failure: WeirError | undefined;
-  #settled = false;
-  #waiters: (() => void)[] = [];
-  /**
-   * Number of reads waiting for this buffer's data. The buffer is not evicted while there are any.
-   */
+  readonly abort = new AbortController();
+  /** Number of reads that are waiting for this part. */
   readers = 0;
+  copiedBytes = 0;
+  readonly #chunks: Uint8Array[] = [];
+  #filled = 0;
+  #outcome: "done" | WeirError | undefined;
+  readonly #waiters: (() => void)[] = [];
 
-  constructor(start: number, end: number, fetch: Fetch, spare: Buffer | undefined) {
+  constructor(start: number, end: number) {
     this.start = start;
     this.end = end;
-    this.#bytes = spare?.length === end - start ? spare : Buffer.allocUnsafeSlow(end - start);
-    void this.#fill(fetch);
   }
 
-  get failed(): boolean {
-    return this.#failure !== undefined;
-  }
-
-  /** Fills `target` from file offset `position`, waiting until those bytes have been fetched. */
-  async copy(target: Uint8Array, position: number): Promise<void> {
-    const from = position - this.start;
-    const to = from + target.length;
-    this.readers++;
-    try {
-      while (this.#filled < to) {
-        if (this.#failure !== undefined) throw this.#failure;
-        await new Promise<void>((resolve) => this.#waiters.push(resolve));
-      }
-    } finally {
-      this.readers--;
-    }
-    target.set(this.#bytes.subarray(from, to));
-  }
-
-  /** The buffer if it can be reused; undefined while a fetch or a read still uses it. */
-  get idleBuffer(): Buffer | undefined {
-    return this.#settled && this.readers === 0 ? this.#bytes : undefined;
-  }
-
-  drop(): void {
-    if (!this.#settled) this.#abort.abort();
-  }
-
-  async #fill(fetch: Fetch): Promise<void> {
+  /** Fetches the part, and returns whether it now holds its bytes. Never rejects. */
+  async fill(source: PartSource): Promise<boolean> {
+    const { signal } = this.abort;
     const length = this.end - this.start;
     try {
-      for await (const chunk of fetch(this.start, length, this.#abort.signal)) {
-        this.#bytes.set(chunk, this.#filled);
+      for await (const chunk of source.fetch({ offset: this.start, length }, signal)) {
+        this.#chunks.push(chunk);
         this.#filled += chunk.length;
         this.#wake();
       }
-      if (this.#filled < length) {
-        throw new WeirError(
-          "Corrupt",
-          `Cannot read ${length} bytes: the source ended after ${this.#filled}`,
-        );
-      }
-    } catch (error) {
-      this.#failure = this.#abort.signal.aborted
-        ? new WeirError(
-            "Stale",
-            "Cannot continue reading: the reader switched to another version",
-            {
-              cause: error,
-            },
-          )
-        : toWeirError(error, "Cannot read ahead");
+      this.#outcome = "done";
+    } catch (cause) {
+      this.#outcome = signal.aborted ? switched(cause) : toWeirError(cause, "Cannot read ahead");
     }
-    this.#settled = true;
     this.#wake();
+    return this.#filled === length;
+  }
+
+  /** Fills `target` from file offset `position`. Returns false if the source yielded no bytes. */
+  async copy(target: Uint8Array, position: number): Promise<boolean> {
+    const from = position - this.start;
+    const to = from + target.length;
+    this.readers++;
+    while (this.#filled < to && this.#outcome === undefined) {
+      await new Promise<void>((resolve) => this.#waiters.push(resolve));
+    }
+    this.readers--;
+    if (this.#filled < to && this.#outcome instanceof WeirError) throw this.#outcome;
+    if (this.#filled < to) return false;
+    let at = 0;
+    for (const chunk of this.#chunks) {
+      if (at < to && at + chunk.length > from) {
+        target.set(chunk.subarray(Math.max(0, from - at), to - at), Math.max(0, at - from));
+      }
+      at += chunk.length;
+    }
+    this.copiedBytes += target.length;
+    return true;
   }
 
   #wake(): void {
@@ -138,129 +130,225 @@ class Window {
   }
 }
 
-export class ReadAhead {
-  readonly #fetch: Fetch;
+/** A series of reads that follow each other, and the parts that were fetched for it. */
+class Stream {
+  /** The reads lie in [start, end), and total `bytes`. */
+  start: number;
+  end: number;
+  bytes = 0;
+  /** Where the next part starts. */
+  next = 0;
+  heldBytes = 0;
+  /** The value of `ReadBudget.readBytes` after the last read. */
+  readAt = 0;
+  readonly parts = new Set<Part>();
   readonly #budget: ReadBudget;
-  /** The read-ahead buffers, least recently used first. */
-  #windows: Window[] = [];
-  readonly #run = new ReadRun();
 
-  constructor(fetch: Fetch, budget: ReadBudget) {
-    this.#fetch = fetch;
+  constructor(offset: number, budget: ReadBudget) {
+    this.start = this.end = offset;
     this.#budget = budget;
   }
 
-  /** Fills `target` from `offset`. Neither the read nor the prefetch may extend past `limit`. */
-  async read(target: Uint8Array, offset: number, limit: number): Promise<void> {
-    this.#run.note(offset, target.length);
-    let done = 0;
-    while (done < target.length) {
-      const position = offset + done;
-      const window = this.#windowAt(position, target.length - done, limit);
-      const length = Math.min(target.length - done, window.end - position);
-      // Start the copy before prefetching. That marks this buffer as in use, so the prefetch cannot
-      // evict it.
-      const copied = window.copy(target.subarray(done, done + length), position);
-      if (this.#run.streak > 1 && position + length > (window.start + window.end) / 2) {
-        if (window.end < limit && !this.#holds(window.end)) this.#windowAt(window.end, 1, limit);
-      }
-      await copied;
-      done += length;
-    }
+  /** Records a read. Returns the length of the run before it, or 0 if much of that was skipped. */
+  note(offset: number, length: number): number {
+    const skipped = this.end - this.start - this.bytes;
+    if (skipped > this.bytes / 4 + jitterBytes) this.restart(offset);
+    const run = skipped > this.bytes / 4 ? 0 : Math.min(this.bytes, this.end - this.start);
+    this.start = Math.min(this.start, offset);
+    this.end = Math.max(this.end, offset + length);
+    this.bytes += length;
+    this.readAt = this.#budget.readBytes += length;
+    if (this.#budget.streams.delete(this)) this.#budget.streams.add(this);
+    return run;
   }
 
-  /** Discards all read-ahead buffers. Reads that are waiting for them fail with `Stale`. */
-  clear(): void {
-    for (const window of this.#windows) this.#release(window);
-    this.#windows = [];
-    this.#run.break();
+  /** Closes the window. Parts that a read is waiting for are not cancelled. */
+  restart(offset: number): void {
+    for (const part of this.parts) this.drop(part);
+    this.start = this.end = offset;
+    this.bytes = this.next = 0;
   }
 
-  #holds(position: number): boolean {
-    return this.#windows.some((window) => window.start <= position && position < window.end);
+  add(part: Part): void {
+    this.parts.add(part);
+    this.#budget.streams.add(this);
+    this.heldBytes += part.end - part.start;
+    this.#budget.usedBytes += part.end - part.start;
   }
 
-  #windowAt(position: number, requested: number, limit: number): Window {
-    const index = this.#windows.findIndex(
-      (window) => window.start <= position && position < window.end,
-    );
-    const found = this.#windows[index];
-    if (found !== undefined) {
-      this.#windows.splice(index, 1);
-      if (!found.failed) {
-        this.#windows.push(found);
-        return found;
-      }
-      this.#release(found);
-    }
-    const { start, end } = this.#rangeAt(position, requested, limit);
-    // Reuse the memory of an evicted buffer. Such buffers are usually in V8's old generation, so
-    // they would otherwise pile up until the next full garbage collection.
-    let spare: Buffer | undefined;
-    while (this.#windows.length >= windowsPerReader) {
-      const idle = this.#windows.findIndex((each) => each.readers === 0);
-      if (idle < 0) break;
-      spare = this.#windows[idle]!.idleBuffer;
-      this.#release(this.#windows[idle]!);
-      this.#windows.splice(idle, 1);
-    }
-    this.#budget.take(end - start);
-    const window = new Window(start, end, this.#fetch, spare);
-    this.#windows.push(window);
-    return window;
-  }
-
-  #rangeAt(position: number, requested: number, limit: number) {
-    let start = position;
-    let size: number;
-    if (this.#run.streak === 0) {
-      start = position - (position % pageBytes);
-      size = Math.ceil((position + requested) / pageBytes) * pageBytes - start;
-    } else {
-      const grown = Math.min(growth * this.#run.bytes, largestWindowBytes);
-      size = Math.max(requested, this.#budget.affordable(grown));
-    }
-    let end = Math.min(start + size, limit);
-    for (const other of this.#windows) {
-      if (other.start > position) end = Math.min(end, other.start);
-      else if (other.end <= position) start = Math.max(start, other.end);
-    }
-    return { start, end };
-  }
-
-  #release(window: Window): void {
-    window.drop();
-    this.#budget.giveBack(window.end - window.start);
+  drop(part: Part, { cancels = part.readers === 0 } = {}): void {
+    if (!this.parts.delete(part)) return;
+    if (cancels) part.abort.abort(cancelled);
+    if (this.parts.size === 0) this.#budget.streams.delete(this);
+    this.heldBytes -= part.end - part.start;
+    this.#budget.usedBytes -= part.end - part.start;
   }
 }
 
-/**
- * The kernel may deliver sequential reads out of order. A read still counts as sequential if its
- * distance from the expected offset is at most `jitterReads` times its length, up to `jitterBytes`.
- */
-const jitterReads = 16;
-const jitterBytes = 2 * 1024 * 1024;
+const cancelled = new WeirError("Cancelled", "The data that was read ahead is no longer wanted");
 
-/** Detects sequential access from read offsets. */
-export class ReadRun {
-  /** Consecutive sequential reads. A first read at the start of the file counts as one. */
-  streak = 0;
-  /** Total bytes in the current series of sequential reads, including its first read. */
-  bytes = 0;
-  /** Where the next read of a sequential reader starts. */
-  #expected = 0;
+/** A read in progress. */
+export interface Read {
+  readonly stream: Stream;
+  /** The end of the bytes that the caller is known to want. */
+  readonly wantedEnd: number;
+  /** The end of the bytes that may be fetched. */
+  readonly limit: number;
+}
 
-  note(offset: number, length: number): void {
+export class ReadAhead {
+  readonly #source: PartSource;
+  readonly #budget: ReadBudget;
+  /** Least recently read first. */
+  readonly #streams = new Set<Stream>();
+  #expected: ReadRange = { offset: 0, length: 0 };
+  #isClosed = false;
+
+  constructor(source: PartSource, budget: ReadBudget) {
+    this.#source = source;
+    this.#budget = budget;
+  }
+
+  /** Implements `FileHandle.expect`. */
+  expect(range: ReadRange): void {
+    this.#expected = range;
+  }
+
+  /** Records a read and decides how far to fetch for it. Fetches nothing yet. */
+  begin(offset: number, length: number): Read {
+    const stream = this.#streamAt(offset, length) ?? new Stream(offset, this.#budget);
+    this.#use(stream);
+    const run = stream.note(offset, length);
+    const wantedEnd = offset + length;
+    const expectedEnd = this.#expected.offset + this.#expected.length;
+    if (offset >= this.#expected.offset && wantedEnd <= expectedEnd) {
+      return { stream, wantedEnd: expectedEnd, limit: expectedEnd };
+    }
+    // The kernel's own read-ahead arrives as up to 1 MiB of small reads or four large ones. A
+    // program that reads only a header causes as much, so that must not open the window.
+    if (run >= clamp(4 * length, MiB, 4 * MiB)) {
+      return { stream, wantedEnd, limit: wantedEnd + Math.min(run, maxWindowBytes) };
+    }
+    // The rest of a page costs no UFS traffic, because workers fetch whole pages.
+    const padded = roundUp(wantedEnd + 4 * run, alignmentBytes);
+    return { stream, wantedEnd, limit: Math.min(padded, roundUp(wantedEnd, pageBytes)) };
+  }
+
+  /** Moves the window after the caller has read up to `position` without a part. */
+  advance(read: Read, position: number): void {
+    if (!this.#isClosed) this.#extend(read, position, false);
+  }
+
+  /**
+   * Waits for the part at `position`, and returns how many bytes of `target` it covers. If they
+   * were not copied, they can now be read on this machine.
+   */
+  async read(
+    read: Read,
+    target: Uint8Array,
+    position: number,
+  ): Promise<{ length: number; isCopied: boolean }> {
+    if (!this.#isClosed && !this.#partAt(position)) this.#extend(read, position, true);
+    const { stream, part } = this.#partAt(position) ?? {};
+    if (stream === undefined || part === undefined) throw switched();
+    const length = Math.min(target.length, part.end - position);
+    // Start the copy first. That marks the part as awaited, so that making space cannot cancel it.
+    const copying = part.copy(target.subarray(0, length), position);
+    this.advance(read, position);
+    const isCopied = await copying;
+    if (part.copiedBytes >= part.end - part.start) stream.drop(part, { cancels: false });
+    return { length, isCopied };
+  }
+
+  /** Discards all parts. Reads that are waiting for them fail with `Stale`. */
+  clear(): void {
+    for (const stream of this.#streams) {
+      for (const part of stream.parts) stream.drop(part, { cancels: true });
+    }
+    this.#streams.clear();
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.clear();
+  }
+
+  /** Starts the parts of the window at `position`. After a miss, looks for gaps in the window. */
+  #extend({ stream, wantedEnd, limit }: Read, position: number, isMiss: boolean): void {
+    if (!this.#streams.has(stream)) this.#use(stream);
+    for (const part of stream.parts) if (part.end + jitterBytes < position) stream.drop(part);
+    const windowBytes = clamp(position - stream.start, minWindowBytes, maxWindowBytes);
+    const partBytes = Math.min(2 ** Math.floor(Math.log2(windowBytes / minParts)), maxPartBytes);
+    let at = isMiss ? position : Math.max(position, stream.next);
+    while (at < Math.min(limit, position + windowBytes)) {
+      // A read that arrived late must not refetch what later reads have consumed.
+      if (at >= wantedEnd) at = Math.max(at, stream.end);
+      const known = this.#partAt(at)?.part.end;
+      let end = known ?? this.#source.partEnd(at, partBytes);
+      // Wait until a whole part fits in the window, or each small read would start a small part.
+      if (end === undefined || (end > limit && at >= wantedEnd)) break;
+      if (known === undefined) {
+        end = Math.min(end, limit, this.#nextPartStart(at));
+        const isAwaited = isMiss && at === position;
+        const hasSpace = () =>
+          stream.parts.size < maxParts && this.#budget.allows(stream, end! - at);
+        if (!isAwaited && !hasSpace()) break;
+        this.#start(stream, new Part(at, end));
+      }
+      at = end;
+    }
+    stream.next = at;
+  }
+
+  #start(stream: Stream, part: Part): void {
+    stream.add(part);
+    void part.fill(this.#source).then((isFull) => isFull || stream.drop(part, { cancels: false }));
+  }
+
+  /** Returns the stream that a read continues: the nearest that ends or has its window there. */
+  #streamAt(offset: number, length: number): Stream | undefined {
     const jitter = Math.min(jitterReads * length, jitterBytes);
-    const sequential = Math.abs(offset - this.#expected) <= jitter;
-    this.streak = sequential ? this.streak + 1 : 0;
-    this.bytes = length + (sequential ? this.bytes : 0);
-    const end = offset + length;
-    this.#expected = sequential ? Math.max(this.#expected, end) : end;
+    let found: Stream | undefined;
+    for (const stream of this.#streams) {
+      if (offset < stream.end - jitter || offset > Math.max(stream.end + jitter, stream.next))
+        continue;
+      if (!found || Math.abs(offset - stream.end) <= Math.abs(offset - found.end)) found = stream;
+    }
+    return found;
   }
 
-  break(): void {
-    this.streak = 0;
-    this.bytes = 0;
+  #use(stream: Stream): void {
+    this.#streams.delete(stream);
+    if (this.#streams.add(stream).size <= maxStreams) return;
+    const [oldest] = this.#streams;
+    oldest!.restart(0);
+    this.#streams.delete(oldest!);
   }
+
+  #partAt(position: number): { stream: Stream; part: Part } | undefined {
+    for (const stream of this.#streams) {
+      for (const part of stream.parts) {
+        if (part.start <= position && position < part.end) return { stream, part };
+      }
+    }
+    return undefined;
+  }
+
+  #nextPartStart(position: number): number {
+    const starts = [...this.#streams].flatMap(({ parts }) => [...parts].map(({ start }) => start));
+    return Math.min(...starts.filter((start) => start > position));
+  }
+}
+
+function switched(cause?: unknown): WeirError {
+  const text = "Cannot continue reading: the reader was closed or switched to another version";
+  return new WeirError("Stale", text, { cause });
+}
+
+function clamp(value: number, min: number, max: number): number {
+  return Math.max(min, Math.min(value, max));
+}
+
+function roundUp(value: number, unit: number): number {
+  return Math.ceil(value / unit) * unit;
 }

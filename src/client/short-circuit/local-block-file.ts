@@ -1,6 +1,5 @@
 /**
- * Reads a co-located worker's block file directly (a short-circuit read), through a descriptor
- * opened while holding a lease on it. Callers must verify the bytes; see verified-block-file.ts.
+ * Reads a co-located worker's block file directly (a short-circuit read). Callers must verify the bytes; see verified-block-file.ts.
  */
 import { readSync } from "node:fs";
 import type { ReadableFile, TierFile } from "../../lib/os/guarded-file.ts";
@@ -8,31 +7,20 @@ import type { BytesTaker } from "../file-system.ts";
 
 export type LocalFileHandle = ReadableFile & Pick<TierFile, "stat">;
 
-/** A block file on this machine, or a block of one, open for reading. */
+/** A block file on this machine open for reading. */
 export class LocalBlockFile {
-  /** Number of readable bytes. Grows while a block is loading. */
+  /** Number of readable bytes. */
   length: number;
-  /** `st_ino` of the file, where it is known. */
-  readonly fileId: number | undefined;
   readonly #file: LocalFileHandle;
   readonly #base: number;
   readonly #inMemory: boolean;
   #reads = 0;
   #retired = false;
 
-  constructor(
-    file: LocalFileHandle,
-    options: {
-      base: number;
-      length: number;
-      fileId: number | undefined;
-      inMemory: boolean;
-    },
-  ) {
+  constructor(file: LocalFileHandle, options: { base: number; length: number; inMemory: boolean }) {
     this.#file = file;
     this.#base = options.base;
     this.length = options.length;
-    this.fileId = options.fileId;
     this.#inMemory = options.inMemory;
   }
 

@@ -1,5 +1,5 @@
 /**
- * Short-circuit reads: reads block files directly from a co-located worker's tier directories. A
+ * Short-circuit reads of leased block files, for dirty data and FUSE passthrough. A
  * worker counts as co-located if this process can read those directories, whatever its host name.
  *
  * Invariants
@@ -17,7 +17,7 @@ import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { smallFileBytes } from "../../lib/os/memory-file.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
-import { type BlockRead, type BlockFileId, blockFileName } from "../../blocks/types.ts";
+import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { LocalFile } from "../file-system.ts";
@@ -38,14 +38,6 @@ const openFiles = 256;
  * and must happen before a writer that needs the space times out.
  */
 const idleCheckMs = 2000;
-
-/** A block that can be loaded from the UFS. */
-export interface UfsBlock
-  extends Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength" | "promote"> {
-  readonly ufs: NonNullable<BlockRead["ufs"]>;
-  /** Workers with a replica. */
-  readonly locations: readonly WorkerId[];
-}
 
 /** Keeps a block file leased while its descriptor is used elsewhere, such as by the kernel. */
 interface Hold {
@@ -72,8 +64,6 @@ interface Entry {
   retryAtMs: number;
   /** Callers that obtained the descriptor from `hold` and have not released it yet. */
   readonly holds: Set<Hold>;
-  /** A pending request that waits for the worker to load more of this block. */
-  growing?: Promise<boolean> | undefined;
 }
 
 /** The local file and range that a worker returns with a lease. */
@@ -85,7 +75,7 @@ export class LocalStorage {
   readonly sharing: ColocatedWorkers;
   readonly #clock: Clock;
   readonly #logger: Logger;
-  /** The open block files and blocks by name, least recently used first. */
+  /** The open block files by name, least recently used first. */
   readonly #entries = new Map<string, Entry>();
   #stopLooking: (() => void) | undefined;
   #closed = false;
@@ -141,13 +131,7 @@ export class LocalStorage {
         const local = await raced.opened;
         return local !== undefined && local.length >= length ? local : undefined;
       }
-      const { inode, writeId } = blockFile;
-      const opening = this.#open(name, { blockFile, blockIndex: 0 }, shared, () =>
-        this.#requestLease(shared, workerApi.leaseBlockFile, {
-          blockFile: { inode, writeId },
-          promote,
-        }),
-      );
+      const opening = this.#open(blockFile, shared, promote);
       previous = this.#entries.get(name);
       const local = await opening;
       if (local !== undefined && local.length >= length) return local;
@@ -185,49 +169,6 @@ export class LocalStorage {
     };
   }
 
-  /** Returns the block if it is already open. It may be only partly loaded. */
-  openedBlock(block: BlockName): VerifiedBlockFile | undefined {
-    return this.#use(blockName(block))?.local;
-  }
-
-  /**
-   * Opens a block once its first `end` bytes are local, asking `worker` to load it if necessary. An
-   * `end` of 0 is a prefetch, which a busy worker skips. Returns undefined if the worker is not
-   * co-located or declines.
-   */
-  async openBlock(
-    block: UfsBlock,
-    worker: WorkerId,
-    end: number,
-  ): Promise<VerifiedBlockFile | undefined> {
-    const name = blockName(block);
-    const { blockFile, blockIndex, blockLength, ufs, promote } = block;
-    const { inode, writeId } = blockFile;
-    const from = block.locations.filter((each) => each !== worker);
-    const request = { blockFile: { inode, writeId }, blockIndex, blockLength, ufs, from, promote };
-    const shared = await this.sharing.prove(worker);
-    if (shared === undefined) return undefined;
-    const leaseTo = (min: number) =>
-      this.#requestLease(shared, workerApi.leaseBlock, { ...request, end: min });
-    while (!this.#closed) {
-      const known = this.#use(name);
-      const local = await (known?.opened ??
-        this.#open(name, block, shared, () => leaseTo(end), end === 0 ? 0 : refusalMs));
-      if (local !== undefined && local.length >= end) return local;
-      if (known === undefined) {
-        if (local === undefined) return undefined;
-      } else if (local === undefined) {
-        if (this.#clock.monotonicMs() < known.retryAtMs) return undefined;
-        this.#drop(name, known);
-      } else {
-        // All waiting readers share one request, which returns as soon as the block grows.
-        known.growing ??= this.#grow(name, known, () => leaseTo(local.length + 1));
-        if (!(await known.growing)) return undefined;
-      }
-    }
-    return undefined;
-  }
-
   /** Whether this process reads the worker's storage directly. */
   async shares(worker: WorkerId): Promise<boolean> {
     return (await this.sharing.prove(worker)) !== undefined;
@@ -247,37 +188,36 @@ export class LocalStorage {
     await Promise.all(entries.map(async (entry) => (await entry.opened)?.file.retire()));
   }
 
-  /**
-   * Takes a lease on a block file and opens it. If that fails, it is not retried for `refusedMs`.
-   */
+  /** Takes a lease on a block file and opens it. If that fails, it is not retried for a while. */
   async #open(
-    name: string,
-    first: BlockName,
+    { inode, writeId }: BlockFileId,
     shared: ColocatedWorker,
-    lease: () => Promise<Address | undefined>,
-    refusedMs = refusalMs,
+    promote: boolean | undefined,
   ): Promise<VerifiedBlockFile | undefined> {
-    const { blockFile } = first;
+    const blockFile = { inode, writeId };
+    const name = blockFileName(blockFile);
     const { connection } = shared;
     const checks: Checks = {
-      fetch: async (index) => {
-        const request = { blockFile, blockIndex: first.blockIndex + index };
+      fetch: async (blockIndex) => {
+        const request = { blockFile, blockIndex };
         return (await this.#call(connection, workerApi.blockChecksums, request))?.block;
       },
-      onFailure: async (index, offset) => {
+      onFailure: async (blockIndex, offset) => {
         if (entry.isDropped) return;
         this.#drop(name, entry);
         // Wait for the worker's verdict, so that the next lease is of an intact replica.
-        const request = { blockFile, blockIndex: first.blockIndex + index, offset };
+        const request = { blockFile, blockIndex, offset };
         await connection
           .call(workerApi.verifyBlock, request, { deadlineMs: callTimeoutMs })
           .catch(() => undefined);
       },
     };
+    const leasing = this.#call(connection, workerApi.leaseBlockFile, { blockFile, promote });
     const entry: Entry = {
       blockFile,
       shared,
-      opened: lease().then((address) => {
+      opened: leasing.then((lease) => {
+        const address = lease?.address;
         if (address !== undefined) shared.leased.add(blockFileName(blockFile));
         return this.#openAt(shared, address, checks);
       }),
@@ -286,7 +226,7 @@ export class LocalStorage {
       isDropped: false,
       wasUsed: true,
       holds: new Set(),
-      retryAtMs: this.#clock.monotonicMs() + refusedMs,
+      retryAtMs: this.#clock.monotonicMs() + refusalMs,
     };
     this.#entries.set(name, entry);
     entry.local = await entry.opened;
@@ -295,35 +235,6 @@ export class LocalStorage {
     this.#evict();
     this.#lookForIdleLater();
     return entry.local;
-  }
-
-  /**
-   * Waits for the worker to load more of a block, then updates the readable length. Returns false
-   * if the request fails or the worker now stores the block in a different file.
-   */
-  async #grow(
-    name: string,
-    entry: Entry,
-    lease: () => Promise<Address | undefined>,
-  ): Promise<boolean> {
-    const address = await lease();
-    entry.growing = undefined;
-    const { local } = entry;
-    if (address === undefined || local === undefined || address.fileId !== local.file.fileId) {
-      this.#drop(name, entry);
-      return false;
-    }
-    local.extend(address);
-    return true;
-  }
-
-  /** Requests a lease. Returns undefined if the worker lacks the data or does not respond. */
-  async #requestLease<Request>(
-    { connection }: ColocatedWorker,
-    method: Method<Request, { readonly address: Address | undefined }>,
-    request: Request,
-  ): Promise<Address | undefined> {
-    return (await this.#call(connection, method, request))?.address;
   }
 
   async #call<Request, Response>(
@@ -346,29 +257,18 @@ export class LocalStorage {
     checks: Checks,
   ): Promise<VerifiedBlockFile | undefined> {
     if (address === undefined) return undefined;
-    const { path, offset, length, fileId, blockSizeBytes } = address;
+    const { path, offset, length, firstBlock, blockSizeBytes } = address;
     const directory = shared.directoryOf(path);
     if (directory === undefined || blockSizeBytes === 0) return undefined;
-    // A lease with a `fileId` covers one block, so its `length` is not the size of the file.
-    const isSmall = fileId === undefined && length <= smallFileBytes;
+    const isSmall = length <= smallFileBytes;
     const file = await openForReading(directory, path, { isSmall }).catch(() => undefined);
     if (file === undefined) return undefined;
-    const found = fileId === undefined ? undefined : await file.stat().catch(() => undefined);
-    if (found?.ino !== fileId) {
-      await file.close();
-      return undefined;
-    }
     shared.leases++;
     this.sharing.renewAfter(shared, address.leaseMs / 3);
     const { inMemory } = directory;
-    const unverified = new LocalBlockFile(file, { base: offset, length, fileId, inMemory });
-    const local = new VerifiedBlockFile(unverified, {
-      blockSizeBytes,
-      clock: this.#clock,
-      ...checks,
-    });
-    local.extend(address);
-    return local;
+    const unverified = new LocalBlockFile(file, { base: offset, length, inMemory });
+    const source = { base: 0, length, firstBlock, blockSizeBytes, clock: this.#clock, ...checks };
+    return new VerifiedBlockFile(unverified, source);
   }
 
   /**
@@ -471,12 +371,6 @@ export class LocalStorage {
   }
 }
 
-type BlockName = Pick<BlockRead, "blockFile" | "blockIndex">;
-
-function blockName({ blockFile, blockIndex }: BlockName): string {
-  return `${blockFileName(blockFile)}.${blockIndex}`;
-}
-
-function isBusy({ isOpening, growing, holds }: Entry): boolean {
-  return isOpening || growing !== undefined || holds.size > 0;
+function isBusy({ isOpening, holds }: Entry): boolean {
+  return isOpening || holds.size > 0;
 }

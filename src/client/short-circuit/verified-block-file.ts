@@ -24,8 +24,12 @@ const stepBytes = 1024 * 1024;
 /** Shared by all files, so it must not be used across an await. */
 const scratch = Buffer.allocUnsafeSlow(unitBytes);
 
-/** Block indexes count from the start of the `LocalBlockFile`. Neither function rejects. */
+/** Positions and block indexes count from `base`. Neither function rejects. */
 export interface ChecksumSource {
+  /** Where the `length` readable bytes start in the `LocalBlockFile`. */
+  readonly base: number;
+  readonly length: number;
+  readonly firstBlock: BlockCrcs;
   readonly blockSizeBytes: number;
   readonly clock: Pick<Clock, "monotonicMs">;
   /** Fetches a block's checksums. Returns undefined if the worker cannot supply them. */
@@ -44,28 +48,19 @@ export class VerifiedBlockFile {
   readonly file: LocalBlockFile;
   readonly #source: ChecksumSource;
   readonly #blocks = new Map<number, Block>();
-  #length = 0;
+  /** Number of readable bytes. */
+  readonly length: number;
 
   constructor(file: LocalBlockFile, source: ChecksumSource) {
     this.file = file;
     this.#source = source;
-  }
-
-  /** Number of readable bytes. Grows while a block is loading. */
-  get length(): number {
-    return this.#length;
-  }
-
-  /** Makes `length` bytes readable. `firstBlock` has the checksums of block 0. */
-  extend({ length, firstBlock }: { length: number; firstBlock: BlockCrcs }): void {
-    this.#length = length;
-    this.file.length = Math.max(this.file.length, length);
-    this.#remember(0, firstBlock);
+    this.length = source.length;
+    this.#remember(0, source.firstBlock);
   }
 
   /** Fills `target` from `position`. If it returns false, `target` holds garbage. */
   async read(target: Uint8Array, position: number): Promise<boolean> {
-    if (position + target.length > this.#length) return false;
+    if (position + target.length > this.length) return false;
     const { blockSizeBytes } = this.#source;
     for (let done = 0; done < target.length; ) {
       const index = Math.floor((position + done) / blockSizeBytes);
@@ -86,17 +81,17 @@ export class VerifiedBlockFile {
    * On false the caller must use `read`, which fetches checksums and reports corruption.
    */
   show(position: number, length: number, take: BytesTaker): boolean {
-    const { blockSizeBytes } = this.#source;
+    const { base, blockSizeBytes } = this.#source;
     const block = this.#blocks.get(Math.floor(position / blockSizeBytes));
     const offset = position % blockSizeBytes;
     if (block === undefined || offset + length > block.length) return false;
     for (let at = unitStart(offset); at < offset + length; at += unitBytes) {
       if (this.#isVerified(block, at)) continue;
       const unit = scratch.subarray(0, block.length - at);
-      const isRead = this.file.readNow(unit, position - offset + at);
+      const isRead = this.file.readNow(unit, base + position - offset + at);
       if (!isRead || !this.#verify(block, at, unit)) return false;
     }
-    return this.file.show(position, length, take);
+    return this.file.show(base + position, length, take);
   }
 
   /**
@@ -106,7 +101,7 @@ export class VerifiedBlockFile {
   async verifyAll(): Promise<boolean> {
     const { blockSizeBytes } = this.#source;
     const steps: number[] = [];
-    for (let at = 0; at < this.#length; ) {
+    for (let at = 0; at < this.length; ) {
       const block = this.#blocks.get(Math.floor(at / blockSizeBytes));
       const offset = at % blockSizeBytes;
       if (block !== undefined && this.#isVerified(block, offset)) {
@@ -118,8 +113,8 @@ export class VerifiedBlockFile {
     }
     let buffer: Buffer | undefined;
     for (const at of steps) {
-      buffer ??= Buffer.allocUnsafeSlow(Math.min(stepBytes, this.#length));
-      if (!(await this.read(buffer.subarray(0, this.#length - at), at))) return false;
+      buffer ??= Buffer.allocUnsafeSlow(Math.min(stepBytes, this.length));
+      if (!(await this.read(buffer.subarray(0, this.length - at), at))) return false;
       await nextTurn();
     }
     return true;
@@ -135,7 +130,8 @@ export class VerifiedBlockFile {
     const from = this.#isVerified(block, offset) ? offset : unitStart(offset);
     const to = this.#isVerified(block, end - 1) ? end : unitEnd(end - 1);
     const bytes = to - from === target.length ? target : Buffer.allocUnsafeSlow(to - from);
-    if (!(await this.file.read(bytes, index * this.#source.blockSizeBytes + from))) return to - 1;
+    const { base, blockSizeBytes } = this.#source;
+    if (!(await this.file.read(bytes, base + index * blockSizeBytes + from))) return to - 1;
     for (let at = unitStart(from); at < to; at += unitBytes) {
       if (at < from || unitEnd(at) > to) continue;
       if (!this.#verify(block, at, bytes.subarray(at - from, unitEnd(at) - from))) return at;

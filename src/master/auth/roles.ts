@@ -48,7 +48,6 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   list: readers,
   pathOf: readers,
   prefetch: readers,
-  prefetchPartitions: readers,
   renewBlockToken: readers,
   workers: readers,
   mounts: readers,

@@ -213,14 +213,15 @@ function writeStateOf({ metastore }: MasterParts, { inode, writeId }: BlockFileN
 
 /**
  * Returns the read permissions to put in a token: one per block file, from its start to the end of
- * the last block that the layout uses.
+ * the last block that the layout uses or implies.
  */
-function grantsOf({ status, segments, ufs, blockSizeBytes }: FileLayout): Grant[] {
+function grantsOf(layout: FileLayout): Grant[] {
+  const { status, segments, ufs, blockSizeBytes, objectHolders } = layout;
   const grants = new Map<WriteId, Grant>();
   for (const { block } of segments) {
     if (block === undefined) continue;
     const { writeId } = block;
-    const size = block.blockIndex * blockSizeBytes + block.length;
+    const size = objectHolders ? status.size : block.blockIndex * blockSizeBytes + block.length;
     if (size <= (grants.get(writeId)?.size ?? 0)) continue;
     const object = ufs?.writeId === writeId ? ufs : block.staged;
     grants.set(writeId, {

@@ -1,9 +1,13 @@
-/** RPC handlers that load files into worker caches before a client reads them. */
+/** The RPC handler that loads files into worker caches before a client reads them. */
+import { byRendezvous } from "../../lib/rendezvous.ts";
+import type { Infer } from "../../lib/codec/schema.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import {
+  filesPerRead,
   isPartitionSize,
+  maxBulkFileBytes,
   maxBulkLoadFiles,
   maxPartitionBytes,
   partitionSamples,
@@ -11,72 +15,97 @@ import {
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { requireAccess, requireReachable } from "../auth/read-permissions.ts";
-import { partitionsAfter } from "../reads/partition-walk.ts";
-import { mountOf, primaryLinkOf } from "../state/core/queries.ts";
+import { hasAtMost, partitionsAfter } from "../reads/partition-walk.ts";
+import { inodeOf, may, mountOf, primaryLinkOf } from "../state/core/queries.ts";
 import { existingInode, type MasterParts } from "./context.ts";
 
-const partitionsPerCall = 12;
-/**
- * Number of partitions that one worker is asked to prefetch at a time. A worker runs 16 loads at
- * once, so even two such batches leave capacity for reads that clients are waiting on.
- */
-const partitionsPerWorker = 6;
+const partitionsPerCall = 32;
+const partitionBytesPerCall = 128 * 1024 * 1024;
+
+type Request = Infer<typeof masterApi.prefetch.request>;
 
 export function servePrefetch(server: RpcServer, parts: MasterParts): void {
   const { metastore } = parts;
 
-  server.handle(masterApi.prefetch, async ({ directory, inodes, near, caller }, { signal }) => {
-    const operation = `Cannot prefetch files of directory ${directory}`;
-    if (Math.max(inodes.length, near.length) > maxBulkLoadFiles) {
-      const reason = `expected at most ${maxBulkLoadFiles} files and workers`;
-      throw new WeirError("InvalidArgument", `${operation}: ${reason}`);
-    }
+  server.handle(masterApi.prefetch, async (request, { signal }) => {
+    const { files, workers, caller } = request;
     const { bulkLoader, layouts } = await parts.leader(signal);
-    requireReachable(metastore, caller, directory, "any");
-    const needed = permission.read | permission.execute;
-    requireAccess(metastore, caller, existingInode(metastore, directory), needed, operation);
-    const wanted = [...new Set(inodes)].filter(
-      (inode) =>
-        primaryLinkOf(metastore, inode)?.parent === directory &&
-        layouts.cacheFlagsOf(inode).cache !== false,
-    );
-    const files = await bulkLoader.load(wanted, near, { caller, signal });
-    return { loaded: files.map(({ id }) => id) };
-  });
-
-  server.handle(masterApi.prefetchPartitions, async (request, { signal }) => {
-    const { samples, after, workers, caller } = request;
-    if (samples.length !== partitionSamples || workers.length === 0) {
-      const reason = `expected ${partitionSamples} samples and at least one worker`;
-      throw new WeirError("InvalidArgument", `Cannot prefetch partitions: ${reason}`);
+    const maxFileBytes = files === undefined ? maxPartitionBytes : maxBulkFileBytes;
+    const isWanted = (inode: InodeId) => {
+      const file = inodeOf(metastore, inode);
+      if (file === undefined || !bulkLoader.isLoadable(file, maxFileBytes)) return false;
+      const mayRead =
+        file.attributesPending === true || may(metastore, caller, file, permission.read);
+      return mayRead && layouts.cacheFlagsOf(inode).cache !== false;
+    };
+    const chosen = files
+      ? smallFilesOf(parts, files, caller).filter(isWanted)
+      : await partitionsOf(parts, request, isWanted, signal);
+    if (chosen === undefined) return { loaded: [], isDeclined: false, isSparse: true };
+    const batches = new Map<WorkerId | undefined, InodeId[]>();
+    for (const inode of chosen) {
+      const [worker] = byRendezvous(workers, inode, 0);
+      batches.set(worker, [...(batches.get(worker) ?? []), inode]);
     }
-    const { attributes, bulkLoader, layouts, loader } = await parts.leader(signal);
-    for (const inode of [after, ...samples]) requireReachable(metastore, caller, inode, "first");
-    const mount = mountOf(metastore, existingInode(metastore, after).mountId);
-    // Do not prefetch from a local UFS: its latency is so low that prefetching gains little.
-    if (mount === undefined || mount.uri.startsWith("file:")) return { loaded: [] };
-
-    const load = (directory: InodeId) =>
-      Promise.all([attributes.load([directory], signal), loader.loadFirstPage(directory, signal)]);
-    const chosen: { inode: InodeId; size: number; worker: WorkerId }[] = [];
-    const batchOf = (id: WorkerId) =>
-      chosen.filter(({ worker }) => worker === id).map(({ inode }) => inode);
-    let leftBytes = request.maxBytes;
-    for await (const file of partitionsAfter({ reader: metastore, caller, load }, after, samples)) {
-      const { id: inode, size } = file;
-      if (!isPartitionSize(size) || !bulkLoader.isLoadable(file, maxPartitionBytes)) continue;
-      if (samples.includes(inode) || layouts.cacheFlagsOf(inode).cache === false) continue;
-      // Pick the worker by the same formula as clients do. A client's read then goes to this worker
-      // and shares the load if it is still running.
-      const worker = workers[inode % workers.length]!;
-      leftBytes -= size;
-      if (leftBytes < 0 || batchOf(worker).length === partitionsPerWorker) break;
-      if (chosen.push({ inode, size, worker }) === partitionsPerCall) break;
-    }
-    const batches = [...new Set(chosen.map(({ worker }) => worker))].map((id) =>
-      bulkLoader.load(batchOf(id), [id], { caller, signal, maxFileBytes: maxPartitionBytes }),
+    const load = { caller, signal, maxFileBytes, isPrefetch: true };
+    const results = await Promise.all(
+      Array.from(batches, ([id, inodes]) => bulkLoader.load(inodes, id ? [id] : [], load)),
     );
-    const loaded = new Set((await Promise.all(batches)).flat().map(({ id }) => id));
-    return { loaded: chosen.filter(({ inode }) => loaded.has(inode)) };
+    const sizes = new Map(results.flat().map(({ id, size }) => [id, size]));
+    const loaded = chosen
+      .filter((id) => sizes.has(id))
+      .map((inode) => ({ inode, size: sizes.get(inode)! }));
+    return {
+      loaded,
+      isDeclined: chosen.filter(isWanted).length > chosen.length / 2,
+      isSparse: false,
+    };
   });
+}
+
+function smallFilesOf(
+  { metastore }: MasterParts,
+  { directory, inodes }: NonNullable<Request["files"]>,
+  caller: Request["caller"],
+): InodeId[] {
+  const operation = `Cannot prefetch files of directory ${directory}`;
+  if (inodes.length > maxBulkLoadFiles) {
+    const reason = `expected at most ${maxBulkLoadFiles} files`;
+    throw new WeirError("InvalidArgument", `${operation}: ${reason}`);
+  }
+  requireReachable(metastore, caller, directory, "any");
+  const needed = permission.read | permission.execute;
+  requireAccess(metastore, caller, existingInode(metastore, directory), needed, operation);
+  return [...new Set(inodes)].filter((id) => primaryLinkOf(metastore, id)?.parent === directory);
+}
+
+/** Returns the next partitions, or undefined if the client has read too little of the data set. */
+async function partitionsOf(
+  parts: MasterParts,
+  { partitions, caller }: Request,
+  isWanted: (inode: InodeId) => boolean,
+  signal: AbortSignal,
+): Promise<InodeId[] | undefined> {
+  if (partitions?.samples.length !== partitionSamples) {
+    const reason = `expected files or ${partitionSamples} samples`;
+    throw new WeirError("InvalidArgument", `Cannot prefetch: ${reason}`);
+  }
+  const { metastore } = parts;
+  const { samples, after, reads, maxBytes } = partitions;
+  const { attributes, loader } = await parts.leader(signal);
+  for (const inode of [after, ...samples]) requireReachable(metastore, caller, inode, "first");
+  const mount = mountOf(metastore, existingInode(metastore, after).mountId);
+  // Do not prefetch from a local UFS: its latency is so low that prefetching gains little.
+  if (mount === undefined || mount.uri.startsWith("file:")) return [];
+  const load = (directory: InodeId) =>
+    Promise.all([attributes.load([directory], signal), loader.loadFirstPage(directory, signal)]);
+  const walk = { reader: metastore, caller, load };
+  if (!(await hasAtMost(walk, samples, reads * filesPerRead))) return undefined;
+  const chosen: InodeId[] = [];
+  let leftBytes = Math.min(maxBytes, partitionBytesPerCall);
+  for await (const { id, size } of partitionsAfter(walk, after, samples)) {
+    if (!isPartitionSize(size) || samples.includes(id) || !isWanted(id)) continue;
+    if ((leftBytes -= size) < 0 || chosen.push(id) === partitionsPerCall) break;
+  }
+  return chosen;
 }

@@ -88,6 +88,8 @@ export class Layouts {
       const fewer = max === undefined ? undefined : Math.max(Math.ceil(max / 2), minPageExtents);
       return this.layoutOf(inode, offset, length, fewer, version);
     }
+    const isPart = from < to && to - from < file.size;
+    const isObject = ufs !== undefined && file.form === "source" && file.source?.size === file.size;
     return {
       status: statusForOpen(this.#reader, file),
       blockSizeBytes,
@@ -95,6 +97,7 @@ export class Layouts {
       ufs,
       ...this.cacheFlagsOf(inode),
       end: to < asked ? to : undefined,
+      ...(isPart && isObject && { objectHolders: this.#locations.workersOf({ inode, ...ufs }) }),
     };
   }
 

@@ -6,6 +6,7 @@
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
+import { nearNames } from "../../rpc/protocol/bulk-reads.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Inode } from "../state/core/model.ts";
@@ -27,6 +28,30 @@ export interface PartitionWalk {
   readonly caller: Caller | undefined;
   /** Loads a directory's attributes and first entries from the UFS. */
   readonly load: (directory: InodeId) => Promise<unknown>;
+}
+
+/**
+ * Returns whether the part of the data set that `samples` span has at most about `limit` files. A
+ * directory that is too large to have been listed exceeds any limit.
+ */
+export async function hasAtMost(
+  { reader, caller, load }: PartitionWalk,
+  samples: readonly InodeId[],
+  limit: number,
+): Promise<boolean> {
+  const { path = [], root, names = [] } = commonAncestorOf(reader, samples) ?? {};
+  let files = 1;
+  for (const { parent } of path.toReversed()) {
+    const before = inodeOf(reader, parent);
+    if (before && may(reader, caller, before, permission.read)) await load(parent);
+    const directory = inodeOf(reader, parent);
+    if (directory?.loaded !== true) return false;
+    const near = parent === root ? await namesBelow(reader, root, nearNames, names[0]) : [];
+    const isNear = near.some(({ name }) => name === names.at(-1));
+    files *= Math.min(directory.childCount, isNear ? nearNames : Infinity);
+    if (files > limit) return false;
+  }
+  return root !== undefined;
 }
 
 /**
@@ -77,8 +102,8 @@ export async function* partitionsAfter(
 
 /**
  * Finds the nearest directory (`root`) that is the same number of levels above all the files.
- * `path` lists the directory entries from the first file up to `root`. Returns undefined if their
- * mount has no such directory.
+ * `path` lists the directory entries from the first file up to `root`, and `names` the entries of
+ * `root` that lead to the files. Returns undefined if their mount has no such directory.
  */
 function commonAncestorOf(reader: StateReader, files: readonly InodeId[]) {
   const path = [];
@@ -88,7 +113,8 @@ function commonAncestorOf(reader: StateReader, files: readonly InodeId[]) {
     if (links.length < level.length) break;
     path.push(links[0]!);
     level = links.map(({ parent }) => parent);
-    if (new Set(level).size === 1) return { root: level[0]!, path };
+    if (new Set(level).size === 1)
+      return { root: level[0]!, path, names: links.map(({ name }) => name).sort() };
   }
   return undefined;
 }

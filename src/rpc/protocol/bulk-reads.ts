@@ -5,8 +5,8 @@ export const maxBulkFileBytes = 256 * 1024;
 /** Maximum number of files in one `loadObjects` task or `prefetch` call. */
 export const maxBulkLoadFiles = 128;
 /** Concurrent UFS reads of one `loadObjects` task. */
-export const bulkLoadConcurrency = 16;
-/** Maximum number of block files in one `locateBlockFiles` or `touchBlockFiles` call. */
+export const bulkLoadConcurrency = 24;
+/** Maximum number of ranges in one `locatePages` or `touchPages` call. */
 export const maxLocatedFiles = 1024;
 
 /**
@@ -14,6 +14,13 @@ export const maxLocatedFiles = 1024;
  * mount does not verify more than this when it opens a file.
  */
 export const maxJoinedBytes = 64 * 1024 * 1024;
+
+/**
+ * Files are prefetched once a client has read one in `filesPerRead` of a directory or data set, or
+ * while its latest reads lie within `nearNames` names of each other.
+ */
+export const filesPerRead = 40;
+export const nearNames = 32;
 
 /** Largest file that is prefetched as a partition of a data set. */
 export const maxPartitionBytes = 16 * 1024 * 1024;

@@ -476,6 +476,11 @@ export const fileLayout = struct({
    * caller is a worker, because no tokens are needed then.
    */
   tokens: appended(list(blockToken)),
+  /**
+   * Set in a layout of part of a file that is all of the object `ufs`: the workers that cache some
+   * of it. The other segments follow from the file's size, and the tokens cover them too.
+   */
+  objectHolders: appended(list(workerId)),
 });
 export type FileLayout = Infer<typeof fileLayout>;
 

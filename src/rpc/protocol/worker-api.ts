@@ -36,8 +36,6 @@ const localFile = struct({
   blockSizeBytes: unsigned(),
   /** The checksums of the block at `offset`. `blockChecksums` returns those of later blocks. */
   firstBlock: blockCrcs,
-  /** The file's `st_ino`, to detect that the path was reused before the client opened it. */
-  fileId: appended(unsigned()),
 });
 
 /** Bytes [offset, offset + length) of a block, within one stripe. */
@@ -48,7 +46,7 @@ const pageRange = struct({
   offset: unsigned(),
   length: unsigned(),
   /** Where to load missing pages from. Without it, nothing is loaded. */
-  ufs: optional(
+  ufs: appended(
     struct({
       mountId: unsigned<MountId>(),
       path: name,
@@ -57,7 +55,7 @@ const pageRange = struct({
     }),
   ),
   /** Workers to copy missing pages from before falling back to the UFS. */
-  from: optional(list(unsigned<WorkerId>())),
+  from: appended(list(unsigned<WorkerId>())),
 });
 export type PageRange = Infer<typeof pageRange>;
 
@@ -117,31 +115,7 @@ export const workerApi = {
     "leaseBlockFile",
     struct({
       blockFile,
-      /** Promote the block file to the fastest tier. `leaseBlock` has the same option. */
-      promote: appended(boolean),
-    }),
-    struct({ address: optional(localFile) }),
-  ),
-  /**
-   * Leases one block of a persisted file for sequential reading, loading it if needed. Responds
-   * once bytes [0, end) are available, or after a second. Returns no location if the worker is not
-   * caching the block. An `end` of 0 requests a prefetch, which a busy worker may decline.
-   */
-  leaseBlock: method(
-    "leaseBlock",
-    struct({
-      blockFile,
-      blockIndex: unsigned(),
-      blockLength: unsigned(),
-      ufs: struct({
-        mountId: unsigned<MountId>(),
-        path: name,
-        fingerprint: text,
-        blockOffset: unsigned(),
-      }),
-      end: unsigned(),
-      /** Workers to copy the block from before falling back to the UFS. */
-      from: appended(list(unsigned<WorkerId>())),
+      /** Promote the block file to the fastest tier. */
       promote: appended(boolean),
     }),
     struct({ address: optional(localFile) }),
@@ -176,27 +150,6 @@ export const workerApi = {
     struct({ blockFile, blockIndex: unsigned(), offset: unsigned() }),
     struct({}),
   ),
-  /**
-   * Returns where up to `maxLocatedFiles` small block files are, without leasing them. They can
-   * move at any time, so the client must verify `crc` on each read. `file` is an index in `paths`.
-   */
-  locateBlockFiles: method(
-    "locateBlockFiles",
-    struct({ blockFiles: list(blockFile) }),
-    struct({
-      paths: list(text),
-      places: list(
-        optional(
-          struct({ file: unsigned(), offset: unsigned(), length: unsigned(), crc: unsigned() }),
-        ),
-      ),
-    }),
-  ),
-  /**
-   * Tells the worker which block files the client has read directly after `locateBlockFiles`, so
-   * that those reads count in its eviction and promotion decisions.
-   */
-  touchBlockFiles: method("touchBlockFiles", struct({ blockFiles: list(blockFile) }), struct({})),
   /**
    * Tells the worker which pages the client has read directly after `locatePages`, so that those
    * reads count in its eviction and promotion decisions.

@@ -4,10 +4,10 @@
  */
 import { allowsRead } from "../../blocks/access.ts";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
-import type { BlockClient, BlockFileId } from "../../blocks/types.ts";
-import { checksumOfChecksums, unitBytes } from "../../lib/codec/chunk-checksums.ts";
+import type { BlockClient } from "../../blocks/types.ts";
+import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { maxBulkFileBytes, maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
+import { maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
 import { type PageRange, workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
 import type { BlockToken, BlockTokens } from "../../security/block-tokens.ts";
@@ -82,37 +82,6 @@ export function serveLocations(
       const found = blockStore.stripes.find(page, page.offset, page.offset + 1);
       if (found === undefined || !shared(connection.id)?.has(found.blockFile.directory)) continue;
       blockStore.touch(found.blockFile, found.index);
-    }
-    return {};
-  });
-
-  const find = (ids: readonly BlockFileId[], connection: number) => {
-    requireFew(ids.length);
-    const directories = shared(connection);
-    return ids.map((id) => {
-      const found = blockStore.peek(id) ?? blockStore.peek({ ...id, stripe: 0 });
-      return found && directories?.has(found.directory) === true ? found : undefined;
-    });
-  };
-
-  server.handle(workerApi.locateBlockFiles, async ({ blockFiles }, { connection }) => {
-    const paths = new Map<string, number>();
-    const places = find(blockFiles, connection.id).map((blockFile) => {
-      const block = blockFile?.blocks.get(0);
-      if (blockFile?.id.stripe !== undefined || blockFile === undefined || block === undefined)
-        return undefined;
-      if (block.length > maxBulkFileBytes || blockFile.directory.hangs) return undefined;
-      const { path, offset } = blockFile;
-      if (!paths.has(path)) paths.set(path, paths.size);
-      const crc = checksumOfChecksums(block.crcs);
-      return { file: paths.get(path)!, offset, length: block.length, crc };
-    });
-    return { paths: [...paths.keys()], places };
-  });
-
-  server.handle(workerApi.touchBlockFiles, async ({ blockFiles }, { connection }) => {
-    for (const blockFile of find(blockFiles, connection.id)) {
-      if (blockFile !== undefined) blockStore.touch(blockFile);
     }
     return {};
   });

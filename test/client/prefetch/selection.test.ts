@@ -5,28 +5,43 @@ import type { InodeId } from "../../../src/lib/ids.ts";
 
 describe("The selection of files to prefetch", () => {
   const names = Array.from({ length: 10_000 }, (_, i) => String(i).padStart(4, "0"));
+  const listing = { names, self: { status: { size: names.length } } };
+  const read = (scan: DirectoryScan, place: number, nowMs = 0) => {
+    scan.onRead(place as InodeId, nowMs);
+    return scan.partsAt(listing, names[place]!, true);
+  };
+  const shuffled = names.map((_, i) => (i * 7919) % 10_000);
 
   it("takes each name once in a shuffled epoch, and again in the next", () => {
-    const scan = new DirectoryScan({ names });
+    const scan = new DirectoryScan();
     for (const epoch of [0, 1]) {
-      const parts = names.flatMap((_, i) => scan.onRead(names[(i * 7919) % 10_000]!, true, epoch));
+      const parts = shuffled.flatMap((place) => read(scan, place, epoch));
       assert.deepEqual(parts.flatMap((part) => part.names).sort(), names);
     }
   });
 
-  it("stays near the reader, and ignores repeated and occasional reads", () => {
-    const scan = new DirectoryScan({ names });
-    const startsOf = (name: string, nowMs: number) =>
-      scan.onRead(name, false, nowMs).map((part) => part.names[0]);
-    for (const name of ["0300", "0300", "0301", "0300"]) assert.deepEqual(startsOf(name, 0), []);
-    for (const name of ["0302", "0303"]) assert.deepEqual(startsOf(name, 100_000), []);
-    assert.deepEqual(startsOf("0304", 100_000), ["0256", "0384"]);
+  it("takes nothing while little of the directory is in use", () => {
+    const scan = new DirectoryScan();
+    assert.deepEqual(
+      shuffled.slice(0, 249).flatMap((place) => read(scan, place)),
+      [],
+    );
+    assert.equal(read(scan, 5000).length, 2);
+  });
+
+  it("stays near a reader that goes in order, and ignores repeated and occasional reads", () => {
+    const scan = new DirectoryScan();
+    const startsOf = (place: number, nowMs: number) =>
+      read(scan, place, nowMs).map((part) => part.names[0]);
+    for (const place of [300, 300, 301, 300]) assert.deepEqual(startsOf(place, 0), []);
+    for (const place of [302, 303]) assert.deepEqual(startsOf(place, 100_000), []);
+    assert.deepEqual(startsOf(304, 100_000), ["0256", "0384"]);
   });
 
   it("displaces only those unread files that are old", () => {
     let nowMs = 0;
-    const files = new UnreadFiles({ monotonicMs: () => nowMs });
-    const add = (inode: number) => files.add(inode as InodeId, { size: 10_000 }, 20_000);
+    const files = new UnreadFiles({ monotonicMs: () => nowMs }, 0);
+    const add = (inode: number) => files.add(inode as InodeId, 10_000, 20_000) !== undefined;
     assert.deepEqual([1, 2, 3].map(add), [true, true, false]);
     files.delete(1 as InodeId);
     assert.deepEqual([3, 4].map(add), [true, false]);

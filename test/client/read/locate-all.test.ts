@@ -3,7 +3,9 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import { FileReader, type ReadSources } from "../../../src/client/read/file-reader.ts";
 import { layoutWindowBytes } from "../../../src/client/read/layouts.ts";
 import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
-import { layoutInStore } from "../reader-of.ts";
+import type { BlockRead } from "../../../src/blocks/types.ts";
+import type { WorkerId } from "../../../src/lib/ids.ts";
+import { layoutInStore, readerOf } from "../reader-of.ts";
 
 describe("a reader that fetches the full layout of a large file", () => {
   /** Returns a reader of a file with `windows` layout windows, and its pending layout requests. */
@@ -37,6 +39,37 @@ describe("a reader that fetches the full layout of a large file", () => {
     await answer();
     await both;
     assert(reader.isLocated);
+  });
+
+  it("needs one layout for a whole object, and keeps reading it after an overwrite", async () => {
+    const size = 4096 * layoutWindowBytes;
+    const whole = layoutInStore({
+      size: layoutWindowBytes,
+      blockSizeBytes: 2 ** 26,
+      fingerprint: "a",
+    });
+    const holder = 7 as WorkerId;
+    const first = { ...whole, status: { ...whole.status, size }, objectHolders: [holder] };
+    const asked: number[] = [];
+    const layouts = {
+      cached: (_: unknown, offset: number) => (offset < layoutWindowBytes ? first : undefined),
+      fetch: async (_: unknown, offset: number) => {
+        asked.push(offset);
+        return { ...whole, status: { ...whole.status, version: 2 } };
+      },
+    };
+    const blocks = {
+      async *read(worker: WorkerId, { blockIndex, ufs, length }: BlockRead) {
+        assert.deepEqual([worker, blockIndex, ufs?.fingerprint], [holder, 16383, "a"]);
+        yield Buffer.alloc(length, 1);
+      },
+    };
+    const reader = readerOf(first, blocks, [holder], { layouts });
+    await reader.locateAll();
+    assert(reader.isLocated);
+    assert.deepEqual(asked, []);
+    assert.equal(await reader.readInto(Buffer.alloc(10), size - 10), 10);
+    assert.equal(reader.status.version, 1);
   });
 
   it("discards a response for another version and stops", async () => {

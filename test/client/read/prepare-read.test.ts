@@ -17,11 +17,11 @@ describe("a reader that prepares its first read", () => {
     };
     const layout = layoutInStore({ size: 100, blockSizeBytes: 4096, fingerprint: "a", locations });
     const blocks = { read: () => assert.fail("nothing is to be fetched") };
-    await readerOf(layout, blocks, [near, far], local).prepareRead();
+    await readerOf({ ...layout, ufs: undefined }, blocks, [near, far], { local }).prepareRead();
     return asked;
   }
 
-  it("contacts only co-located workers that have the data", async () => {
+  it("contacts only co-located workers that have the dirty data", async () => {
     const refuse = async () => undefined;
     assert.deepEqual(await prepare([far, near], refuse), [near]);
     assert.deepEqual(await prepare([far], refuse), []);

@@ -1,98 +1,169 @@
 import assert from "node:assert/strict";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import fc from "fast-check";
-import { type Fetch, ReadAhead, ReadBudget } from "../../../src/client/read/read-ahead.ts";
+import type { ReadRange } from "../../../src/client/file-system.ts";
+import { ReadAhead, ReadBudget } from "../../../src/client/read/read-ahead.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 
-const size = 10 * 1024 * 1024;
-const file = Buffer.alloc(size);
-for (let i = 0; i < size; i += 4) file.writeUInt32LE(i * 7, i);
+const KiB = 1024;
+const MiB = 1024 * KiB;
+/** The file repeats these bytes. */
+const pattern = Buffer.alloc(10 * MiB);
+for (let i = 0; i < pattern.length; i += 4) pattern.writeUInt32LE(i * 7, i);
 
-function source(): { fetch: Fetch; asked: [number, number][]; failing: { next: number } } {
-  const asked: [number, number][] = [];
-  const failing = { next: 0 };
-  const fetch: Fetch = async function* (offset, length, signal) {
-    asked.push([offset, length]);
-    for (let done = 0; done < length; done += 100_000) {
-      await new Promise((resolve) => setImmediate(resolve));
-      signal.throwIfAborted();
-      if (failing.next > 0 && failing.next-- === 1)
-        throw new WeirError("Unavailable", "Cannot: broken");
-      yield file.subarray(offset + done, offset + Math.min(done + 100_000, length));
+function fileOf(size: number, budget = new ReadBudget()) {
+  const asked: ReadRange[] = [];
+  const state = { failures: 0, isLocal: false };
+  const ahead = new ReadAhead(
+    {
+      partEnd: (offset, maxBytes) =>
+        offset < size ? Math.min(size, offset + maxBytes) : undefined,
+      async *fetch({ offset, length }, signal) {
+        asked.push({ offset, length });
+        await nextTurn();
+        signal.throwIfAborted();
+        if (state.failures-- > 0) throw new WeirError("Unavailable", "Cannot: broken");
+        for (let at = offset; at < offset + length && !state.isLocal; ) {
+          const chunk = pattern
+            .subarray(at % pattern.length)
+            .subarray(0, Math.min(100_000, offset + length - at));
+          at += chunk.length;
+          yield chunk;
+        }
+      },
+    },
+    budget,
+  );
+  const read = async (offset: number, length: number) => {
+    const target = Buffer.allocUnsafe(length);
+    const begun = ahead.begin(offset, length);
+    for (let done = 0; done < length; ) {
+      done += (await ahead.read(begun, target.subarray(done), offset + done)).length;
     }
+    return target;
   };
-  return { fetch, asked, failing };
+  const scan = async (from: number, to: number, length: number, step = length) => {
+    for (let at = from; at < to; at += step) await read(at, length);
+  };
+  const askedBytes = () => asked.reduce((sum, { length }) => sum + length, 0);
+  const askedEnd = () => Math.max(...asked.map(({ offset, length }) => offset + length));
+  return { ahead, asked, state, read, scan, askedBytes, askedEnd };
 }
 
 describe("read-ahead", () => {
   it("returns correct data for any concurrent or consecutive reads", async () => {
-    const read = fc.record({
-      offset: fc.nat(size - 1),
-      length: fc.integer({ min: 1, max: 600_000 }),
+    const step = fc.record({
+      jump: fc.option(fc.nat(pattern.length - 1), { freq: 2 }),
+      length: fc.integer({ min: 1, max: 900_000 }),
       wait: fc.boolean(),
     });
     await fc.assert(
-      fc.asyncProperty(fc.array(read, { maxLength: 12 }), async (reads) => {
-        const budget = new ReadBudget(4 * 1024 * 1024);
-        const ahead = new ReadAhead(source().fetch, budget);
+      fc.asyncProperty(fc.array(step, { maxLength: 40, size: "max" }), async (steps) => {
+        const budget = new ReadBudget(4 * MiB);
+        const { ahead, read } = fileOf(pattern.length, budget);
         const pending: Promise<void>[] = [];
-        for (const { offset, length, wait } of reads) {
-          const target = Buffer.alloc(Math.min(length, size - offset));
-          const done = ahead.read(target, offset, size).then(() => {
-            assert(target.equals(file.subarray(offset, offset + target.length)));
-          });
-          if (wait) await done;
-          else pending.push(done);
+        let next = 0;
+        for (const { jump, length, wait } of steps) {
+          const offset = jump ?? next % pattern.length;
+          const expected = pattern.subarray(offset, offset + length);
+          next = offset + expected.length;
+          pending.push(read(offset, expected.length).then((got) => assert(got.equals(expected))));
+          pending.at(-1)!.catch(() => undefined);
+          if (wait) await pending.at(-1);
         }
         await Promise.all(pending);
-        ahead.clear();
+        ahead.close();
         assert.equal(budget.usedBytes, 0);
       }),
-      { numRuns: 30 },
+      { numRuns: 30, endOnFailure: true },
     );
   });
 
-  it("fetches a few large ranges for a sequential reader, each byte once", async () => {
-    const { fetch, asked } = source();
-    const ahead = new ReadAhead(fetch, new ReadBudget());
-    for (let at = 0; at < size; at += 131_072) {
-      await ahead.read(Buffer.alloc(131_072), at, size);
-    }
-    assert(asked.length <= 8, `${asked.length} stretches`);
-    assert.equal(
-      asked.reduce((sum, [, length]) => sum + length, 0),
-      size,
-    );
+  it("fetches each byte of a scan once, at least eight parts and at most 64 MiB ahead", async () => {
+    const { asked, scan, askedBytes, askedEnd } = fileOf(256 * MiB);
+    await scan(0, 128 * MiB, 128 * KiB);
+    assert(asked.filter(({ offset }) => offset >= 128 * MiB).length >= 8);
+    assert(askedEnd() <= 192 * MiB);
+    await scan(128 * MiB, 256 * MiB, 128 * KiB);
+    assert.equal(askedBytes(), 256 * MiB);
+    assert(asked.length <= 100, `${asked.length} parts`);
   });
 
   it("fetches each byte once when the kernel reorders reads (A4)", async () => {
-    const { fetch, asked } = source();
-    const ahead = new ReadAhead(fetch, new ReadBudget());
-    for (let at = 0; at < size; at += 4 * 131_072) {
-      await Promise.all(
-        [2, 0, 3, 1].map((i) => ahead.read(Buffer.alloc(131_072), at + i * 131_072, size)),
-      );
+    const { read, askedBytes } = fileOf(10 * MiB);
+    for (let at = 0; at < 10 * MiB; at += 512 * KiB) {
+      await Promise.all([2, 0, 3, 1].map((i) => read(at + i * 128 * KiB, 128 * KiB)));
     }
-    assert.equal(
-      asked.reduce((sum, [, length]) => sum + length, 0),
-      size,
-    );
+    assert.equal(askedBytes(), 10 * MiB);
+  });
+
+  it("adds nothing to one window of the kernel's read-ahead", async () => {
+    for (const [bytes, requestBytes] of [
+      [MiB, 128 * KiB],
+      [4 * MiB, MiB],
+    ] as const) {
+      const { scan, askedEnd } = fileOf(64 * MiB);
+      await scan(0, bytes, requestBytes);
+      assert.equal(askedEnd(), bytes);
+    }
   });
 
   it("fetches little for random reads, in a small file as well", async () => {
-    const { fetch, asked } = source();
-    const ahead = new ReadAhead(fetch, new ReadBudget());
+    const { read, asked } = fileOf(10 * MiB);
     for (const at of [9_000_000, 5_000_000, 1_000_000, 1_900_000, 1_300_000, 2_000_000, 1_100_000])
-      await ahead.read(Buffer.alloc(4096), at, size);
-    for (const [, length] of asked) assert(length <= 32 * 1024);
+      await read(at, 4096);
+    for (const { length } of asked) assert(length <= 32 * KiB);
   });
 
-  it("fails the reads of a failed range, and refetches it for the next read", async () => {
-    const { fetch, failing } = source();
-    const ahead = new ReadAhead(fetch, new ReadBudget());
-    failing.next = 1;
-    await assert.rejects(ahead.read(Buffer.alloc(10), 0, size), { code: "Unavailable" });
-    const target = Buffer.alloc(10);
-    await ahead.read(target, 0, size);
-    assert(target.equals(file.subarray(0, 10)));
+  it("does not fetch the gaps between strided reads", async () => {
+    const { scan, askedBytes } = fileOf(256 * MiB);
+    await scan(0, 256 * MiB, 256 * KiB, MiB);
+    assert.equal(askedBytes(), 64 * MiB);
+  });
+
+  it("keeps a window for each of several interleaved streams", async () => {
+    const { read, asked, askedBytes } = fileOf(1024 * MiB);
+    for (let at = 0; at < 4 * MiB; at += 64 * KiB) {
+      for (let column = 0; column < 10; column++) await read(column * 100 * MiB + at, 64 * KiB);
+    }
+    assert(askedBytes() <= 2 * 40 * MiB);
+    assert(asked.length <= 10 * 16, `${asked.length} parts`);
+  });
+
+  it("fetches an expected range concurrently, and nothing beyond it", async () => {
+    const { ahead, asked, scan, askedBytes } = fileOf(256 * MiB);
+    ahead.expect({ offset: MiB, length: 40 * MiB });
+    await scan(MiB, 2 * MiB, MiB);
+    assert(asked.length >= 8);
+    await scan(2 * MiB, 41 * MiB, MiB);
+    assert.equal(askedBytes(), 40 * MiB);
+  });
+
+  it("stays within the budget, and takes memory from idle streams", async () => {
+    const budget = new ReadBudget(8 * MiB);
+    const files = Array.from({ length: 6 }, () => fileOf(256 * MiB, budget));
+    for (const { scan, askedEnd } of files) {
+      await scan(0, 12 * MiB, 256 * KiB);
+      assert(budget.usedBytes <= 8 * MiB);
+      assert(askedEnd() >= 14 * MiB);
+    }
+  });
+
+  it("holds no memory for parts that are on this machine", async () => {
+    const budget = new ReadBudget();
+    const { ahead, state, askedEnd } = fileOf(256 * MiB, budget);
+    state.isLocal = true;
+    for (let at = 0; at < 16 * MiB; at += MiB) ahead.advance(ahead.begin(at, MiB), at + MiB);
+    await nextTurn().then(() => nextTurn());
+    assert(askedEnd() >= 28 * MiB);
+    assert.equal(budget.usedBytes, 0);
+  });
+
+  it("fails the reads of a failed part, and refetches it for the next read", async () => {
+    const { read, state } = fileOf(MiB);
+    state.failures = 1;
+    await assert.rejects(read(0, 10), { code: "Unavailable" });
+    await nextTurn();
+    assert((await read(0, 10)).equals(pattern.subarray(0, 10)));
   });
 });

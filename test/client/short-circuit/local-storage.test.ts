@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
-import { mkdtemp, rename, rm, stat, symlink, writeFile } from "node:fs/promises";
+import { mkdtemp, rm, symlink, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { LocalBlockFile } from "../../../src/client/short-circuit/local-block-file.ts";
 import { LocalStorage } from "../../../src/client/short-circuit/local-storage.ts";
 import { sleep, systemClock } from "../../../src/lib/clock.ts";
 import { openGuarded } from "../../../src/lib/os/guarded-file.ts";
-import type { InodeId, MountId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
+import type { InodeId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
@@ -55,12 +55,6 @@ describe("a short-circuit read", () => {
     server.handle(workerApi.leaseBlockFile, async () => {
       calls.push("lease");
       return { address: address() };
-    });
-    server.handle(workerApi.leaseBlock, async ({ end }) => {
-      calls.push(`lease up to ${String(end)}`);
-      const path = join(directory, "7.9");
-      const { ino: fileId } = await stat(path);
-      return { address: { ...address(), fileId } };
     });
     server.handle(workerApi.renewLeases, async () => ({ leaseMs: 30_000 }));
     server.handle(workerApi.releaseBlockFiles, async () => {
@@ -143,7 +137,7 @@ describe("a short-circuit read", () => {
   it("falls back without blocking when the disk hangs", async () => {
     const disk = new StuckDisk(directory);
     const file = await openGuarded(disk, join(directory, "7.9"), "r");
-    const place = { base: 2, length: 10, fileId: undefined, inMemory: false };
+    const place = { base: 2, length: 10, inMemory: false };
     const local = new LocalBlockFile(file, place);
     assert.equal(await local.read(Buffer.alloc(4), 0), true);
     const answer = disk.hang();
@@ -216,35 +210,5 @@ describe("a short-circuit read", () => {
 
   it("does not return bytes that have not arrived yet", async () => {
     assert.equal(await storage.open(blockFile, [worker], 11), undefined);
-  });
-
-  describe("of a block that is being loaded", () => {
-    const ufs = { mountId: 1 as MountId, path: "file", fingerprint: "f", blockOffset: 0 };
-    const block = { blockFile, blockIndex: 0, blockLength: 13, ufs, locations: [] };
-    const textTo = async (end: number) => {
-      const local = await storage.openBlock(block, worker, end);
-      const target = Buffer.alloc(end);
-      return (await local?.read(target, 0)) === true ? target.toString() : undefined;
-    };
-
-    it("polls the load's progress once for all waiting readers", async () => {
-      length = 3;
-      assert.equal(await textTo(3), "012");
-      length = 9;
-      const texts = await Promise.all([5, 7, 9].map(textTo));
-      assert.deepEqual(texts, ["01234", "0123456", "012345678"]);
-      assert.deepEqual(calls, ["lease up to 3", "lease up to 4"]);
-    });
-
-    it("does not mistake a replaced file for one that grew", async () => {
-      length = 3;
-      assert.equal(await textTo(3), "012");
-      await rename(join(directory, "7.9"), join(directory, "before"));
-      content = "--ABCDEFGHIJKLM";
-      await writeFile(join(directory, "7.9"), content);
-      length = 13;
-      assert.equal(await textTo(5), undefined);
-      assert.equal(await textTo(5), "ABCDE");
-    });
   });
 });

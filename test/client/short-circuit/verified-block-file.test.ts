@@ -33,18 +33,16 @@ describe("a verified block file", () => {
   async function opened(length = content.length) {
     const path = join(root.path, "file");
     await writeFile(path, content);
-    const place = { base: 0, length, fileId: undefined, inMemory: true };
+    const place = { base: 0, length, inMemory: true };
     files.push(new LocalBlockFile(await open(path), place));
     const crcs = (i: number) =>
       crcsOf(blockOf(content.subarray(i * blockSizeBytes, (i + 1) * blockSizeBytes)));
     const failures: number[] = [];
     const local = new VerifiedBlockFile(files.at(-1)!, {
-      blockSizeBytes,
-      clock,
+      ...{ base: 0, length, firstBlock: crcs(0), blockSizeBytes, clock },
       fetch: async (index) => crcs(index),
       onFailure: async (index, offset) => void failures.push(index * blockSizeBytes + offset),
     });
-    local.extend({ length, firstBlock: crcs(0) });
     return { local, failures, flip: (at: number) => flipByte(path, at) };
   }
 

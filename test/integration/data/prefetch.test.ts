@@ -101,7 +101,7 @@ describe("Prefetching", function () {
     await connect(settings);
     await read(first);
     const { prefetcher } = reader.inodes;
-    await eventually("the prefetch", () => prefetcher!.runningParts === 0 || undefined);
+    await eventually("the prefetch", () => prefetcher!.scheduler.batches === 0 || undefined);
   }
 
   for (const shortCircuit of [true, false]) {
@@ -140,8 +140,8 @@ describe("Prefetching", function () {
     const layout = await reader.inodes.layouts.fetch((await reader.stat(`${root}/f50`)).inode, 0);
     const prefetcher = reader.inodes.prefetcher!;
     assert.ok(prefetcher.has(layout));
-    assert.equal(await prefetcher.read(layout, Buffer.alloc(10), 1000), undefined);
-    assert.ok(!prefetcher.has(layout));
+    await read(["f50"]);
+    assert.deepEqual(requestsFor(["f50"]), ["GET", "GET"]);
   });
 
   it("makes a reader wait for its batch, but not for one that is stuck", async () => {
@@ -155,7 +155,7 @@ describe("Prefetching", function () {
       const { inode } = await reader.stat(root);
       assert.ok(reader.inodes.leases!.untilPrefetched(inode, "f50") !== undefined);
       await read(others.slice(0, -1));
-      assert.equal(reader.inodes.prefetcher!.runningParts, 1);
+      assert.equal(reader.inodes.prefetcher!.scheduler.batches, 1);
     } finally {
       tap.beforeCall = () => Promise.resolve(true);
       resume!(true);
@@ -181,10 +181,11 @@ describe("Prefetching", function () {
     const parent = await admin.stat(root);
     const [first, second] = (await listRoot()).map(({ status }) => status.inode);
     const loadAs = async (uid: number, inode: InodeId) => {
-      const request = { directory: parent.inode, inodes: [inode], near: [] };
+      const request = { files: { directory: parent.inode, inodes: [inode] }, workers: [] };
       const masters = admin.masters.as({ uid, gid: uid, groups: [] });
       const limits = { deadlineMs: 30_000, idempotent: true };
-      return (await masters.call(masterApi.prefetch, request, limits)).loaded;
+      const { loaded } = await masters.call(masterApi.prefetch, request, limits);
+      return loaded.map((file) => file.inode);
     };
     assert.deepEqual(await loadAs(999, first!), []);
     assert.deepEqual(await loadAs(1234, second!), [second]);
@@ -213,7 +214,7 @@ describe("Prefetching", function () {
     const rest = chunks.filter((name) => !samples.includes(name));
     const fetched = () => rest.filter((name) => requestsFor([name]).includes("GET"));
     const settled = () =>
-      eventually("the prefetch", () => !reader.inodes.partitions.isRunning || undefined);
+      eventually("the prefetch", () => !reader.inodes.prefetcher?.scheduler.batches || undefined);
 
     const put = (name: string, Body: Buffer, mode = "644") => {
       const [Key, Metadata] = [`${root.slice(1)}/${name}`, { "weir-mode": mode }];
@@ -229,14 +230,21 @@ describe("Prefetching", function () {
     beforeEach(() => pMap(chunks, (name) => put(name, contentOf(name)), { concurrency: 8 }));
 
     it("loads one batch across directories, wrapping around", async () => {
-      await scan(samples);
+      await scan(samples, { prefetchBytes: 6 * chunkBytes });
       assert.deepEqual(fetched(), [...rest.slice(0, 5), "c/2/5/0"]);
+    });
+
+    it("loads nothing for scattered reads of a large data set", async () => {
+      const more = Array.from({ length: 60 }, (_, y) => `c/2/more${y}/0`);
+      await pMap(more, (name) => put(name, Buffer.alloc(1)), { concurrency: 8 });
+      await scan(samples.toReversed());
+      assert.deepEqual(fetched(), []);
     });
 
     it("stays ahead of the reader, with one GET per object", async () => {
       await scan([...samples, ...rest]);
       assert.deepEqual(requestsFor(rest), Array(rest.length).fill("GET"));
-      assert.equal(reader.inodes.partitions.missBytes, rest.length * chunkBytes);
+      assert.equal(reader.inodes.prefetcher!.missBytes, rest.length * chunkBytes);
     });
 
     for (const [settings, count] of [
@@ -259,9 +267,12 @@ describe("Prefetching", function () {
       );
       const limits = { deadlineMs: 30_000, idempotent: true };
       const workers = [1 as WorkerId];
-      const request = { samples: inodes, after: inodes[3]!, maxBytes: 2 ** 30, workers };
+      const request = {
+        partitions: { samples: inodes, reads: 4, after: inodes[3]!, maxBytes: 2 ** 30 },
+        workers,
+      };
       const masters = admin.masters.as({ uid: 999, gid: 999, groups: [] });
-      const { loaded } = await masters.call(masterApi.prefetchPartitions, request, limits);
+      const { loaded } = await masters.call(masterApi.prefetch, request, limits);
       const readable = rest.filter((name) => name.startsWith("c/1/"));
       // The private file's mode is known only from its GET.
       assert.deepEqual(fetched(), [...readable, "c/2/5/0"]);

@@ -71,7 +71,7 @@ describe("packed block files", () => {
       await world.put([1, 2]);
       await assert.rejects(world.read(1, 1001), { code: "NotFound" });
       const { path, offset: base } = world.get(1);
-      const place = { base, length: 1000, fileId: undefined, inMemory: true };
+      const place = { base, length: 1000, inMemory: true };
       const local = new LocalBlockFile(await open(path), place);
       await world.drop([1]);
       await world.put([3]);

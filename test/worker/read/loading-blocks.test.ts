@@ -4,11 +4,13 @@ import { randomBytes } from "node:crypto";
 import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import type { BlockRead } from "../../../src/blocks/types.ts";
+import { pageBytes } from "../../../src/blocks/pages.ts";
 import type { FileReader } from "../../../src/client/read/file-reader.ts";
+import { LocatedPages } from "../../../src/client/read/located-pages.ts";
 import { LocalStorage } from "../../../src/client/short-circuit/local-storage.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
-import type { MountId, WorkerId } from "../../../src/lib/ids.ts";
+import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
@@ -37,6 +39,7 @@ describe("an uncached file read through a co-located worker", () => {
   let client: RpcClient;
   let local: LocalStorage;
   let reader: FileReader;
+  let pages: LocatedPages;
   const bytes = randomBytes(3 * blockBytes + 12_345);
   /** The UFS serves bytes below this offset, and blocks on the rest until it is raised. */
   let tide: number;
@@ -114,7 +117,8 @@ describe("an uncached file read through a co-located worker", () => {
         throw new WeirError("NotSupported", "Nothing is streamed here");
       },
     };
-    reader = readerOf(layout, blocks, [worker], local);
+    pages = new LocatedPages(systemClock);
+    reader = readerOf(layout, blocks, [worker], { local, pages });
   };
   beforeEach(async () => {
     root = await temporaryDirectory();
@@ -130,6 +134,7 @@ describe("an uncached file read through a co-located worker", () => {
   afterEach(async () => {
     tide = Infinity;
     reader.close();
+    pages.close();
     await local.close();
     client.close();
     await server.close();
@@ -146,67 +151,36 @@ describe("an uncached file read through a co-located worker", () => {
     assert.ok(target.equals(bytes.subarray(offset, offset + target.length)), `at ${offset}`);
   };
 
-  const blockOf = async (inode: number, blockIndex = 0) => {
-    const { fingerprint } = (await ufs.stat("file"))!;
-    const blockOffset = blockIndex * blockBytes;
-    return {
-      ...{ blockFile: blockFileOf(inode, writeId), blockIndex, blockLength: blockBytes },
-      ...{ ufs: { mountId: 1 as MountId, path: "file", fingerprint, blockOffset }, locations: [] },
-    };
+  const scan = async (from = 0, to = bytes.length) => {
+    for (let at = from; at < to; at += 128 * KiB) await read(at, 128 * KiB);
   };
+  const stripeAt = (stripe: number) => blockStore.peek({ ...blockFileOf(1, writeId), stripe })!;
 
-  it("is packed if it is small, and leased at its offset in the pack", async () => {
-    await start([64 * MiB, 64 * MiB]);
-    const { fingerprint } = (await ufs.stat("file"))!;
-    const blockLength = 200 * KiB;
-    for (const inode of [7, 8]) {
-      const blockFile = blockFileOf(inode);
-      const source = { mountId: 1 as MountId, path: "file", fingerprint, blockOffset: inode };
-      const block = { blockFile, blockIndex: 0, blockLength, ufs: source, locations: [] };
-      const loaded = await local.openBlock(block, worker, blockLength);
-      for (const opened of [loaded, await local.open(blockFile, [worker], blockLength)]) {
-        const target = Buffer.alloc(blockLength);
-        assert.ok(await opened!.read(target, 0));
-        assert.ok(target.equals(bytes.subarray(inode, inode + blockLength)));
-      }
-      assert.equal(await local.hold(blockFile, [worker], blockLength), undefined);
-    }
-    assert.equal(blockStore.peek(blockFileOf(7))!.path, blockStore.peek(blockFileOf(8))!.path);
+  it("is packed if it is small, and read at its offset in the pack", async () => {
+    const size = 200 * KiB;
+    await start([64 * MiB, 64 * MiB], [], size);
+    await blockStore.put(blockFileOf(7), Buffer.alloc(KiB), { loaded: true });
+    await read(0, size);
+    assert.equal(streamed, 0);
+    const blockFile = blockFileOf(1, writeId);
+    assert.equal(blockStore.peek(blockFile)!.path, blockStore.peek(blockFileOf(7))!.path);
+    assert.equal(await local.hold(blockFile, [worker], size), undefined);
   });
 
   it("is read sequentially without streaming, and fetched from the UFS once", async () => {
     await start([64 * MiB, MiB]);
-    for (let at = 0; at < bytes.length; at += 128 * KiB) await read(at, 128 * KiB);
-    assert.equal(streamed, 0);
-    assert.equal(loader.storeBytes, bytes.length);
-    await until(
-      () => blockStore.report(blockFileOf(1, writeId))?.blocks.length === 4,
-      "all to be here",
-    );
+    await scan();
+    await scan();
+    assert.deepEqual([streamed, loader.storeBytes], [0, bytes.length]);
   });
 
   it("is copied once from another worker instead of from the UFS", async () => {
     await start([64 * MiB, MiB], [other]);
-    for (let at = 0; at < bytes.length; at += 128 * KiB) await read(at, 128 * KiB);
+    await scan();
     assert.deepEqual([streamed, loader.storeBytes, copiedBytes], [0, 0, bytes.length]);
   });
 
-  it("is copied from another host after a full read if it is small, without UFS access", async () => {
-    const size = 10 * KiB;
-    await start([64 * MiB, MiB], [other], size);
-    await read(4 * KiB, 6 * KiB);
-    await read(0, 4 * KiB);
-    assert.equal(copiedBytes, size, "some of it was not read in a row");
-    await read(4 * KiB, 6 * KiB);
-    const isHere = () => blockStore.report(blockFileOf(1, writeId))?.blocks.length === 1;
-    await until(isHere, "it to be here");
-    assert.equal(loader.storeBytes, 0);
-    const before = streamed;
-    await read(0, size);
-    assert.equal(streamed, before, "it is read here now");
-  });
-
-  it("is served to concurrent readers while it is still loading", async () => {
+  it("is served to concurrent readers while later parts are still loading", async () => {
     await start([64 * MiB, MiB]);
     tide = 2 * MiB;
     const pieces = Array.from({ length: 8 }, (_, i) => i * 128 * KiB);
@@ -219,93 +193,41 @@ describe("an uncached file read through a co-located worker", () => {
     assert.equal(streamed, 0);
   });
 
-  it("is verified while it is still loading, both directly and in a stream", async () => {
+  it("is loaded ahead of a reader of cached pages", async () => {
     await start([64 * MiB, MiB]);
-    tide = 2 * MiB;
-    const block = await blockOf(1);
-    const loading = await local.openBlock(block, worker, MiB);
-    await flipByte(blockStore.peek(block.blockFile)!.path, 100 * KiB);
-    const request = { ...block, offset: 0, length: MiB, cache: true };
-    const pieces: Uint8Array[] = [];
-    for await (const piece of loader.read(request, new AbortController().signal))
-      pieces.push(piece);
-    assert.ok(Buffer.concat(pieces).equals(bytes.subarray(0, MiB)));
-    assert.equal(await loading!.read(Buffer.alloc(KiB), 100 * KiB), false);
+    await read(0, blockBytes);
+    assert.equal(loader.storeBytes, blockBytes);
+    await read(8 * MiB, 4 * KiB);
+    await scan(0, blockBytes);
+    await until(() => loader.storeBytes > blockBytes + 2 * MiB, "the next block to be loaded");
   });
 
-  it("loads more blocks concurrently as a sequential read gets longer", async () => {
+  it("is loaded a page at a time for random reads", async () => {
     await start([64 * MiB, MiB]);
-    tide = blockBytes;
-    let at = 0;
-    for (const [upTo, blocks] of [
-      [MiB, 1],
-      [2 * MiB, 2],
-      [4 * MiB, 3],
-    ] as const) {
-      for (; at < upTo; at += 256 * KiB) await read(at, 256 * KiB);
-      await until(() => asked.length >= blocks, "the store to be asked");
-      assert.equal(asked.length, blocks, `after ${upTo} bytes`);
-    }
-    tide = Infinity;
-    await until(
-      () => blockStore.report(blockFileOf(1, writeId))?.blocks.length === 3,
-      "all of them",
-    );
-    assert.equal(loader.storeBytes, 3 * blockBytes);
+    for (const at of [9, 5, 11, 9, 5, 11]) await read(at * MiB, 4 * KiB);
+    assert.deepEqual([streamed, loader.storeBytes], [0, 3 * pageBytes]);
   });
 
-  it("is prefetched ahead of a reader of cached blocks, without requesting those again", async () => {
+  it("is verified, and a corrupt page is fetched again", async () => {
     await start([64 * MiB, MiB]);
-    for (const blockIndex of [0, 1]) {
-      const { ufs: source, ...block } = await blockOf(1, blockIndex);
-      await loader.hold({ ...block, offset: 0, length: blockBytes }, source, {
-        reason: "load",
-        signal: new AbortController().signal,
-      });
-    }
-    for (let at = 0; at < blockBytes; at += 256 * KiB) await read(at, 256 * KiB);
-    await until(() => asked.length === 3, "the third one to be asked for");
-    assert.equal(local.openedBlock(await blockOf(1, 1)), undefined);
-  });
-
-  it("is loaded only on demand if the worker is busy with many loads", async () => {
-    await start([64 * MiB, MiB]);
-    tide = 0;
-    for (let inode = 1; inode <= 8; inode++) {
-      await local.openBlock(await blockOf(inode), worker, 0);
-    }
-    assert.equal(await local.openBlock(await blockOf(9), worker, 0), undefined);
-    tide = MiB;
-    await local.openBlock(await blockOf(9), worker, KiB);
-    await until(() => asked.length === 9, "the store to be asked for it");
-  });
-
-  it("is not loaded for random reads", async () => {
-    await start([64 * MiB, MiB]);
-    for (const at of [9 * MiB, 5 * MiB, 11 * MiB]) await assert.rejects(read(at, 4 * KiB));
-    assert.equal(streamed > 0, true);
-    assert.equal(loader.storeBytes, 0);
+    await read(0, 4 * KiB);
+    await flipByte(stripeAt(0).path, 100 * KiB);
+    assert(!reader.readInPlace({ offset: 100 * KiB, length: KiB }, () => true));
+    await read(100 * KiB, KiB);
+    assert.deepEqual([streamed, loader.storeBytes], [0, 2 * pageBytes]);
   });
 
   it("is streamed if the tiers have no space for it", async () => {
-    await start([MiB, MiB]);
+    await start([64 * KiB, 64 * KiB]);
     await assert.rejects(read(0, 128 * KiB), /Nothing is streamed here/);
   });
 
-  it("stays readable after an interrupted load", async () => {
+  it("stays readable when a stripe is evicted and loaded again at the same path", async () => {
     await start([64 * MiB, MiB]);
-    tide = MiB;
     await read(0, 128 * KiB);
-    blockStore.drop(blockStore.peek(blockFileOf(1, writeId))!);
-    tide = Infinity;
-    let whole = 0;
-    for (let at = 128 * KiB; at < bytes.length; at += 128 * KiB) {
-      await read(at, 128 * KiB).then(
-        () => (whole += 1),
-        // The reader falls back to streaming once in between.
-        (error: unknown) => assert.match(String(error), /Nothing is streamed here/),
-      );
-    }
-    assert.ok(whole > 80, `${whole} reads`);
+    blockStore.drop(stripeAt(0));
+    await scan(128 * KiB);
+    await scan(0, 128 * KiB);
+    assert.equal(streamed, 0);
   });
 });

@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { setMaxListeners } from "node:events";
 import { mkdir, open } from "node:fs/promises";
 import { join } from "node:path";
+import { pageBytes } from "../../../src/blocks/pages.ts";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -67,32 +68,20 @@ describe("reading a large uncached file", () => {
     assert.equal(await reader.readInto(target, offset), length);
     if (offset % MiB === 0) assert.ok(target.subarray(0, 8).equals(pageAt(offset)));
   };
-  const cached = () => blockStore.report(blockFileOf(1, writeId))?.blocks ?? [];
 
-  it("A22: fetches a small multiple of the requested bytes for random reads, not whole blocks [slow]", async () => {
+  it("A22: fetches one page for a random read, and only the first time", async () => {
     const random = seededRandom(22);
-    const count = 400;
-    for (let i = 0; i < count; i++) await read(random.below(size / 4096) * 4096, 4096);
-    const asked = count * 4096;
-    assert.ok(loader.storeBytes >= asked / 2, "the store was asked");
-    assert.ok(loader.storeBytes <= 5 * asked, `${loader.storeBytes} bytes for ${asked}`);
+    const pages = Array.from({ length: 50 }, () => random.below(size / pageBytes));
+    for (const page of [...pages, ...pages]) await read(page * pageBytes + 4096, 4096);
+    assert.equal(loader.storeBytes, new Set(pages).size * pageBytes);
   });
 
   it("A22: fetches and caches the data once for a sequential read [slow]", async () => {
     for (let at = 0; at < size; at += MiB) await read(at, MiB);
-    await until(() => cached().length === 2, "both blocks to be here");
+    const isCached = (index: number) =>
+      blockStore.stripes.pagesOf(blockFileOf(1, writeId), index).isWhole;
+    await until(() => [0, 1].every(isCached), "both blocks to be here");
     assert.equal(loader.storeBytes, size);
-  });
-
-  it("A22: caches a block when the same range is read repeatedly", async () => {
-    for (let times = 0; cached().length === 0; times++) {
-      assert.ok(times < 1000, "it is never cached");
-      // The offsets are too far apart to look sequential, and more than a reader tracks.
-      for (const place of [5, 15, 25, 35, 45]) await read(place * MiB, 4096);
-    }
-    const before = loader.storeBytes;
-    for (const place of [7, 17, 27, 37, 47]) await read(place * MiB, 4096);
-    assert.equal(loader.storeBytes, before);
   });
 });
 

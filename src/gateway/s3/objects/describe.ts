@@ -13,9 +13,7 @@ import { decodeRecord, digestXattr, type ObjectDigest, partsXattr } from "./reco
 import { isStoredHeader } from "../../../lib/object-properties.ts";
 import type { ObjectMetadata } from "./metadata.ts";
 
-// `cachesEagerly` is for query engines. They repeat small reads of file footers and columns, which
-// would otherwise stay uncached.
-const forReading = { read: true, write: false, snapshot: true, cachesEagerly: true };
+const forReading = { read: true, write: false, snapshot: true };
 
 export type ObjectAddress = Pick<S3Request, "client" | "bucket" | "key">;
 

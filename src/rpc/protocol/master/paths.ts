@@ -50,33 +50,31 @@ export const pathMethods = {
     struct({ appliedIndex, usages: list(inodeUsage) }),
   ),
   /**
-   * Caches up to `maxBulkLoadFiles` small files of a directory, preferably on a worker in `near`.
-   * Returns those that were read from the UFS. Skips files that fail or have `NO_CACHE`.
+   * Caches files on `workers`, each on the one that its readers choose. Returns those that were
+   * read from the UFS, in order. Skips files that fail or have `NO_CACHE`.
    */
   prefetch: method(
     "prefetch",
     struct({
-      directory: inode,
-      inodes: list(inode),
-      near: list(unsigned<WorkerId>()),
-      caller: optionalCaller,
-    }),
-    struct({ loaded: list(inode) }),
-  ),
-  /**
-   * Caches the next few partitions, after the file `after`, of the data set that contains
-   * `samples`. Returns those that were read from the UFS, in order, which total at most `maxBytes`.
-   */
-  prefetchPartitions: method(
-    "prefetchPartitions",
-    struct({
-      samples: list(inode),
-      after: inode,
-      maxBytes: unsigned(),
       workers: list(unsigned<WorkerId>()),
       caller: optionalCaller,
+      /** Up to `maxBulkLoadFiles` small files of a directory. */
+      files: appended(struct({ directory: inode, inodes: list(inode) })),
+      /**
+       * The next few partitions, after the file `after`, of the data set that contains `samples`.
+       * They total at most `maxBytes`. `reads` is the number of partitions that the client has read.
+       */
+      partitions: appended(
+        struct({ samples: list(inode), reads: unsigned(), after: inode, maxBytes: unsigned() }),
+      ),
     }),
-    struct({ loaded: list(struct({ inode, size: unsigned() })) }),
+    struct({
+      loaded: list(struct({ inode, size: unsigned() })),
+      /** Most of the uncached files were not loaded, usually because the workers are full. */
+      isDeclined: boolean,
+      /** Nothing was loaded, because the client has read too small a share of the partitions. */
+      isSparse: boolean,
+    }),
   ),
   /** Returns the cache state of up to 500 inodes, omitting those that do not exist. */
   cacheStates: method(

@@ -1,5 +1,5 @@
 /** Chooses the worker that caches a block of a UFS object, so that all readers choose the same. */
-import type { InodeId, WorkerId } from "../lib/ids.ts";
+import type { InodeId, WorkerId } from "./ids.ts";
 
 /**
  * Orders workers by rendezvous hashing, best first. Adding or removing a worker moves only the

@@ -1,0 +1,114 @@
+/**
+ * Runs all of a client's prefetching across files, with one queue and one budget.
+ *
+ * Invariants
+ * 1. Each file is loaded on the worker that a reader would choose, so a read that overtakes the
+ *    prefetch shares its fetch.
+ * 2. After the workers have declined a batch, nothing is loaded for a while.
+ */
+import type { Clock } from "../../lib/clock.ts";
+import type { Infer } from "../../lib/codec/schema.ts";
+import type { Config } from "../../lib/config/config.ts";
+import type { Logger } from "../../lib/logger.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { ColocatedWorkers } from "../short-circuit/colocated-workers.ts";
+import type { Workers } from "../workers.ts";
+import { UnreadFiles } from "./unread-files.ts";
+
+/** Twice as many as a worker loads at once, so that its next batch is always waiting. */
+const batchesAtOnce = 4;
+/** Unread files may fill this fraction of the workers' tiers, so they do not evict each other. */
+const tierShare = 1 / 4;
+const minPauseMs = 5000;
+const maxPauseMs = 60_000;
+
+export interface SchedulerOptions {
+  readonly masters: MasterConnection;
+  readonly workers: Workers;
+  readonly sharing: ColocatedWorkers;
+  readonly config: Config;
+  readonly clock: Clock;
+  readonly logger: Logger;
+}
+
+type Selection = Pick<Infer<typeof masterApi.prefetch.request>, "files" | "partitions">;
+
+export class Scheduler {
+  readonly unread: UnreadFiles;
+  readonly #options: SchedulerOptions;
+  readonly #queue: (() => Promise<void>)[] = [];
+  #running = 0;
+  #pauseMs = minPauseMs;
+  #pausedUntilMs = Number.NEGATIVE_INFINITY;
+
+  constructor(options: SchedulerOptions) {
+    this.#options = options;
+    this.unread = new UnreadFiles(options.clock, options.config.client.readAheadBytes);
+  }
+
+  /** Number of batches that are running or queued. */
+  get batches(): number {
+    return this.#running + this.#queue.length;
+  }
+
+  get mayLoad(): boolean {
+    return this.#options.clock.monotonicMs() >= this.#pausedUntilMs;
+  }
+
+  /** Limit on the total size of `unread`. */
+  get budgetBytes(): number {
+    const tiers = this.#targets().flatMap((worker) => worker.tiers);
+    const tierBytes = tiers.reduce((sum, { quotaBytes }) => sum + quotaBytes, 0);
+    return Math.min(this.#options.config.client.prefetchBytes, Math.floor(tierShare * tierBytes));
+  }
+
+  /** Queues a batch. `done` never rejects, and `hurry` moves the batch to the front of the queue. */
+  enqueue(batch: () => Promise<void>): { done: Promise<void>; hurry: () => void } {
+    let run: () => Promise<void>;
+    const done = new Promise<void>((resolve) => {
+      run = async () => {
+        await batch().catch((err: unknown) =>
+          this.#options.logger.debug({ err }, "prefetch failed"),
+        );
+        this.#running--;
+        resolve();
+        this.#startNext();
+      };
+      this.#queue.push(run);
+    });
+    this.#startNext();
+    const hurry = () => {
+      const place = this.#queue.indexOf(run);
+      if (place > 0) this.#queue.unshift(...this.#queue.splice(place, 1));
+    };
+    return { done, hurry };
+  }
+
+  /** Has the leader load files from the UFS; see `masterApi.prefetch`. */
+  async load(selection: Selection) {
+    const { masters, config, clock } = this.#options;
+    const { loaded, isDeclined, isSparse } = await masters.call(
+      masterApi.prefetch,
+      { ...selection, workers: this.#targets().map(({ id }) => id) },
+      { deadlineMs: config.client.operationTimeoutMs, idempotent: true },
+    );
+    if (isDeclined && this.mayLoad) {
+      this.#pausedUntilMs = clock.monotonicMs() + this.#pauseMs;
+      this.#pauseMs = Math.min(2 * this.#pauseMs, maxPauseMs);
+    } else if (!isDeclined && loaded.length > 0) this.#pauseMs = minPauseMs;
+    return { loaded, isSparse };
+  }
+
+  #startNext(): void {
+    if (this.#running >= batchesAtOnce || this.#queue.length === 0) return;
+    this.#running++;
+    void this.#queue.shift()!();
+  }
+
+  #targets() {
+    const live = this.#options.workers.liveNow();
+    const near = live.filter(({ id }) => this.#options.sharing.isProven(id));
+    return near.length > 0 ? near : live;
+  }
+}

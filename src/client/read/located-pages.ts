@@ -1,0 +1,251 @@
+/**
+ * Reads cached pages directly from the storage of a worker on this machine. Once their place is
+ * known, that takes one `pread` and no RPC.
+ *
+ * No leases are taken. A program that reads a data set in random order would need a lease on all of
+ * it the whole time, which would block eviction and compaction. So a place may be stale.
+ *
+ * Invariants
+ * 1. Every read is verified (see `VerifiedBlockFile`). A verification holds for one descriptor
+ *    only, because the path may since lead to another file. A place that fails is forgotten.
+ * 2. Descriptors are closed within `maxSweeps` sweeps, so that the space of deleted files is freed.
+ */
+import { LRUCache } from "lru-cache";
+import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
+import type { Clock } from "../../lib/clock.ts";
+import { lru } from "../../lib/collections/lru.ts";
+import { maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
+import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import { type PagePlace, type PageRange, workerApi } from "../../rpc/protocol/worker-api.ts";
+import type { BytesTaker } from "../file-system.ts";
+import { callTimeoutMs, type ColocatedWorker } from "../short-circuit/colocated-workers.ts";
+import { LocalBlockFile } from "../short-circuit/local-block-file.ts";
+import { openForReading, type SharedDirectory } from "../short-circuit/shared-directory.ts";
+import { VerifiedBlockFile } from "../short-circuit/verified-block-file.ts";
+
+/** Memory for places, which suffices for 500,000 small files or 800 GiB of large ones. */
+const maxPlacesBytes = 128 * 1024 * 1024;
+const placeBytes = 240;
+const maxDescriptors = 1024;
+const sweepMs = 2000;
+const maxSweeps = 5;
+const callOptions = { deadlineMs: callTimeoutMs };
+
+/** A byte of a block. */
+export type BlockOffset = Pick<PageRange, "blockFile" | "blockIndex" | "offset">;
+
+interface TierPath {
+  /** Workers in different containers can use the same paths, so this includes the worker. */
+  readonly key: string;
+  readonly path: string;
+  readonly worker: ColocatedWorker;
+  readonly directory: SharedDirectory;
+}
+
+interface Place extends Omit<PagePlace, "file"> {
+  readonly file: TierPath;
+  /** The end of the readable bytes. Any that follow may be uncommitted, and could still change. */
+  readonly end: number;
+  /** When a read of these pages was last counted by the worker, or queued to be. */
+  countedMs: number;
+}
+
+interface Descriptor {
+  readonly opening: Promise<LocalBlockFile | undefined>;
+  file?: LocalBlockFile | undefined;
+  readonly views: Map<Place, VerifiedBlockFile>;
+  /** Number of sweeps since the file was opened. */
+  age: number;
+  wasUsed: boolean;
+}
+
+export class LocatedPages {
+  readonly #clock: Clock;
+  /** The known places in each stripe. */
+  readonly #places = new LRUCache<string, Place[]>({
+    maxSize: maxPlacesBytes,
+    sizeCalculation: (places) =>
+      places.reduce((sum, { crcs }) => sum + placeBytes + 8 * crcs.length, 1),
+  });
+  readonly #descriptors = lru<string, Descriptor>(maxDescriptors, retire);
+  /** Direct reads are reported to their worker periodically, which needs them for eviction. */
+  readonly #unreported = new Map<ColocatedWorker, BlockOffset[]>();
+  #cancelSweep: (() => void) | undefined;
+  #isClosed = false;
+
+  constructor(clock: Clock) {
+    this.#clock = clock;
+  }
+
+  /** Returns whether the place of `length` bytes is known. */
+  has(at: BlockOffset, length: number): boolean {
+    let { offset } = at;
+    while (offset < at.offset + length) offset = this.#placeAt({ ...at, offset })?.end ?? NaN;
+    return !Number.isNaN(offset);
+  }
+
+  /** Asks the worker for the places of `ranges`; see `workerApi.locatePages`. Never rejects. */
+  async locate(
+    worker: ColocatedWorker,
+    ranges: readonly PageRange[],
+    { promote, tokens }: Pick<FileLayout, "promote" | "tokens"> = {},
+  ): Promise<void> {
+    const found = await worker.connection
+      .call(workerApi.locatePages, { ranges, promote, tokens }, callOptions)
+      .catch(() => undefined);
+    const files = found?.paths.map((path) => {
+      const directory = worker.directoryOf(path);
+      return directory && { key: `${worker.id}${path}`, path, worker, directory };
+    });
+    for (const [index, range] of ranges.entries()) {
+      const place = found?.places[index];
+      const file = place && files![place.file];
+      if (place === undefined || file === undefined) {
+        this.#forget(range, range.offset + range.length);
+        continue;
+      }
+      const { position, offset, length, crcs } = place;
+      const end = Math.min(offset + length, range.blockLength);
+      const countedMs = range.ufs === undefined ? -Infinity : this.#clock.monotonicMs();
+      const key = keyOf(range);
+      const others = this.#places
+        .get(key)
+        ?.filter((each) => each.offset < offset || each.end > end);
+      this.#places.set(key, [
+        { file, position, offset, length, crcs, end, countedMs },
+        ...(others ?? []),
+      ]);
+    }
+  }
+
+  /**
+   * Reads into the start of `target`, and returns the byte count. That is 0 if no place is known,
+   * and undefined if the place was stale. `target` then holds garbage.
+   */
+  async read(at: BlockOffset, target: Uint8Array): Promise<number | undefined> {
+    const place = this.#placeAt(at);
+    if (place === undefined || this.#isClosed) return 0;
+    const part = target.subarray(0, place.end - at.offset);
+    const wasOpen = this.#descriptors.has(place.file.key);
+    const descriptor = this.#open(place);
+    const view =
+      (descriptor.file ?? (await descriptor.opening)) && this.#view(descriptor, place, at);
+    if (await view?.read(part, at.offset - place.offset).catch(() => false)) {
+      this.#count(place, at);
+      return part.length;
+    }
+    this.#close(place.file.key, descriptor);
+    // The descriptor may be of an earlier file with the same path.
+    if (wasOpen) return this.read(at, target);
+    this.#forget(at, at.offset + 1);
+    return undefined;
+  }
+
+  /** Offers a range for a zero-copy read, if its file is open; see `VerifiedBlockFile.show`. */
+  show(at: BlockOffset, length: number, take: BytesTaker): boolean {
+    const place = this.#placeAt(at);
+    const descriptor = place && this.#descriptors.get(place.file.key);
+    if (descriptor?.file === undefined || at.offset + length > place!.end) return false;
+    const view = this.#view(descriptor, place!, at);
+    if (!view.show(at.offset - place!.offset, length, take)) return false;
+    this.#count(place!, at);
+    return true;
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#cancelSweep?.();
+    this.#places.clear();
+    this.#descriptors.forEach(retire);
+    this.#descriptors.clear();
+  }
+
+  #placeAt(at: BlockOffset): Place | undefined {
+    return this.#places
+      .get(keyOf(at))
+      ?.find(({ offset, end }) => offset <= at.offset && at.offset < end);
+  }
+
+  /** Forgets the places that overlap the bytes from `at` to `to`. */
+  #forget(at: BlockOffset, to: number): void {
+    const key = keyOf(at);
+    const left = this.#places
+      .get(key)
+      ?.filter(({ offset, end }) => end <= at.offset || offset >= to);
+    this.#places.set(key, left?.length ? left : undefined);
+  }
+
+  #open({ file: { key, path, directory }, position, length }: Place): Descriptor {
+    this.#cancelSweep ??= this.#clock.after(sweepMs, () => this.#sweep());
+    const known = this.#descriptors.get(key);
+    if (known !== undefined) return known;
+    const { inMemory } = directory;
+    const isSmall = length <= pageBytes && position < 2 * stripeBytes;
+    const opening = openForReading(directory, path, { isSmall }).then(
+      (file) =>
+        (descriptor.file = new LocalBlockFile(file, { base: 0, length: Infinity, inMemory })),
+      () => undefined,
+    );
+    const descriptor: Descriptor = { opening, views: new Map(), age: 0, wasUsed: true };
+    this.#descriptors.set(key, descriptor);
+    return descriptor;
+  }
+
+  #view(descriptor: Descriptor, place: Place, { blockFile, blockIndex }: BlockOffset) {
+    descriptor.wasUsed = true;
+    const known = descriptor.views.get(place);
+    if (known !== undefined) return known;
+    const view = new VerifiedBlockFile(descriptor.file!, {
+      ...{ base: place.position, length: place.length, blockSizeBytes: place.length },
+      ...{ firstBlock: place, clock: this.#clock, fetch: () => Promise.resolve(undefined) },
+      // Wait for the worker's verdict, so that the next place is of intact data.
+      onFailure: async (_, offset) => {
+        const request = { blockFile, blockIndex, offset: place.offset + offset };
+        const { connection } = place.file.worker;
+        await connection.call(workerApi.verifyBlock, request, callOptions).catch(() => undefined);
+      },
+    });
+    // A small file is usually read in one piece, so remembering what was verified would not pay.
+    if (place.length >= pageBytes) descriptor.views.set(place, view);
+    return view;
+  }
+
+  #count(place: Place, at: BlockOffset): void {
+    const nowMs = this.#clock.monotonicMs();
+    if (nowMs - place.countedMs < sweepMs) return;
+    place.countedMs = nowMs;
+    const reads = this.#unreported.get(place.file.worker) ?? [];
+    reads.push(at);
+    this.#unreported.set(place.file.worker, reads);
+  }
+
+  #close(key: string, descriptor: Descriptor): void {
+    if (this.#descriptors.peek(key) === descriptor) this.#descriptors.delete(key);
+    retire(descriptor);
+  }
+
+  #sweep(): void {
+    for (const [key, descriptor] of [...this.#descriptors.entries()]) {
+      if (!descriptor.wasUsed || ++descriptor.age >= maxSweeps) this.#close(key, descriptor);
+      descriptor.wasUsed = false;
+    }
+    const isIdle = this.#descriptors.size === 0;
+    this.#cancelSweep = isIdle ? undefined : this.#clock.after(sweepMs, () => this.#sweep());
+    for (const [{ connection }, reads] of this.#unreported) {
+      while (reads.length > 0) {
+        const request = { pages: reads.splice(0, maxLocatedFiles) };
+        connection.call(workerApi.touchPages, request, callOptions).catch(() => undefined);
+      }
+    }
+    this.#unreported.clear();
+  }
+}
+
+function keyOf({ blockFile: { inode, writeId }, blockIndex, offset }: BlockOffset): string {
+  // Unlike a template literal, `join` returns a flat string, which takes less memory.
+  return [inode, writeId, blockIndex, Math.floor(offset / stripeBytes)].join();
+}
+
+function retire({ opening }: Descriptor): void {
+  opening.then((file) => file?.retire()).catch(() => undefined);
+}

@@ -3,7 +3,7 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import { WeirError } from "../lib/errors.ts";
 import { chunkTurn } from "./admission.ts";
 import type { QuorumWatch } from "./quorum-watch.ts";
-import { countGarbage } from "./young-garbage.ts";
+import { countGarbage } from "../lib/os/young-garbage.ts";
 
 /** Yields the body, and throws if the connection ends before the body does. */
 export async function* bodyOf(request: IncomingMessage): AsyncGenerator<Buffer> {

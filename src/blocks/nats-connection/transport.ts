@@ -4,18 +4,17 @@
  * the PUB line of those messages.
  */
 import { once } from "node:events";
-import { createConnection, type OnReadOpts, type Socket } from "node:net";
-import type { TLSSocket } from "node:tls";
+import { createConnection, type Socket } from "node:net";
 import {
   type ConnectionOptions,
   type NatsConnection,
   NatsConnectionImpl,
   type ServerInfo,
   setTransportFactory,
-  type TlsOptions,
 } from "nats";
 import { NodeTransport, nodeResolveHost } from "nats/lib/node_transport.js";
 import { WeirError } from "../../lib/errors.ts";
+import { countGarbage } from "../../lib/os/young-garbage.ts";
 import { WholeMessages } from "./whole-messages.ts";
 
 /** Like the NATS library's `connect`, using this transport. */
@@ -50,39 +49,24 @@ export function publishInPlace(
   socket.uncork();
 }
 
-/** Returns the `onread` option of a socket that receives directly into message buffers. */
-function wholeMessagesTo(deliver: (piece: Uint8Array) => void): OnReadOpts {
-  const messages = new WholeMessages(deliver);
-  const callback = (count: number) => {
-    messages.filled(count);
-    return true;
-  };
-  return { buffer: () => messages.space, callback };
-}
-
 class BulkTransport extends NodeTransport {
   #dialed: Socket | undefined;
 
+  /**
+   * Opens the TCP socket, with `onread` set to receive directly into our buffers. That has no
+   * effect once TLS starts; `setupHandlers` covers that case.
+   */
   override async dial({ hostname, port }: { hostname: string; port: number }): Promise<Socket> {
-    const onread = wholeMessagesTo((piece) => socket.emit("data", piece));
+    const messages = new WholeMessages((piece) => socket.emit("data", piece));
+    const callback = (count: number) => {
+      messages.filled(count);
+      return true;
+    };
+    const onread = { buffer: () => messages.space, callback };
     const socket = createConnection({ host: hostname, port, noDelay: true, onread });
     this.#dialed = socket;
     await once(socket, "connect");
     return socket;
-  }
-
-  /**
-   * Decrypts into our buffers too. Otherwise Node allocates a buffer for each TLS record of 16 KiB,
-   * and collecting those costs more than the decryption.
-   */
-  override async startTLS(): Promise<TLSSocket> {
-    // The library listens only once it has set `socket`, but the server sends nothing before that.
-    const onread = wholeMessagesTo((piece) =>
-      (this.socket as Socket | undefined)?.emit("data", piece),
-    );
-    // The library passes these options on to `tls.connect`.
-    this.options = { ...this.options, tls: { ...this.options.tls, onread } as TlsOptions };
-    return await super.startTLS();
   }
 
   /**
@@ -101,6 +85,19 @@ class BulkTransport extends NodeTransport {
       );
     }
     return info;
+  }
+
+  /** Joins TLS records, which hold at most 16 KiB, into whole messages. */
+  override setupHandlers(): void {
+    super.setupHandlers();
+    if (!this.isEncrypted()) return;
+    const [deliver] = this.socket.listeners("data") as [(piece: Uint8Array) => void];
+    const messages = new WholeMessages(deliver);
+    const onRecord = (record: Buffer) => {
+      messages.push(record);
+      countGarbage(record.length);
+    };
+    this.socket.on("data", onRecord).off("data", deliver);
   }
 
   /**

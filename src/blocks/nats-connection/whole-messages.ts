@@ -53,6 +53,17 @@ export class WholeMessages {
     }
   }
 
+  /**
+   * Copies in and processes bytes that were not read directly into `space`, such as TLS records.
+   */
+  push(bytes: Buffer): void {
+    for (let at = 0; at < bytes.length; ) {
+      const count = bytes.copy(this.#memory, this.#length, at);
+      at += count;
+      this.filled(count);
+    }
+  }
+
   /** Emits all complete messages and allocates a buffer for a trailing partial one. */
   #cut(): void {
     const received = this.#readBuffer.subarray(0, this.#length);

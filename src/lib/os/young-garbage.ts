@@ -1,6 +1,6 @@
 /**
- * Frees the buffers of request bodies early. Node allocates one for every 64 KiB that it receives.
- * They barely fill V8's young generation, so tens of MiB would pile up between collections.
+ * Frees receive buffers early. Node allocates one for each socket read or TLS record. They barely
+ * fill V8's young generation, so they would pile up until 64 MiB of them start a full collection.
  */
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";

@@ -38,6 +38,11 @@ const commandsPerGroup = 128;
 const undecidedMs = 3000;
 /** Retry interval for requests that are postponed during a leadership transfer. */
 const heldMs = 10;
+/**
+ * A request that has been postponed for longer than this is not postponed again. Otherwise files
+ * with mtimes in each of the coming seconds could stall a batch, and with it session expiry.
+ */
+const overdueMs = 1000;
 
 export interface Outcome {
   /** Log position of the request's first command. A retry gets the position of the original. */
@@ -58,6 +63,8 @@ interface Waiting {
   readonly request: Request;
   /** Shows whether the caller has cancelled the request. */
   readonly caller: { readonly aborted: boolean };
+  /** For how long the state machine has postponed the request so far. */
+  readonly waitedMs?: number;
   resolve(outcome: Outcome): void;
   reject(error: WeirError): void;
 }
@@ -207,7 +214,7 @@ export class Proposer {
       const recalls = applied.blockedBy?.[i];
       const postponedMs = applied.postponedMs?.[i];
       const { positions, results, rows } = applied;
-      const repeat = () => this.#repeat(waiting, term);
+      const repeat = () => this.#repeat(waiting, term, postponedMs);
       if (recalls !== undefined)
         void Promise.resolve(this.#options.untilAnswered?.(recalls)).then(repeat);
       else if (postponedMs !== undefined) this.#clock.after(postponedMs, repeat);
@@ -215,7 +222,7 @@ export class Proposer {
     });
   }
 
-  #repeat(waiting: Waiting, term: number): void {
+  #repeat(waiting: Waiting, term: number, postponedMs = 0): void {
     if (this.#leadership.leaderTerm?.term !== term) {
       waiting.reject(this.#leadership.error());
       return;
@@ -226,7 +233,9 @@ export class Proposer {
     const commands = waiting.request.commands.map((command) =>
       command.kind === "loadPage" ? { ...command, omitsChanged: undefined } : command,
     );
-    this.#arrived.push({ ...waiting, request: { ...waiting.request, commands } });
+    const waitedMs = (waiting.waitedMs ?? 0) + postponedMs;
+    const request = { ...waiting.request, commands, isOverdue: waitedMs > overdueMs || undefined };
+    this.#arrived.push({ ...waiting, request, waitedMs });
     if (this.#arrived.length === 1) this.#options.beforeTurn(this.#flushArrived);
   }
 

@@ -292,7 +292,7 @@ function executeUnlessEarly(
     ? executeUnlessLeased(scope, request)
     : executeAll(scope, request);
   const postponedMs = postponementMs(state, notes.events.slice(eventCount), proposedAt);
-  if (postponedMs === 0) {
+  if (postponedMs === 0 || request.isOverdue === true) {
     savepoint.commit();
     return results;
   }

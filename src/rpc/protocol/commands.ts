@@ -42,6 +42,11 @@ export const request = struct({
    * only inodes whose path the user has permission to search.
    */
   isUntrusted: appended(boolean),
+  /**
+   * Set by the leader if the request must not be postponed again. A client that sets it gains
+   * nothing, because it could also wait and then change the later object.
+   */
+  isOverdue: appended(boolean),
 });
 export type Request = Infer<typeof request>;
 

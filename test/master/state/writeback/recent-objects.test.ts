@@ -63,4 +63,30 @@ describe("a change of a bucket's object during the second of its writing", () =>
     await recent;
     assert.equal(machine.exists("/m/new"), false);
   });
+
+  it("does not wait for each of many mtimes that lie in the coming seconds", async () => {
+    const entries = Array.from({ length: 9 }, (_, i) => ({
+      ...entryOf(`f${i}`),
+      mtime: { sec: sec + i, nsec: 0 },
+    }));
+    const mount = { parent: rootInodeId, name: "n", uri: "s3://other", readOnly: false };
+    parent = machine.done({ kind: "mount", ...mount, options: {} }).status!.inode;
+    machine.done(pageOf(parent, entries));
+    const { proposer, log, clock } = new ProposerFixture();
+    const request = requestOf(entries.map(({ name }) => unlink(name)));
+    const outcome = proposer.enqueue(request, { aborted: false });
+    const waits: number[] = [];
+    for (let ms = 300; ; ms += waits.at(-1)!) {
+      await turn();
+      const entry = log.at(-1)!;
+      const applied = machine.applyEntry({ ...entry.payload, ...at(ms) });
+      proposer.applied({ ...entry, applied });
+      const waitMs = applied.postponedMs?.[0];
+      if (waitMs === undefined) break;
+      waits.push(waitMs);
+      clock.advance(waitMs);
+    }
+    assert.deepEqual(waits, [700, 1000]);
+    assert.ok((await outcome).results.every(({ ok }) => ok));
+  });
 });

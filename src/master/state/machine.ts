@@ -139,7 +139,7 @@ import {
 import { ClaimTracker } from "./directory-leases/conflicts.ts";
 import { hasOtherHolders } from "./directory-leases/table.ts";
 import { setProperties } from "./writeback/properties.ts";
-import { postponementMs } from "./writeback/recent-objects.ts";
+import { changedNames, forgetRecentTimes, postponementMs } from "./writeback/recent-objects.ts";
 import { requireNoReservation } from "./writeback/reserved-entries.ts";
 import { unlinkConditionally } from "./writeback/conditional-writes.ts";
 
@@ -291,8 +291,12 @@ function executeUnlessEarly(
   const results = hasOtherHolders(state, request.session)
     ? executeUnlessLeased(scope, request)
     : executeAll(scope, request);
-  const postponedMs = postponementMs(state, notes.events.slice(eventCount), proposedAt);
+  const names = Array.isArray(results)
+    ? changedNames(state, request.commands, notes.events.slice(eventCount))
+    : [];
+  const postponedMs = postponementMs(state, names, proposedAt);
   if (postponedMs === 0 || request.isOverdue === true) {
+    if (postponedMs > 0) forgetRecentTimes(contextOf(scope, request, 0), names, proposedAt);
     savepoint.commit();
     return results;
   }

@@ -43,8 +43,8 @@ export const request = struct({
    */
   isUntrusted: appended(boolean),
   /**
-   * Set by the leader if the request must not be postponed again. A client that sets it gains
-   * nothing, because it could also wait and then change the later object.
+   * Set by the leader if the request must not be postponed again. Its write-back then spares
+   * the objects that it should have waited for, so a client that sets it gains nothing.
    */
   isOverdue: appended(boolean),
 });

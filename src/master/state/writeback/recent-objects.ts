@@ -3,13 +3,15 @@
  * in whole seconds. A change must therefore not take effect during the second of its object.
  */
 import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
+import { minus } from "../../../rpc/inode-rules/relatime.ts";
+import type { Command } from "../../../rpc/protocol/commands.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import type { StateEvent } from "../core/context.ts";
+import type { Context, StateEvent } from "../core/context.ts";
 import { writebackOpKey } from "../core/keys.ts";
-import { type Mount, writebackOp } from "../core/model.ts";
-import { mountOf } from "../core/queries.ts";
-import { baseOf, sourceNameOf, targetNameOf } from "./base-versions.ts";
+import { type Link, type Mount, writebackOp } from "../core/model.ts";
+import { edgeOf, inodeOf, linksOf, mountOf } from "../core/queries.ts";
+import { baseOf, putBase, sourceNameOf, targetNameOf } from "./base-versions.ts";
 
 /** Returns for how long a new object would still get this time, which is at most a second. */
 export function ambiguityMs({ sec, nsec }: Timestamp, wallMs: number): number {
@@ -18,26 +20,69 @@ export function ambiguityMs({ sec, nsec }: Timestamp, wallMs: number): number {
   return leftMs > 0 && leftMs <= 1000 ? leftMs : 0;
 }
 
-/** Returns how long the request that caused `events` must be postponed, or 0. */
-export function postponementMs(
+/** Returns the names in buckets whose objects an executed request has begun to change. */
+export function changedNames(
   reader: PointReader,
+  commands: readonly Command[],
   events: readonly StateEvent[],
-  now: Timestamp,
-): number {
-  const wallMs = now.sec * 1000 + Math.floor(now.nsec / 1_000_000);
+): Link[] {
+  const names: Link[] = [];
   for (const event of events) {
     if (event.kind !== "writebackOpQueued" || !hasBucket(mountOf(reader, event.mount))) continue;
     const op = reader.read(writebackOp, writebackOpKey(event.mount, event.op));
     if (op === undefined || !["delete", "rename", "persist"].includes(op.action.kind)) continue;
-    for (const link of [sourceNameOf(op), targetNameOf(op)]) {
-      const { object, uploads } = baseOf(reader, link);
-      for (const version of [object, ...uploads]) {
-        const leftMs = version === undefined ? 0 : ambiguityMs(version.mtime, wallMs);
-        if (leftMs > 0) return leftMs;
-      }
+    names.push(sourceNameOf(op), targetNameOf(op));
+  }
+  for (const command of commands) {
+    const id = writtenFile(reader, command);
+    const file = id && inodeOf(reader, id);
+    if (file && hasBucket(mountOf(reader, file.mountId))) names.push(...linksOf(reader, file.id));
+  }
+  return names;
+}
+
+/**
+ * Returns the file whose content the command changes, or lets a client change. Its upload may be
+ * queued much later, and so may the commit of a write that has long returned.
+ */
+function writtenFile(reader: PointReader, command: Command) {
+  const { kind } = command;
+  if (kind === "lease" || kind === "truncate" || kind === "punch") return command.inode;
+  const mayOpen = kind === "create" && command.lease && !command.exclusive;
+  return mayOpen ? edgeOf(reader, command.parent, command.name)?.child : undefined;
+}
+
+/** Returns how long a request that changes `names` must be postponed, or 0. */
+export function postponementMs(
+  reader: PointReader,
+  names: readonly Link[],
+  now: Timestamp,
+): number {
+  for (const link of names) {
+    const { object, uploads } = baseOf(reader, link);
+    for (const version of [object, ...uploads]) {
+      const leftMs = version === undefined ? 0 : ambiguityMs(version.mtime, wallMsOf(now));
+      if (leftMs > 0) return leftMs;
     }
   }
   return 0;
+}
+
+/**
+ * For a request that can wait no longer, stops expecting the current second at `names`. Write-back
+ * then spares any object of that second, and reports a conflict.
+ */
+export function forgetRecentTimes(context: Context, names: readonly Link[], now: Timestamp): void {
+  for (const link of names) {
+    const base = baseOf(context.state, link);
+    const { object } = base;
+    if (object === undefined || ambiguityMs(object.mtime, wallMsOf(now)) === 0) continue;
+    putBase(context, link, { ...base, object: { ...object, mtime: minus(object.mtime, 1) } });
+  }
+}
+
+function wallMsOf({ sec, nsec }: Timestamp): number {
+  return sec * 1000 + Math.floor(nsec / 1_000_000);
 }
 
 export function hasBucket(mount: Mount | undefined): boolean {

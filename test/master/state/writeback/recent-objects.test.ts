@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
-import { turn } from "../../../support/manual-clock.ts";
+import { isRewritten } from "../../../../src/rpc/protocol/conflicts.ts";
+import { expectedBase } from "../../../../src/master/writeback/object-times.ts";
+import { ManualClock, turn } from "../../../support/manual-clock.ts";
 import { ProposerFixture } from "../../support/proposer-fixture.ts";
 import { entryOf, Machine, pageOf, requestOf } from "../machine-fixture.ts";
 
@@ -44,6 +46,30 @@ describe("a change of a bucket's object during the second of its writing", () =>
       assert.notDeepEqual(machine.pending(), []);
     });
   }
+
+  it("waits even if its upload is queued only later", () => {
+    const inode = machine.at("/m/new").id;
+    const before = machine.inode(inode);
+    const starts: Command[] = [
+      { kind: "lease", inode },
+      { kind: "truncate", inode, size: 0, draft: true },
+    ];
+    for (const command of starts) {
+      const requests = [requestOf([command], { session: machine.openSession() })];
+      assert.deepEqual(machine.applyEntry({ ...at(300), requests }).postponedMs, [700]);
+      assert.deepEqual(machine.inode(inode), before);
+    }
+  });
+
+  it("spares any object of that second if it can wait no longer", () => {
+    const requests = [requestOf([unlink("new")], { isOverdue: true })];
+    assert.ok(machine.applyEntry({ ...at(300), requests }).results[0]![0]!.ok);
+    const clock = new ManualClock();
+    clock.advance(sec * 1000 - clock.wallMs());
+    const options = { reader: machine.state, clock };
+    const base = expectedBase(options, machine.pending()[0]!, { parent, name: "new" });
+    assert.ok(isRewritten(base, { mtime: { sec, nsec: 0 } }));
+  });
 
   it("is proposed again, while other requests go ahead", async () => {
     const { proposer, log, clock } = new ProposerFixture();

@@ -221,6 +221,8 @@ export interface Move {
   readonly isExpectedTime?: TimeTest | undefined;
   /** In an object store, a source that fails this test was written again, and is only copied. */
   readonly isSourceTime?: TimeTest | undefined;
+  /** The mtime to give a file's copy, if the rename makes one. Default: that of the source. */
+  readonly copyMtime?: UfsTimestamp | undefined;
   /**
    * Properties of the file that the rename replaces. A union mount passes them when that file is in
    * a different layer, where this UFS cannot read them.
@@ -383,12 +385,16 @@ export interface UnderFileSystem {
   intendedOwnerOf?(path: string, fingerprint: string): Promise<number | undefined>;
   /** Returns an object's or marker's properties without Weir's own; undefined if it is missing. */
   clientPropertiesOf?(path: string, of: Move["of"]): Promise<FoundProperties | undefined>;
-  /** Replaces the tags of an object, which keeps its fingerprint, or the properties of a marker. */
+  /**
+   * Replaces the tags of an object, which keeps its fingerprint, or the properties of a marker.
+   * Returns an mtime by which to know the object from now on, if the old one no longer serves and
+   * no later write can get the new one.
+   */
   setClientProperties?(
     path: string,
     change: ClientProperties,
     options: PropertyTarget,
-  ): Promise<void>;
+  ): Promise<UfsTimestamp | undefined>;
   /**
    * On a UFS where renaming a file changes its fingerprint, returns the fingerprints that the same
    * content had earlier. `fingerprint` must be the current one. Reads, writes and deletes accept

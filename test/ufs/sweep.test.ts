@@ -7,12 +7,14 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import {
   CreateBucketCommand,
+  HeadObjectCommand,
   ListObjectsV2Command,
   PutObjectCommand,
   S3Client,
 } from "@aws-sdk/client-s3";
 import pMap from "p-map";
 import { notesDirectory, renamesDirectory } from "../../src/lib/reserved-names.ts";
+import { signatureOf } from "../../src/ufs/object-store/own-writes.ts";
 import { openUfs } from "../../src/ufs/open.ts";
 import { sweepPageLength } from "../../src/ufs/sweep.ts";
 import type { UnderFileSystem } from "../../src/ufs/types.ts";
@@ -87,9 +89,14 @@ describe("a sweep", function () {
       const list = async () =>
         (await client.send(new ListObjectsV2Command({ Bucket, Prefix: "times/" }))).Contents!;
       const keptAt = (await list())[0]!.LastModified!;
+      const head = await client.send(new HeadObjectCommand({ Bucket, Key: "times/d/kept" }));
+      const properties = { ContentType: head.ContentType };
       const noteOf = (name: string) => `times/${notesDirectory}/d/.weir-tmp-time-${name}`;
       for (const [name, at] of Object.entries({ kept: keptAt, gone: keptAt, later: new Date(0) })) {
-        const Metadata = { "weir-written": at.toISOString(), "weir-times": "5.6" };
+        const Metadata = {
+          "weir-written": signatureOf({ at, head, properties }),
+          "weir-times": "5.6",
+        };
         const note = { Bucket, Key: noteOf(name), Body: Buffer.alloc(0), Metadata };
         await client.send(new PutObjectCommand(note));
       }

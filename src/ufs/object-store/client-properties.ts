@@ -13,11 +13,19 @@ import {
 } from "../../lib/object-properties.ts";
 import { requirePermit } from "../errors.ts";
 import { textOf } from "../paths.ts";
-import type { FoundProperties, OperationControl, PortableProperties } from "../types.ts";
-import { fromMetadata, toMetadata } from "./keys.ts";
-import { type ObjectProperties, toPortable, userMetadataOf } from "./properties.ts";
+import type {
+  FoundProperties,
+  OperationControl,
+  PortableProperties,
+  UfsTimestamp,
+} from "../types.ts";
+import { fromMetadata, timestampOf, toMetadata } from "./keys.ts";
+import { type ObjectProperties, type Tags, toPortable, userMetadataOf } from "./properties.ts";
 import { objectFingerprint } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
+import { notedTimes } from "./time-notes.ts";
+import { inspect, isResultOf, listedTime } from "./own-writes.ts";
+import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { unknownType } from "../../lib/content-types.ts";
 
@@ -76,24 +84,55 @@ export async function readClientProperties(
   return { fingerprint: objectFingerprint(head), properties: { headers, tags: tags ?? {} } };
 }
 
-/** Replaces an object's tags. A change with headers replaces the directory marker at `key`. */
+/**
+ * Replaces an object's tags. A change with headers replaces the directory marker at `key`. Returns
+ * the same as `UnderFileSystem.setClientProperties`.
+ */
 export async function writeClientProperties(
   store: ObjectStore,
   key: string,
   change: ClientProperties,
   control: OperationControl,
   operation: string,
-): Promise<void> {
-  if (change.headers === undefined || !key.endsWith("/")) {
-    requirePermit(control, operation);
-    if (await store.properties.setTags(key, change.tags, operation)) return;
-    const reason = "the UFS refuses tags; allow the mount's credentials to write them";
-    throw new WeirError("NotSupported", `${operation}: ${reason}`);
-  }
+): Promise<UfsTimestamp | undefined> {
+  if (change.headers === undefined || !key.endsWith("/"))
+    return writeTags(store, key, change.tags, control, operation);
   const head = await store.head(key, operation);
-  if (head === undefined) return;
+  if (head === undefined) return undefined;
   const given = withChange({}, change);
   const Metadata = { ...given.Metadata, ...toMetadata(fromMetadata(head.Metadata ?? {})) };
   const marker = { size: 0, properties: { ...given, Metadata }, expected: objectFingerprint(head) };
   await store.put(key, Readable.from([]), { ...control, ...marker }, operation);
+  return undefined;
+}
+
+/** On some servers, new tags give an object a new time. They also end the effect of its time note. */
+async function writeTags(
+  store: ObjectStore,
+  key: string,
+  tags: Tags,
+  control: OperationControl,
+  operation: string,
+): Promise<UfsTimestamp | undefined> {
+  const head = await store.describe(key, operation);
+  if (head === undefined) return undefined;
+  const showsTime = !key.endsWith("/") && fromMetadata(head.Metadata ?? {}).mtime === undefined;
+  const wasNoted = showsTime && (await notedTimes(store, key, operation)).length > 0;
+  const before = showsTime ? await store.properties.of({ key, head }, operation) : undefined;
+  requirePermit(control, operation);
+  if (!(await store.properties.setTags(key, tags, operation))) {
+    const reason = "the UFS refuses tags; allow the mount's credentials to write them";
+    throw new WeirError("NotSupported", `${operation}: ${reason}`);
+  }
+  const at = before && (await listedTime(store, key, operation));
+  if (at === undefined) return undefined;
+  const { sec } = timestampOf(at);
+  if (sec === timestampOf(head.LastModified).sec && !wasNoted) return undefined;
+  // Until this second is over, another program's object would get the same time.
+  await sleep(1000 - at.getUTCMilliseconds(), control.signal);
+  const properties = { ...before, Tagging: encodeTags(tags), tagsUnknown: false };
+  const now = await inspect(store, key, operation);
+  const isOwn =
+    now?.head.ETag === head.ETag && isResultOf(now, { properties, at, versionId: head.VersionId });
+  return isOwn ? { sec, nsec: 0 } : undefined;
 }

@@ -131,12 +131,12 @@ export class ObjectFileSystem implements UnderFileSystem {
     path: string,
     change: ClientProperties,
     options: PropertyTarget,
-  ): Promise<void> {
+  ): Promise<UfsTimestamp | undefined> {
     const operation = cannot(this, "change the properties of", path);
     const { key } = await this.#locate(path, operation);
-    if (key === "") return;
+    if (key === "") return undefined;
     const target = options.of === "file" ? key : below(key);
-    await writeClientProperties(this.#store, target, change, options, operation);
+    return writeClientProperties(this.#store, target, change, options, operation);
   }
 
   async #propertiesAt(

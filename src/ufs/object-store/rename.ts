@@ -76,6 +76,7 @@ export async function renameObject(
     let now: string | undefined = objectFingerprint(head);
     if (
       present === undefined ||
+      control.copyMtime !== undefined ||
       !isCopy(present, head) ||
       !(await haveSameProperties(
         store.properties,

@@ -140,10 +140,15 @@ export function hiddenCopyMetadata(head: Head): Record<string, string> | undefin
 
 /**
  * Returns metadata that preserves an object's mtime in a copy. If the object's metadata has no
- * mtime, its LastModified time is stored there.
+ * mtime, its LastModified time is stored there. A given `mtime` replaces both.
  */
-export function withMtime(head: Head, metadata = head.Metadata): Record<string, string> {
-  return { ...toMetadata({ mtime: timestampOf(head.LastModified) }), ...metadata };
+export function withMtime(
+  head: Head,
+  metadata = head.Metadata,
+  mtime?: UfsTimestamp,
+): Record<string, string> {
+  const written = toMetadata({ mtime: timestampOf(head.LastModified) });
+  return { ...written, ...metadata, ...toMetadata({ mtime }) };
 }
 
 /** Converts a HEAD response. If `attributes` is false, ignores the stored mode and owner. */

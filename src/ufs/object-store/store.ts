@@ -6,7 +6,7 @@ import pMap from "p-map";
 import type { WeirError } from "../../lib/errors.ts";
 import { requirePermit } from "../errors.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
-import type { Conditional, OperationControl, ReadOptions, WriteOptions } from "../types.ts";
+import type { Conditional, Move, OperationControl, ReadOptions, WriteOptions } from "../types.ts";
 import { below } from "./keys.ts";
 import type { StoreOptions } from "./options.ts";
 import type { ObjectProperties, PropertyRequests } from "./properties.ts";
@@ -37,6 +37,8 @@ export interface PutOptions
     Pick<WriteOptions, "size" | "aside" | "contentId"> {
   readonly properties: ObjectProperties;
 }
+
+export type CopyOptions = Conditional & Pick<Move, "copyMtime">;
 
 export abstract class ObjectStore {
   /** The key of the mount's root. */
@@ -82,7 +84,7 @@ export abstract class ObjectStore {
     head: Head,
     operation: string,
     given?: ObjectProperties,
-    options?: Conditional,
+    options?: CopyOptions,
   ): Promise<string | undefined>;
   /** Deletes an object, conditionally on `fingerprint` if the server supports that. */
   abstract delete(key: string, operation: string, fingerprint?: string): Promise<void>;

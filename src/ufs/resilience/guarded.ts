@@ -150,7 +150,7 @@ export class GuardedUfs implements UnderFileSystem {
     path: string,
     change: ClientProperties,
     options: PropertyTarget,
-  ): Promise<void> {
+  ): Promise<UfsTimestamp | undefined> {
     const operation = cannot(this, "change the properties of", path);
     return this.#change(operation, options, async (ufs, signal) =>
       ufs.setClientProperties?.(path, change, { ...options, signal }),

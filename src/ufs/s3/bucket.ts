@@ -26,12 +26,14 @@ import {
   withMtime,
 } from "../object-store/responses.ts";
 import {
+  type CopyOptions,
   type Download,
   type KeyRange,
   ObjectStore,
   pageLimit,
   type PutOptions,
 } from "../object-store/store.ts";
+import type { Receipt } from "../object-store/own-writes.ts";
 import { noteTime, type Written } from "../object-store/time-notes.ts";
 import type { Conditional, OperationControl, ReadOptions } from "../types.ts";
 import { Fence, type Guard } from "./fence.ts";
@@ -188,9 +190,11 @@ export class Bucket extends ObjectStore {
     const [sdk, client, bucket] = [this.#sdk, this.#client, this.#name];
     const look = () => this.#checkedEtag(key, { signal }, operation);
     const check = () => this.#checkedEtag(key, options, operation);
+    let versionId: string | undefined;
     const target = {
       ...{ sdk, client, bucket, key, properties, size, signal, permit, aside, look, operation },
       check,
+      onVersion: (id: string | undefined) => void (versionId = id),
       contentId,
       memory: this.memory,
       ...{ fence: this.#fence, uploads: this.#uploads },
@@ -198,22 +202,21 @@ export class Bucket extends ObjectStore {
     void this.#uploads.sweepOnce();
     const etag = await this.#run(operation, signal, () => upload(target, source));
     if (size > smallestPartBytes) await this.properties.restoreTags(key, properties, operation);
-    await this.#noteIfRetimed(key, properties, {}, operation);
+    await this.#noteIfRetimed(key, { properties, versionId }, operation);
     if (isUsableEtag(etag)) return fingerprintOf(etag!);
     // The response had no usable ETag, so get the fingerprint with a HEAD. For example, Ceph's
     // gateway omits the ETag when it completes a multipart upload.
     return objectFingerprint(await this.head(key, operation));
   }
 
-  /** Records the mtime in `properties` if the object that was just written lacks it. */
+  /** Records the mtime in its properties if the object that was just written lacks it. */
   async #noteIfRetimed(
     key: string,
-    { Metadata = {} }: ObjectProperties,
     written: Omit<Written, "mtime">,
     operation: string,
   ): Promise<void> {
     if (!this.#retimed.delete(key)) return;
-    const { mtime } = fromMetadata(Metadata);
+    const { mtime } = fromMetadata(written.properties.Metadata ?? {});
     if (mtime === undefined) return;
     // Failing would not help: a retry would take the object for another program's.
     await noteTime(this, key, { ...written, mtime }, operation).catch(() => undefined);
@@ -270,10 +273,10 @@ export class Bucket extends ObjectStore {
     head: Head,
     operation: string,
     given?: ObjectProperties,
-    options: Conditional = {},
+    options: CopyOptions = {},
   ): Promise<string | undefined> {
     const own = given ?? (await this.properties.of({ key: source, head }, operation));
-    const properties = { ...own, Metadata: withMtime(head, own.Metadata) };
+    const properties = { ...own, Metadata: withMtime(head, own.Metadata, options.copyMtime) };
     const size = head.ContentLength ?? 0;
     const etag = fingerprintOf(head.ETag ?? "");
     const partBytes = partBytesOf(size);
@@ -290,20 +293,24 @@ export class Bucket extends ObjectStore {
     const { signal, permit } = options;
     // Without an ETag, nothing guarantees that all parts come from one version.
     const contentId = from.CopySourceIfMatch && JSON.stringify([from, head.LastModified]);
-    let copiedAt: Date | undefined;
+    let receipt: Receipt = {};
     const copied = await this.#run(operation, signal, async () => {
       if (uploadedByParts || size > maxCopyBytes) {
-        const control = { guard, signal, permit, operation };
+        const onVersion = (versionId: string | undefined) => void (receipt = { versionId });
+        const control = { guard, signal, permit, operation, onVersion };
         return this.#uploads.copy(to, from, { size, partBytes, properties, contentId, ...control });
       }
       const copy = { ...properties, ...to, ...from, ...copyDirectives(head, own) };
-      const keepsMtime = fromMetadata(head.Metadata ?? {}).mtime !== undefined;
+      const keepsMtime =
+        options.copyMtime === undefined && fromMetadata(head.Metadata ?? {}).mtime !== undefined;
       const response = await guard((condition) =>
         this.#client.send(new this.#sdk.CopyObjectCommand({ ...copy, ...condition })),
       );
       if (copy.MetadataDirective === "COPY" && !keepsMtime) this.#retimed.add(target);
       // Writing the tags can give the copy a later time.
-      if (properties.Tagging === undefined) copiedAt = response.CopyObjectResult?.LastModified;
+      const at =
+        properties.Tagging === undefined ? response.CopyObjectResult?.LastModified : undefined;
+      receipt = { at, versionId: response.VersionId };
       return response.CopyObjectResult?.ETag;
     }).catch((thrown: unknown) => {
       // Ceph cannot copy encrypted objects, so download and upload them instead.
@@ -312,7 +319,7 @@ export class Bucket extends ObjectStore {
       return this.put(target, content, { ...options, size, properties, contentId }, operation);
     });
     await this.properties.restoreTags(target, properties, operation);
-    await this.#noteIfRetimed(target, properties, { source, at: copiedAt }, operation);
+    await this.#noteIfRetimed(target, { properties, source, ...receipt }, operation);
     if (conditionOf(fingerprintOf(copied ?? "")) !== undefined) return fingerprintOf(copied!);
     const made = await this.head(target, operation);
     return made?.ContentLength === size ? objectFingerprint(made) : undefined;

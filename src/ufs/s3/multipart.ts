@@ -204,7 +204,12 @@ export class MultipartUploads {
     target: Omit<Part, "UploadId">,
     source: { readonly CopySource: string; readonly CopySourceIfMatch: string | undefined },
     options: UploadOptions &
-      OperationControl & { partBytes: number; guard: Guard; operation: string },
+      OperationControl & {
+        partBytes: number;
+        guard: Guard;
+        operation: string;
+        onVersion: (versionId: string | undefined) => void;
+      },
   ): Promise<string | undefined> {
     const { sdk, client } = this.#options;
     const { size, partBytes, guard, operation } = options;
@@ -228,11 +233,12 @@ export class MultipartUploads {
       // An unconditional `guard` checks no permit, and the last check may be hours old.
       requirePermit(options, operation);
       const request = { ...upload, MultipartUpload: { Parts: parts } };
-      const { ETag } = await guard((condition) =>
+      const { ETag, VersionId } = await guard((condition) =>
         client.send(
           completing(open, new sdk.CompleteMultipartUploadCommand({ ...request, ...condition })),
         ),
       );
+      options.onVersion(VersionId);
       return ETag;
     });
   }

@@ -34,6 +34,8 @@ export interface Upload extends PartOptions {
   readonly look: () => Promise<string | undefined>;
   /** As `look`, but throws `Conflict` unless the key has the expected version. */
   readonly check: () => Promise<string | undefined>;
+  /** Receives the new object's version id, if the bucket has versions. */
+  readonly onVersion?: (versionId: string | undefined) => void;
 }
 
 /** Uploads the source. Returns the ETag if the server reports one. */
@@ -52,7 +54,9 @@ function uploadWhole(upload: Upload, body: Buffer): Promise<string | undefined> 
     const object = { ...properties, Bucket: bucket, Key: key, Body: body, ...condition };
     const command = new upload.sdk.PutObjectCommand(object);
     command.middlewareStack.add(unlessCancelled(upload), eachAttempt);
-    return (await withGrace(upload.signal, (options) => client.send(command, options))).ETag;
+    const made = await withGrace(upload.signal, (options) => client.send(command, options));
+    upload.onVersion?.(made.VersionId);
+    return made.ETag;
   });
 }
 
@@ -96,7 +100,9 @@ async function complete(
   const command = completing(open, new upload.sdk.CompleteMultipartUploadCommand(all));
   command.middlewareStack.add(unlessCancelled(upload), eachAttempt);
   try {
-    return (await withGrace(upload.signal, (options) => upload.client.send(command, options))).ETag;
+    const made = await withGrace(upload.signal, (options) => upload.client.send(command, options));
+    upload.onVersion?.(made.VersionId);
+    return made.ETag;
   } catch (thrown) {
     const made = etagOf(parts);
     if (!isNoSuchObject(thrown) || (await upload.look()) !== made) throw thrown;

@@ -165,11 +165,16 @@ export class UnionFileSystem implements UnderFileSystem {
     path: string,
     change: ClientProperties,
     options: PropertyTarget,
-  ): Promise<void> {
+  ): Promise<UfsTimestamp | undefined> {
     const operation = cannot(this, "change the properties of", path);
-    for (const { ufs } of (await this.#layers.find(path, operation))?.contributing ?? []) {
-      if (!ufs.readOnly) await ufs.setClientProperties?.(path, change, options);
+    const found = await this.#layers.find(path, operation);
+    let mtime: UfsTimestamp | undefined;
+    for (const layer of found?.contributing ?? []) {
+      if (layer.ufs.readOnly) continue;
+      const own = await layer.ufs.setClientProperties?.(path, change, options);
+      if (layer === found?.layer) mtime = own;
     }
+    return mtime;
   }
 
   /** Like `stat`, but falls back to the write layer if another layer is unreachable. */
@@ -563,7 +568,8 @@ export class UnionFileSystem implements UnderFileSystem {
     const keepsSource = await isRewritten(found, from, options.isSourceTime);
     let own = found.stat.fingerprint;
     if (!isWriteLayers) {
-      await layers.copyUp(from, found, control);
+      const { copyMtime: mtime = found.stat.mtime } = options;
+      await layers.copyUp(from, { ...found, stat: { ...found.stat, mtime } }, control);
       own = (await write.ufs.stat(from))?.fingerprint ?? own;
     }
     // Create the whiteout first, or the rename would expose other layers' entries.

@@ -14,7 +14,7 @@ import {
   isStoredAs,
   isRewritten,
 } from "../../rpc/protocol/conflicts.ts";
-import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
+import { type FileLayout, replacedSource, type Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult, UfsAction } from "../../rpc/protocol/tasks.ts";
 import { contentPart } from "../../ufs/local/stat.ts";
 import {
@@ -65,7 +65,6 @@ const maxRounds = 3;
 type Precondition = Pick<Conditional, "expected" | "isExpectedTime">;
 
 const skipped: Outcome = { skipped: true };
-const unknown = { mtime: { sec: 0, nsec: 0 } };
 
 export class WritebackExecutor {
   readonly #ufs: UnderFileSystem;
@@ -449,9 +448,11 @@ export class WritebackExecutor {
     const sourceBase = base && { ...base, foundTimes: undefined };
     const source = await checks.look(from);
     if (source !== undefined && (await isOurs(source))) {
+      const copyMtime = earlierTime(sourceBase, source);
+      const moved = { ...source, mtime: copyMtime ?? source.mtime };
       // A delete or upload that follows would take another program's equal bytes for the copy.
       const isCopyTime: TimeTest = (object) =>
-        isStoredAs(source.mtime, object.mtime) || !isRewritten(targetBase!, object);
+        isStoredAs(moved.mtime, object.mtime) || !isRewritten(targetBase!, object);
       const condition = await this.#replaceable(
         to,
         targetBase,
@@ -461,8 +462,8 @@ export class WritebackExecutor {
       if (condition === false) return occupied(to);
       const isSourceTime = timeTestOf(sourceBase);
       const conditions = { ...condition, source: source.fingerprint, isSourceTime };
-      const done = await ufs.rename(from, to, { ...options, ...conditions });
-      return { ...done, ...(await this.#afterRename(action, source)) };
+      const done = await ufs.rename(from, to, { ...options, ...conditions, copyMtime });
+      return { ...done, ...(await this.#afterRename(action, moved)) };
     }
     const target = await checks.look(to);
     if (target === undefined || !(await isOurs(target))) return skipped;
@@ -471,10 +472,7 @@ export class WritebackExecutor {
       source === undefined
         ? await ufs.rename(from, to, { ...options, source: null })
         : { aside: aside !== undefined && (await ufs.stat(aside.path)) !== undefined };
-    // Weir must not learn the time of a later object, so that a change that follows spares it.
-    const { mtime } = (await this.#isLater(target, sourceBase))
-      ? (base?.object ?? unknown)
-      : target;
+    const mtime = earlierTime(sourceBase, target) ?? target.mtime;
     return { ...done, ...(await this.#afterRename(action, { ...target, mtime })) };
   }
 
@@ -517,12 +515,9 @@ export class WritebackExecutor {
     const of = base === undefined ? "directory" : "file";
     if (seen?.kind !== of || (base && !(await this.#checks.isOurs(seen, base)))) return skipped;
     const isLater = await this.#isLater(seen, base);
-    await this.#ufs.setClientProperties?.(path, properties, { of, ...this.#attempt });
-    if (base === undefined || isLater) return {};
+    const mtime = await this.#ufs.setClientProperties?.(path, properties, { of, ...this.#attempt });
     // The change can give the object a new time, which a delete or upload that follows must know.
-    const now = await this.#ufs.stat(path, "file");
-    const hasNewTime = now?.fingerprint === seen.fingerprint && !isStoredAs(seen.mtime, now.mtime);
-    return hasNewTime ? { stored: versionOf({ ...seen, mtime: now.mtime }) } : {};
+    return mtime === undefined || isLater ? {} : { stored: versionOf({ ...seen, mtime }) };
   }
 
   /** Creates or deletes a directory's marker. Its prefix may have no objects yet, or no longer. */
@@ -552,8 +547,9 @@ export class WritebackExecutor {
     // A later object keeps its time, and Weir must not learn it: a change that follows spares it.
     const isRetried = action.mtime !== undefined && isStoredAs(action.mtime, seen.mtime);
     const isLater = !isRetried && (await this.#isLater(seen, base));
-    const mtime = isLater ? undefined : action.mtime;
-    const known = (isLater ? (base?.object ?? unknown) : seen).mtime;
+    const earlier = isRetried ? undefined : earlierTime(base, seen);
+    const mtime = isLater ? undefined : (action.mtime ?? earlier);
+    const known = earlier ?? seen.mtime;
     const isOurs =
       base === undefined
         ? seen.kind === "directory"
@@ -614,6 +610,15 @@ export class WritebackExecutor {
 
 function mayHaveBucket(ufs: UnderFileSystem): boolean {
   return isObjectStoreUri(ufs.uri) || ufs instanceof UnionFileSystem;
+}
+
+/**
+ * If an object shows a time after the change, returns the one to record instead. Weir must not
+ * learn such a time even from its own copy, because another program can still write in that second.
+ */
+function earlierTime(base: BaseVersion | undefined, seen: Seen): Timestamp | undefined {
+  if (base === undefined || !isRewritten(base, seen)) return undefined;
+  return base.object?.mtime ?? { sec: 0, nsec: 0 };
 }
 
 function timeTestOf(base: BaseVersion | undefined): TimeTest | undefined {

@@ -603,11 +603,13 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       return all.filter((key) => !key.endsWith("/") && !key.startsWith(notesDirectory));
     }
 
+    /** Waits for a new second, so that the steps that follow are likely to fit into it. */
+    const newSecond = () => sleep(1000 - (Date.now() % 1000));
+
     it("spares the same bytes after the removal of a tree with an object of this second", async () => {
       await parts.admin.mkdir(pathOf("tree"));
       await drained();
-      // Start with a new second, so that the steps below are likely to fit into it.
-      await sleep(1000 - (Date.now() % 1000));
+      await newSecond();
       await put(direct, "tree/a", "same");
       await assertS3Error(put(weir, "tree/a", "", exclusive), 412);
       refuseChanges();
@@ -660,6 +662,85 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
         }
       });
     }
+
+    it("keeps both versions if the old bytes follow a write to a file that stays open", async () => {
+      await newSecond();
+      await put(direct, "open", "same");
+      await assertS3Error(put(weir, "open", "", exclusive), 412);
+      const file = await parts.admin.open(pathOf("open"), "r+");
+      await file.write(0, Buffer.from("news"));
+      await put(direct, "open", "same");
+      await file.close();
+      await drained();
+      const versions = await keys(direct, "open");
+      const contents = await Promise.all(versions.map((key) => get(direct, key)));
+      assert.deepEqual(contents, ["same", "news"]);
+      await parts.admin.remove(pathOf(versions[1]!));
+    });
+
+    for (const rewritten of [["a"], ["a", "b"]]) {
+      it(`spares only ${rewritten.join(" and ")} if written again after a rename and a delete`, async () => {
+        const name = `both-${rewritten.length}`;
+        const finalKeys = await mountNew(name, ["a"]);
+        // Until the bucket answers for the source, no attempt can act on what it has seen before.
+        refused = new RegExp(`^(PUT|DELETE|POST) |^HEAD /${finalKeys.bucket}/a`);
+        await parts.admin.rename(`/${name}/a`, `/${name}/b`);
+        await parts.admin.remove(`/${name}/b`);
+        await failedAttempt();
+        await newSecond();
+        for (const key of rewritten) await put(direct, key, "same", { Bucket: finalKeys.bucket });
+        refused = undefined;
+        assert.deepEqual(await finalKeys(), rewritten);
+      });
+    }
+
+    /** Writes `key` again right after Weir's first PUT that matches, before Weir gets the response. */
+    function rewriteAfter(pattern: RegExp, bucket: string, key: string) {
+      const { afterCall } = tap;
+      return new Promise<void>((resolve) => {
+        tap.afterCall = async ({ method, path, query }) => {
+          if (method !== "PUT" || !pattern.test(path + query)) return;
+          tap.afterCall = afterCall;
+          await put(direct, key, "same", { Bucket: bucket });
+          resolve();
+        };
+      });
+    }
+
+    for (const [index, [moment, last, pattern]] of (
+      [
+        ["its copy", "b", /\/b(\?|$)/],
+        ["the time note of its copy", "b", /time-b/],
+        ["the copy of its copy", "c", /time-c/],
+      ] as const
+    ).entries()) {
+      it(`spares the same bytes that are written right after ${moment}`, async () => {
+        const name = `noted-${index}`;
+        const finalKeys = await mountNew(name, ["a"]);
+        refused = /^GET .*tagging|^PUT /;
+        await parts.admin.rename(`/${name}/a`, `/${name}/b`);
+        if (last === "c") await parts.admin.rename(`/${name}/b`, `/${name}/c`);
+        await parts.admin.remove(`/${name}/${last}`);
+        const rewritten = rewriteAfter(pattern, finalKeys.bucket, last);
+        refused = /^GET .*tagging/;
+        await rewritten;
+        assert.deepEqual(await finalKeys(), [last]);
+      });
+    }
+
+    it("spares the same bytes that are written right after its tags", async () => {
+      const object = { Bucket, Key: "retagged" };
+      await put(direct, object.Key, "same");
+      await assertS3Error(put(weir, object.Key, "", exclusive), 412);
+      const Tagging = { TagSet: [{ Key: "team", Value: "a" }] };
+      await Promise.all([hold(object.Key), weir.putObjectTagging({ ...object, Tagging })]);
+      await parts.admin.remove(pathOf(object.Key));
+      const rewritten = rewriteAfter(/retagged.*tagging/, Bucket, object.Key);
+      gate.open();
+      await rewritten;
+      await drained();
+      assert.equal(await get(direct, object.Key), "same");
+    });
 
     it("spares and reports a copy whose time it could not record", async () => {
       const finalKeys = await mountNew("unnoted", ["a"]);

@@ -139,7 +139,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   const traffic = TrafficReporter.to(masters, () => {
     const { local, remote } = inodes.readBytes;
     const writeBytes = inodes.writtenBytes;
-    const missBytes = inodes.prefetcher?.missBytes ?? 0;
+    const missBytes = inodes.prefetcher?.scheduler.missBytes ?? 0;
     return { readBytes: local + remote, shortCircuitBytes: local, writeBytes, missBytes };
   });
   const close = async () => {

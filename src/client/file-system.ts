@@ -254,11 +254,6 @@ export interface FileHandle {
    * undefined if there is none, or while the file is being written.
    */
   localFile(): Promise<LocalFile | undefined>;
-  /**
-   * Speeds up the first read by taking a lease on the first block, if it is dirty and on a
-   * co-located worker. Waits at most a few milliseconds and never rejects.
-   */
-  prepareRead(): Promise<void>;
   /** Punches a hole at [from, to) without changing the size. @throws WeirError as `write` */
   punch(from: number, to: number): Promise<void>;
   /**

@@ -186,7 +186,7 @@ function readOnlyHandle(
     },
     readInPlace: () => false,
     ...{ write: refuse, truncate: refuse, extend: refuse, punch: refuse },
-    ...{ localFile: ignore, prepareRead: ignore, seek: ignore, flush: ignore, sync: ignore },
+    ...{ localFile: ignore, seek: ignore, flush: ignore, sync: ignore },
     abandon: close,
     close,
   };

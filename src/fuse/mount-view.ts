@@ -209,7 +209,6 @@ export class MountView extends DerivedFiles {
       truncate: (size) => handle.truncate(size),
       extend: (size) => handle.extend(size),
       localFile: () => handle.localFile(),
-      prepareRead: () => handle.prepareRead(),
       punch: (from, to) => handle.punch(from, to),
       seek: (offset, whence) => handle.seek(offset, whence),
       flush: (isLastClose) => handle.flush(isLastClose),

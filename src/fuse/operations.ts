@@ -255,11 +255,6 @@ export class PosixOperations {
     return this.#handle(handle).localFile();
   }
 
-  /** Prepares short-circuit access to the start of the file, if it is stored locally. */
-  prepareRead(handle: number): Promise<void> {
-    return this.#handle(handle).prepareRead();
-  }
-
   /** See `FileSystem.keepAbsent`. */
   keepAbsent({ parent, name }: PathPlace, wantedMs: number): number {
     return this.#fileSystem.keepAbsent(parent, name, wantedMs);

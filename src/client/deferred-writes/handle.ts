@@ -104,10 +104,6 @@ export class DeferredHandle implements FileHandle {
     return this.#ordinary?.localFile();
   }
 
-  async prepareRead(): Promise<void> {
-    await this.#ordinary?.prepareRead();
-  }
-
   async flush(isLastClose?: () => Promise<boolean>): Promise<void> {
     const file = this.#file;
     // Do not treat a file as finished while it is empty, unless its mtime was set. For `cmd >

@@ -330,10 +330,6 @@ export class OpenFile implements FileHandle {
     return local;
   }
 
-  async prepareRead(): Promise<void> {
-    if (this.#options.read && !this.#closed) await this.#reader.prepareRead();
-  }
-
   async punch(from: number, to: number): Promise<void> {
     this.#check(this.#options.write, "written");
     this.#wrote = true;

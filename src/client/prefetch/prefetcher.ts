@@ -45,11 +45,6 @@ export interface PrefetcherOptions extends PageLoaderOptions, SchedulerOptions {
 }
 
 export class Prefetcher {
-  /**
-   * Bytes of files that were prefetched from the UFS and then read. The client counts them as cache
-   * misses, because to the worker these reads look like hits.
-   */
-  missBytes = 0;
   readonly scheduler: Scheduler;
   readonly #options: PrefetcherOptions;
   readonly #scans = lru<InodeId, DirectoryScan>(maxRemembered);
@@ -70,12 +65,6 @@ export class Prefetcher {
     this.scheduler = new Scheduler(options);
   }
 
-  /** Returns whether the content or the place of a small file is known. */
-  has(layout: FileLayout): boolean {
-    const file = smallFileOf(layout);
-    return file !== undefined && this.#has(file);
-  }
-
   /** Fills `target` from `position`, if the file's content was prefetched. */
   read(layout: FileLayout, target: Uint8Array, position: number): boolean {
     const file = smallFileOf(layout);
@@ -87,7 +76,7 @@ export class Prefetcher {
     const { leaseHolder, clock } = this.#options;
     const file = smallFileOf(layout);
     if (file === undefined || leaseHolder === undefined) return;
-    this.#onUsed(file.inode);
+    this.scheduler.onUsed(file.inode);
     const entry = leaseHolder.listings.covered(file.inode);
     const directory = entry?.listing.directory ?? leaseHolder.demand.parents.get(file.inode);
     if (directory === undefined) return;
@@ -114,7 +103,7 @@ export class Prefetcher {
     if (!isPartitionSize(size) || ufs === undefined || cache === false) return;
     if (this.#wasRead(inode)) return;
     this.#partitionReadMs.set(inode, this.#options.clock.monotonicMs());
-    if (!this.#onUsed(inode)) {
+    if (!this.scheduler.onUsed(inode)) {
       if (segments[0]?.locations.length !== 0) return;
       this.#cursor = inode;
     }
@@ -129,16 +118,6 @@ export class Prefetcher {
   close(): void {
     this.#smallReadMs = Number.NEGATIVE_INFINITY;
     this.#cursor = undefined;
-  }
-
-  /** Counts the first read of a file, and returns whether it was prefetched. */
-  #onUsed(inode: InodeId): boolean {
-    const file = this.scheduler.unread.get(inode);
-    if (file === undefined) return false;
-    if (file.isMiss) this.missBytes += file.size;
-    file.isMiss = false;
-    if (file.content?.bytes === undefined) this.scheduler.unread.delete(inode);
-    return true;
   }
 
   #wasRead(partition: InodeId | undefined): boolean {
@@ -165,13 +144,9 @@ export class Prefetcher {
     const [after, maxBytes] = [this.#cursor, unread.freeBytes(budgetBytes)];
     if (after === undefined || maxBytes <= 0 || !mayLoad) return;
     const partitions = { samples: this.#samples, reads: this.#partitionReads, after, maxBytes };
-    const { loaded, isSparse } = await this.scheduler.load({ partitions });
+    const wasRead = (inode: InodeId) => this.#wasRead(inode);
+    const { loaded, isSparse } = await this.scheduler.load({ partitions }, wasRead);
     if (isSparse) this.#neededReads = 2 * partitions.reads;
-    for (const { inode, size } of loaded) {
-      const file = this.#wasRead(inode) ? undefined : unread.add(inode, size, budgetBytes);
-      if (file === undefined) this.missBytes += size;
-      else file.isMiss = true;
-    }
     if (this.#cursor === after) this.#cursor = loaded.at(-1)?.inode;
   }
 
@@ -180,21 +155,15 @@ export class Prefetcher {
   }
 
   #has(file: SmallFile): boolean {
-    return (
-      this.scheduler.unread.hasContent(file) || this.#options.pages.has(rangeOf(file), file.size)
-    );
+    const { pages } = this.#options;
+    return this.scheduler.unread.hasContent(file) || pages.has(rangeOf(file), file.size);
   }
 
   #isWanted({ listing, inode }: Entry): boolean {
     return this.#isActive && this.#scans.peek(listing.directory)?.wasRead(inode) === false;
   }
 
-  async #prefetch(
-    listing: Listing,
-    part: Part,
-    entries: Entry[],
-    mayCache: boolean,
-  ): Promise<void> {
+  async #prefetch(listing: Listing, part: Part, entries: Entry[], mayCache: boolean) {
     if (entries.filter((entry) => this.#isWanted(entry)).length < minFiles) return;
     const missing = (await this.#gather(entries)).filter((entry) => this.#isWanted(entry));
     if (missing.length === 0 || !mayCache || !this.scheduler.mayLoad) return;
@@ -221,7 +190,14 @@ export class Prefetcher {
     const { directory } = listing;
     const leaseHolder = this.#options.leaseHolder!;
     const { loading, listings } = leaseHolder;
-    if (!(await this.#load(directory, entries))) return;
+    // Reserve the budget first, because several batches run at once.
+    const { unread, budgetBytes } = this.scheduler;
+    const fitting = entries.filter(({ inode, status }) =>
+      unread.add(inode, status.size, budgetBytes),
+    );
+    if (fitting.length === 0) return;
+    const files = { directory, inodes: fitting.map(({ inode }) => inode) };
+    await this.scheduler.load({ files }, (inode) => unread.get(inode) === undefined);
     const missing = await this.#gather(entries);
     if (missing.length === 0) return;
     // List the files again, to get their attributes and locations now that they are cached.
@@ -240,13 +216,10 @@ export class Prefetcher {
     const missing: Entry[] = [];
     const files = new Map<SmallFile, Entry>();
     for (const entry of entries) {
-      const { layout } = entry;
+      const { layout, status } = entry;
       const file = layout && smallFileOf(layout);
       if (file !== undefined) files.set(file, entry);
-      else if (layout === undefined) {
-        const { kind, size } = entry.status;
-        if (kind === "file" && isSmallSize(size)) missing.push(entry);
-      }
+      else if (!layout && status.kind === "file" && isSmallSize(status.size)) missing.push(entry);
     }
     const left = () => [...files.keys()].filter((file) => !this.#has(file));
     await this.#locate(left);
@@ -287,39 +260,14 @@ export class Prefetcher {
     const contents = batch.flatMap((file) => unread.reserve(file, budgetBytes) ?? []);
     if (contents.length === 0) return [];
     const files = contents.map(({ file }) => ({ length: file.size, ...file }));
+    const request = { files, token: batch[0]!.token };
     const lacking = () => contents.flatMap(({ file, bytes }) => (bytes ? [] : file));
     try {
-      const found = await this.#options.blocks.readBatch?.(worker, {
-        files,
-        token: batch[0]!.token,
-      });
+      const found = await this.#options.blocks.readBatch?.(worker, request);
       for (const [index, content] of contents.entries()) content.bytes = found?.[index];
       return lacking();
     } finally {
       for (const { inode } of lacking()) unread.delete(inode);
-    }
-  }
-
-  /** Loads as many files from the UFS as fit in the budget. Returns false if none was requested. */
-  async #load(directory: InodeId, entries: readonly Entry[]): Promise<boolean> {
-    const { unread, budgetBytes } = this.scheduler;
-    const inodes = entries
-      .filter(({ inode, status }) => unread.add(inode, status.size, budgetBytes) !== undefined)
-      .map(({ inode }) => inode);
-    if (inodes.length === 0) return false;
-    const left = new Set(inodes);
-    try {
-      const { loaded } = await this.scheduler.load({ files: { directory, inodes } });
-      for (const { inode, size } of loaded) {
-        left.delete(inode);
-        const file = unread.get(inode);
-        // If the file is gone, the program read it while it was loading.
-        if (file === undefined) this.missBytes += size;
-        else file.isMiss = true;
-      }
-      return true;
-    } finally {
-      for (const inode of left) unread.delete(inode);
     }
   }
 }

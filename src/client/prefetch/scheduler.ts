@@ -9,6 +9,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import type { Config } from "../../lib/config/config.ts";
+import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -35,9 +36,11 @@ export interface SchedulerOptions {
 type Selection = Pick<Infer<typeof masterApi.prefetch.request>, "files" | "partitions">;
 
 export class Scheduler {
+  /** Bytes that were loaded from the UFS and then read. To a worker, these misses look like hits. */
+  missBytes = 0;
   readonly unread: UnreadFiles;
   readonly #options: SchedulerOptions;
-  readonly #queue: (() => Promise<void>)[] = [];
+  readonly #queue: (() => void)[] = [];
   #running = 0;
   #pauseMs = minPauseMs;
   #pausedUntilMs = Number.NEGATIVE_INFINITY;
@@ -63,47 +66,61 @@ export class Scheduler {
     return Math.min(this.#options.config.client.prefetchBytes, Math.floor(tierShare * tierBytes));
   }
 
-  /** Queues a batch. `done` never rejects, and `hurry` moves the batch to the front of the queue. */
+  /** Counts the first read of a file, and returns whether it was prefetched. */
+  onUsed(inode: InodeId): boolean {
+    const file = this.unread.get(inode);
+    if (file === undefined) return false;
+    if (file.isMiss) this.missBytes += file.size;
+    file.isMiss = false;
+    if (file.content?.bytes === undefined) this.unread.delete(inode);
+    return true;
+  }
+
+  /** Queues a batch. `done` never rejects, and `hurry` moves the batch to the front. */
   enqueue(batch: () => Promise<void>): { done: Promise<void>; hurry: () => void } {
-    let run: () => Promise<void>;
-    const done = new Promise<void>((resolve) => {
-      run = async () => {
-        await batch().catch((err: unknown) =>
-          this.#options.logger.debug({ err }, "prefetch failed"),
-        );
-        this.#running--;
-        resolve();
-        this.#startNext();
-      };
-      this.#queue.push(run);
-    });
-    this.#startNext();
+    let start: () => void;
+    const done = new Promise<void>((resolve) => this.#queue.push((start = resolve)))
+      .then(batch)
+      .catch((err: unknown) => this.#options.logger.debug({ err }, "prefetch failed"))
+      .finally(() => this.#startNext(1));
+    this.#startNext(0);
     const hurry = () => {
-      const place = this.#queue.indexOf(run);
+      const place = this.#queue.indexOf(start);
       if (place > 0) this.#queue.unshift(...this.#queue.splice(place, 1));
     };
     return { done, hurry };
   }
 
-  /** Has the leader load files from the UFS; see `masterApi.prefetch`. */
-  async load(selection: Selection) {
+  /** Has the leader load files from the UFS (see `masterApi.prefetch`), and tracks them. */
+  async load(selection: Selection, wasRead: (inode: InodeId) => boolean) {
     const { masters, config, clock } = this.#options;
-    const { loaded, isDeclined, isSparse } = await masters.call(
-      masterApi.prefetch,
-      { ...selection, workers: this.#targets().map(({ id }) => id) },
-      { deadlineMs: config.client.operationTimeoutMs, idempotent: true },
-    );
-    if (isDeclined && this.mayLoad) {
-      this.#pausedUntilMs = clock.monotonicMs() + this.#pauseMs;
-      this.#pauseMs = Math.min(2 * this.#pauseMs, maxPauseMs);
-    } else if (!isDeclined && loaded.length > 0) this.#pauseMs = minPauseMs;
-    return { loaded, isSparse };
+    const request = { ...selection, workers: this.#targets().map(({ id }) => id) };
+    const limits = { deadlineMs: config.client.operationTimeoutMs, idempotent: true };
+    const { budgetBytes } = this;
+    const left = new Set(selection.files?.inodes);
+    try {
+      const response = await masters.call(masterApi.prefetch, request, limits);
+      for (const { inode, size } of response.loaded) {
+        left.delete(inode);
+        const file = wasRead(inode) ? undefined : this.unread.add(inode, size, budgetBytes);
+        if (file === undefined) this.missBytes += size;
+        else file.isMiss = true;
+      }
+      if (response.isDeclined && this.mayLoad) {
+        this.#pausedUntilMs = clock.monotonicMs() + this.#pauseMs;
+        this.#pauseMs = Math.min(2 * this.#pauseMs, maxPauseMs);
+      } else if (this.mayLoad && response.loaded.length > 0) this.#pauseMs = minPauseMs;
+      return response;
+    } finally {
+      for (const inode of left) this.unread.delete(inode);
+    }
   }
 
-  #startNext(): void {
+  #startNext(ended: number): void {
+    this.#running -= ended;
     if (this.#running >= batchesAtOnce || this.#queue.length === 0) return;
     this.#running++;
-    void this.#queue.shift()!();
+    this.#queue.shift()!();
   }
 
   #targets() {

@@ -9,24 +9,17 @@
  *    version. If the old version's blocks are gone, a read fails with `Stale`, unless nothing was
  *    read yet.
  */
+import pMap from "p-map";
 import { backoffMs } from "../../lib/backoff.ts";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { sourceOf } from "../../blocks/read/layout-reader.ts";
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import type { FileLayout, FileStatus, Segment } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { BytesTaker, LocalFile, ReadRange } from "../file-system.ts";
-import {
-  firstIn,
-  isMoved,
-  type Layouts,
-  layoutWindowBytes,
-  nextSegmentStart,
-  objectWindow,
-  samePlaces,
-  segmentAt,
-} from "./layouts.ts";
+import { firstIn, isMoved, type Layouts, layoutWindowBytes, objectWindow } from "./layouts.ts";
+import { samePlaces, segmentAt, segmentEnd } from "./layouts.ts";
 import type { Prefetcher } from "../prefetch/prefetcher.ts";
 import { type Read, ReadAhead, type ReadBudget } from "./read-ahead.ts";
 import {
@@ -47,11 +40,6 @@ const maxWindows = 256;
 const windowsAtOnce = 8;
 /** Up to this size, a copy costs less than a zero-copy read. */
 const maxCopiedFileBytes = 128 * 1024;
-/**
- * How long opening a file waits for a lease on its first block, which speeds up the first read. The
- * wait is short, because the caller may never read.
- */
-const firstLeaseMs = 10;
 
 /** Dependencies shared by all readers of a client. */
 export interface ReadSources extends SegmentSources {
@@ -76,8 +64,6 @@ export class FileReader {
    * kept after the file changes, so that this version stays readable.
    */
   readonly #windows = new Map<number, FileLayout>();
-  /** The running `locateAll`, shared by concurrent callers. */
-  #locating: { readonly version: number; readonly done: Promise<void> } | undefined;
   /** The request for each window of this version, unless it has failed. */
   readonly #fetching = new Map<number, Promise<void>>();
   #relocating: Promise<void> = Promise.resolve();
@@ -118,9 +104,7 @@ export class FileReader {
     this.#status = status;
   }
 
-  /**
-   * Whether all block locations are known. If so, this version stays readable after an overwrite.
-   */
+  /** Whether all blocks are known, so that this version stays readable after an overwrite. */
   get isLocated(): boolean {
     if (this.#wholeObject !== undefined) return true;
     for (let at = 0; at < this.#status.size; at += layoutWindowBytes) {
@@ -130,16 +114,17 @@ export class FileReader {
   }
 
   /** Fetches all block locations (up to `maxWindows` ranges). Stops if the file changes. */
-  locateAll(): Promise<void> {
-    if (this.#wholeObject !== undefined) return Promise.resolve();
-    const { version } = this.#status;
-    if (this.#locating?.version !== version) {
-      const done = this.#locateWindows().finally(() => {
-        if (this.#locating?.done === done) this.#locating = undefined;
-      });
-      this.#locating = { version, done };
-    }
-    return this.#locating.done;
+  async locateAll(): Promise<void> {
+    const { version, size } = this.#status;
+    const count = this.#wholeObject ? 0 : Math.min(Math.ceil(size / layoutWindowBytes), maxWindows);
+    const starts = Array.from({ length: count }, (_, window) => window * layoutWindowBytes);
+    let isGone = false;
+    const locate = async (position: number) => {
+      if (isGone || this.#closed || this.#wholeObject || this.#known(position)) return;
+      await this.#fetchWindow(position);
+      isGone ||= this.#status.version !== version || this.#known(position) === undefined;
+    };
+    await pMap(starts, locate, { concurrency: windowsAtOnce });
   }
 
   /**
@@ -165,53 +150,25 @@ export class FileReader {
   /** Returns a local block file that contains exactly this version, if there is one. */
   async localFile(): Promise<LocalFile | undefined> {
     const { inode, version, size } = this.#status;
-    // This call delays open(2), so give up early if the first block is not on this machine, before
-    // fetching the locations of all blocks.
-    if (size > maxWindows * layoutWindowBytes || !(await this.#beginsHere())) return undefined;
-    await this.locateAll();
+    const { local, workers } = this.#sources;
+    // The file is verified before it is handed out, which would take too long for a larger one.
+    if (size === 0 || size > layoutWindowBytes) return undefined;
+    const { segments, blockSizeBytes, ufs } = this.#known(0) ?? (await this.#locate(0));
+    const writeId = segments[0]?.block?.writeId;
     let end = 0;
-    let first: { readonly layout: FileLayout; readonly segment: Segment } | undefined;
-    while (end < size) {
-      const layout = this.#described(end);
-      const segment = layout && segmentAt(layout, end);
-      if (layout === undefined || segment?.block === undefined) return undefined;
-      const { writeId, blockIndex, offset } = segment.block;
-      first ??= { layout, segment };
-      const isInPlace = blockIndex * layout.blockSizeBytes + offset === segment.fileOffset;
-      if (!isInPlace || writeId !== first.segment.block!.writeId) return undefined;
-      end = segment.fileOffset + segment.length;
+    for (const { block, fileOffset, length } of segments) {
+      if (block === undefined || block.writeId !== writeId || fileOffset !== end) return undefined;
+      if (block.blockIndex * blockSizeBytes + block.offset !== fileOffset) return undefined;
+      end += length;
     }
-    if (first === undefined || this.#status.version !== version) return undefined;
-    const { writeId } = first.segment.block!;
-    const holders = this.#holders(first.layout, first.segment);
-    const held = await this.#sources.local.hold({ inode, writeId }, holders, size);
+    if (writeId === undefined || end < size || this.#status.version !== version) return undefined;
+    // Any worker may have cached a file of the UFS after the locations were fetched.
+    const others = ufs === undefined ? [] : workers.liveNow().map(({ id }) => id);
+    const held = await local.hold({ inode, writeId }, [...segments[0]!.locations, ...others], size);
     // Count the whole file as read now. With FUSE passthrough, the kernel reads the block file
     // without calling this client again.
     if (held !== undefined) this.#countRead(size);
     return held && { version, ...held };
-  }
-
-  /**
-   * Speeds up the first read by opening the file's first block in advance, if it is dirty and
-   * a worker on this machine has it. Never rejects.
-   */
-  async prepareRead(): Promise<void> {
-    const layout = this.#known(0);
-    const segment = layout && segmentAt(layout, 0);
-    if (layout === undefined || segment?.block === undefined) return;
-    const { local, clock, prefetcher } = this.#sources;
-    if (sourceOf(layout, segment.block) !== undefined || prefetcher?.has(layout) === true) return;
-    const near = segment.locations.filter((worker) => local.sharesNow(worker));
-    if (near.length === 0) return;
-    const { writeId, blockIndex, offset } = segment.block;
-    const blockFile = { inode: layout.status.inode, writeId };
-    const end = blockIndex * layout.blockSizeBytes + offset + 1;
-    const leasing = local.open(blockFile, near, end, { promote: layout.promote });
-    await new Promise<void>((resolve) => {
-      const cancel = clock.after(firstLeaseMs, resolve);
-      // Ignore a failure to lease the block here, since the first read will try again.
-      void leasing.then(cancel, cancel).then(resolve);
-    });
   }
 
   /** Implements `FileHandle.expect`. */
@@ -336,25 +293,17 @@ export class FileReader {
     if (count > 0) this.#readAhead.advance(read, position + count);
     else {
       const { length, isCopied } = await this.#readAhead.read(read, target, position);
-      if (!isCopied) count = await this.#segments.readLocally(cursor, target.subarray(0, length));
-      if (!isCopied && count === 0) await this.#readRemotely(cursor, target.subarray(0, length));
+      const part = target.subarray(0, length);
+      if (!isCopied) count = await this.#segments.readLocally(cursor, part);
       if (count === 0) {
+        // Data that was just located can still be unreadable. The worker then has to serve it.
+        if (!isCopied) await this.#segments.readRemotely(cursor, part);
         readBytes.remote += length;
         return length;
       }
     }
     readBytes.local += count;
     return count;
-  }
-
-  /** Reads through a worker after data that was just located has proved unreadable. */
-  async #readRemotely(cursor: Cursor, target: Uint8Array): Promise<void> {
-    let done = 0;
-    const { signal } = new AbortController();
-    for await (const chunk of this.#segments.stream(cursor, target.length, signal)) {
-      target.set(chunk, done);
-      done += chunk.length;
-    }
   }
 
   /** Ends a part at a page boundary, and no later than its stripe and its segment. */
@@ -378,25 +327,6 @@ export class FileReader {
     const cursor = { layout, segment, position: offset };
     if (await this.#segments.makeLocal(cursor, length)) return;
     yield* this.#segments.stream(cursor, length, signal);
-  }
-
-  /** Returns whether a co-located worker may have the first block. */
-  async #beginsHere(): Promise<boolean> {
-    const layout = this.#known(0) ?? (await this.#locate(0));
-    const segment = segmentAt(layout, 0);
-    if (segment?.block === undefined || segment.block.blockIndex > 0) return false;
-    const { local } = this.#sources;
-    const shared = this.#holders(layout, segment).map((worker) => local.shares(worker));
-    return (await Promise.all(shared)).includes(true);
-  }
-
-  /**
-   * Returns the workers that may have this part of the file. If the file is in the UFS, that
-   * includes every live worker, since any may have cached it after the locations were fetched.
-   */
-  #holders({ ufs }: FileLayout, { locations }: Segment): readonly WorkerId[] {
-    if (ufs === undefined) return locations;
-    return [...locations, ...this.#sources.workers.liveNow().map((worker) => worker.id)];
   }
 
   /** Returns the workers that have the parts of [from, to) that are not in the UFS. */
@@ -429,20 +359,6 @@ export class FileReader {
     return cached;
   }
 
-  async #locateWindows(): Promise<void> {
-    const { version, size } = this.#status;
-    const count = Math.min(Math.ceil(size / layoutWindowBytes), maxWindows);
-    let next = 0;
-    const lane = async () => {
-      while (next < count && !this.#closed && this.#wholeObject === undefined) {
-        const position = next++ * layoutWindowBytes;
-        if (this.#known(position) === undefined) await this.#fetchWindow(position);
-        if (this.#status.version !== version || this.#known(position) === undefined) return;
-      }
-    };
-    await Promise.all(Array.from({ length: Math.min(count, windowsAtOnce) }, lane));
-  }
-
   /** Fetches this version's layout at `position`. It stays unknown if the version is gone. */
   #fetchWindow(position: number): Promise<void> {
     const { inode, version } = this.#status;
@@ -456,15 +372,13 @@ export class FileReader {
       const layout = found?.status.version === version ? found : this.#described(position);
       if (layout !== undefined) this.#windows.set(window, layout);
     };
+    const fetching = this.#fetching.get(window) ?? fetch();
     // Keep the result, so that read-ahead does not ask again and again for a version that is gone.
-    if (!this.#fetching.has(window)) {
-      const forget = (error: unknown) => {
-        this.#fetching.delete(window);
-        throw error;
-      };
-      this.#fetching.set(window, fetch().catch(forget));
-    }
-    return this.#fetching.get(window)!;
+    this.#fetching.set(window, fetching);
+    return fetching.catch((error: unknown) => {
+      this.#fetching.delete(window);
+      throw error;
+    });
   }
 
   /** Fetches the layout at `position`. Switches to the current version if this one has none. */
@@ -500,15 +414,6 @@ export class FileReader {
   }
 }
 
-/** Returns the end of the segment or the hole that contains `position`. */
-function segmentEnd(layout: FileLayout, position: number): number {
-  const windowEnd = (Math.floor(position / layoutWindowBytes) + 1) * layoutWindowBytes;
-  const end = Math.min(layout.status.size, windowEnd);
-  const segment = segmentAt(layout, position);
-  if (segment === undefined) return nextSegmentStart(layout, position, end);
-  return Math.min(end, segment.fileOffset + segment.length);
-}
-
 /** Returns whether the failure means that the UFS object has changed or is gone. */
 function isOfChangedObject(failure: unknown): boolean {
   if (hasCode(failure, "Stale", "NotFound")) return true;
@@ -517,14 +422,6 @@ function isOfChangedObject(failure: unknown): boolean {
 
 /** Returns whether a retry with another source or layout may succeed. */
 function isRetryable(error: unknown): boolean {
-  return hasCode(
-    error,
-    "Unavailable",
-    "NotFound",
-    "Corrupt",
-    "DeadlineExceeded",
-    "Stale",
-    "Busy",
-    "ProtocolError",
-  );
+  const isTransient = hasCode(error, "Unavailable", "DeadlineExceeded", "Busy", "ProtocolError");
+  return isTransient || hasCode(error, "NotFound", "Corrupt", "Stale");
 }

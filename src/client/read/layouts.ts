@@ -3,6 +3,8 @@
  * for one 256 MiB range of the file (a window) at a time. One version per file is cached.
  */
 import type { Clock } from "../../lib/clock.ts";
+import { bisect } from "../../lib/collections/sorted-ids.ts";
+import type { Infer } from "../../lib/codec/schema.ts";
 import { type Lru, lru } from "../../lib/collections/lru.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
@@ -79,10 +81,7 @@ export class Layouts {
     this.#known = known;
   }
 
-  /**
-   * Returns a `Layouts` that shares this cache, but sends requests as another user through
-   * `masters`.
-   */
+  /** Returns a `Layouts` that shares this cache, but asks as another user through `masters`. */
   through(masters: MasterConnection): Layouts {
     return new Layouts({ ...this.#options, masters }, this.#known);
   }
@@ -92,10 +91,7 @@ export class Layouts {
     return new Layouts({ ...this.#options, version }, lru(1));
   }
 
-  /**
-   * Returns the cluster's block size in bytes. It is read from a layout, so `inode` can be any
-   * file.
-   */
+  /** Returns the cluster's block size in bytes, from the layout of any file. */
   async blockSizeBytes(inode: InodeId): Promise<number> {
     if (this.#blockSizeBytes === undefined) {
       await this.#request({ inode, offset: 0, length: 0 });
@@ -188,17 +184,10 @@ export class Layouts {
     readonly blockFiles: ReadonlyMap<WriteId, DirtyBlockFile>;
   }> {
     const all = { offset: 0, length: Number.MAX_SAFE_INTEGER };
-    const {
-      status,
-      segments,
-      ufs,
-      blockSizeBytes,
-      tokens = [],
-    } = await inPages(all, (page) => this.#request({ inode, opened: true, ...page }));
-    const blockFiles = new Map<
-      WriteId,
-      { holders: Set<WorkerId>; end: number; token?: BlockToken }
-    >();
+    const layout = await inPages(all, (page) => this.#request({ inode, opened: true, ...page }));
+    const { status, segments, ufs, blockSizeBytes, tokens = [] } = layout;
+    type Found = { holders: Set<WorkerId>; end: number; token?: BlockToken };
+    const blockFiles = new Map<WriteId, Found>();
     if (status.persistence === "persisted") return { status, blockFiles };
     for (const { block, length, locations } of segments) {
       if (block === undefined || block.writeId === ufs?.writeId) continue;
@@ -217,9 +206,7 @@ export class Layouts {
     return { status, blockFiles };
   }
 
-  /**
-   * Caches a small file's complete layout, which the masters sent with a listing or a lookup.
-   */
+  /** Caches a small file's complete layout, which came with a listing or a lookup. */
   adopt(layout: FileLayout): void {
     this.#keep(layout.status.inode, 0, readAs(layout, this.#options.readType));
   }
@@ -234,16 +221,9 @@ export class Layouts {
    * @throws WeirError `DeadlineExceeded` if the request times out, or if the file is still being
    *   recomputed after `attemptTimeoutMs`
    */
-  async #request(request: {
-    inode: InodeId;
-    offset: number;
-    length: number;
-    opened?: boolean;
-    changed?: string | undefined;
-    access?: number | undefined;
-    max?: number | undefined;
-    attemptTimeoutMs?: number | undefined;
-  }): Promise<FileLayout> {
+  async #request(
+    request: Omit<Infer<typeof masterApi.layout.request>, "consistency" | "caller">,
+  ): Promise<FileLayout> {
     const { requestedAtMs } = this.#options.cache.mark();
     const { layout, appliedIndex, waitsFor } = await this.#options.masters.call(
       masterApi.layout,
@@ -279,15 +259,10 @@ export function objectWindow(layout: FileLayout, offset: number): FileLayout {
   const from = offset - (offset % layoutWindowBytes);
   const to = Math.min(status.size, from + layoutWindowBytes);
   const segments: Segment[] = [];
-  for (
-    let blockIndex = Math.floor(from / blockSizeBytes);
-    blockIndex * blockSizeBytes < to;
-    blockIndex++
-  ) {
-    const fileOffset = blockIndex * blockSizeBytes;
-    const length = Math.min(blockSizeBytes, status.size - fileOffset);
-    const block = { writeId: ufs!.writeId, blockIndex, offset: 0, length };
-    segments.push({ fileOffset, length, block, locations: objectHolders! });
+  for (let at = from - (from % blockSizeBytes); at < to; at += blockSizeBytes) {
+    const length = Math.min(blockSizeBytes, status.size - at);
+    const block = { writeId: ufs!.writeId, blockIndex: at / blockSizeBytes, offset: 0, length };
+    segments.push({ fileOffset: at, length, block, locations: objectHolders! });
   }
   return { ...layout, segments };
 }
@@ -344,15 +319,7 @@ function isSame(a: FileLayout, b: FileLayout): boolean {
 
 /** Returns the index of the first segment that ends after `offset`. */
 function segmentIndexAt(segments: readonly Segment[], offset: number): number {
-  let low = 0;
-  let high = segments.length;
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    const segment = segments[middle]!;
-    if (segment.fileOffset + segment.length > offset) high = middle;
-    else low = middle + 1;
-  }
-  return low;
+  return bisect(segments.length, (i) => segments[i]!.fileOffset + segments[i]!.length <= offset);
 }
 
 /** The segment of `layout` that holds byte `offset`; undefined where nothing was ever written. */
@@ -379,12 +346,11 @@ export function firstIn(
   return whence === "hole" && at < to ? at : undefined;
 }
 
-/** Returns the start of the first segment after `offset`, at most `end`. */
-export function nextSegmentStart(layout: FileLayout, offset: number, end: number): number {
-  for (const segment of layout.segments) {
-    if (segment.fileOffset > offset) return Math.min(segment.fileOffset, end);
-  }
-  return end;
+/** Returns the end of the segment or the gap that contains `offset`, within its window. */
+export function segmentEnd({ segments, status }: FileLayout, offset: number): number {
+  const { fileOffset = Infinity, length = 0 } = segments[segmentIndexAt(segments, offset)] ?? {};
+  const windowEnd = offset - (offset % layoutWindowBytes) + layoutWindowBytes;
+  return Math.min(fileOffset > offset ? fileOffset : fileOffset + length, windowEnd, status.size);
 }
 
 /** Returns whether two layouts map [offset, end) to the same blocks. */

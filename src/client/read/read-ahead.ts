@@ -64,11 +64,12 @@ export class ReadBudget {
       if (fits() || other === stream || this.readBytes - other.readAt < this.#limitBytes) break;
       other.restart(other.end);
     }
-    return fits();
+    return fits() && stream.parts.size < maxParts;
   }
 }
 
 class Part {
+  readonly stream: Stream;
   readonly start: number;
   readonly end: number;
   readonly abort = new AbortController();
@@ -80,7 +81,8 @@ class Part {
   #outcome: "done" | WeirError | undefined;
   readonly #waiters: (() => void)[] = [];
 
-  constructor(start: number, end: number) {
+  constructor(stream: Stream, start: number, end: number) {
+    this.stream = stream;
     this.start = start;
     this.end = end;
   }
@@ -169,14 +171,15 @@ class Stream {
     this.bytes = this.next = 0;
   }
 
-  add(part: Part): void {
+  add(part: Part): Part {
     this.parts.add(part);
     this.#budget.streams.add(this);
     this.heldBytes += part.end - part.start;
     this.#budget.usedBytes += part.end - part.start;
+    return part;
   }
 
-  drop(part: Part, { cancels = part.readers === 0 } = {}): void {
+  drop(part: Part, cancels = part.readers === 0): void {
     if (!this.parts.delete(part)) return;
     if (cancels) part.abort.abort(cancelled);
     if (this.parts.size === 0) this.#budget.streams.delete(this);
@@ -234,11 +237,6 @@ export class ReadAhead {
     return { stream, wantedEnd, limit: Math.min(padded, roundUp(wantedEnd, pageBytes)) };
   }
 
-  /** Moves the window after the caller has read up to `position` without a part. */
-  advance(read: Read, position: number): void {
-    if (!this.#isClosed) this.#extend(read, position, false);
-  }
-
   /**
    * Waits for the part at `position`, and returns how many bytes of `target` it covers. If they
    * were not copied, they can now be read on this machine.
@@ -248,23 +246,22 @@ export class ReadAhead {
     target: Uint8Array,
     position: number,
   ): Promise<{ length: number; isCopied: boolean }> {
-    if (!this.#isClosed && !this.#partAt(position)) this.#extend(read, position, true);
-    const { stream, part } = this.#partAt(position) ?? {};
-    if (stream === undefined || part === undefined) throw switched();
+    const isMiss = (this.#partFrom(position)?.start ?? Infinity) > position;
+    if (isMiss) this.advance(read, position, true);
+    const part = this.#partFrom(position);
+    if (part === undefined || part.start > position) throw switched();
     const length = Math.min(target.length, part.end - position);
     // Start the copy first. That marks the part as awaited, so that making space cannot cancel it.
     const copying = part.copy(target.subarray(0, length), position);
     this.advance(read, position);
     const isCopied = await copying;
-    if (part.copiedBytes >= part.end - part.start) stream.drop(part, { cancels: false });
+    if (part.copiedBytes >= part.end - part.start) part.stream.drop(part, false);
     return { length, isCopied };
   }
 
   /** Discards all parts. Reads that are waiting for them fail with `Stale`. */
   clear(): void {
-    for (const stream of this.#streams) {
-      for (const part of stream.parts) stream.drop(part, { cancels: true });
-    }
+    for (const stream of this.#streams) for (const part of stream.parts) stream.drop(part, true);
     this.#streams.clear();
   }
 
@@ -274,7 +271,8 @@ export class ReadAhead {
   }
 
   /** Starts the parts of the window at `position`. After a miss, looks for gaps in the window. */
-  #extend({ stream, wantedEnd, limit }: Read, position: number, isMiss: boolean): void {
+  advance({ stream, wantedEnd, limit }: Read, position: number, isMiss = false): void {
+    if (this.#isClosed) return;
     if (!this.#streams.has(stream)) this.#use(stream);
     for (const part of stream.parts) if (part.end + jitterBytes < position) stream.drop(part);
     const windowBytes = clamp(position - stream.start, minWindowBytes, maxWindowBytes);
@@ -283,26 +281,21 @@ export class ReadAhead {
     while (at < Math.min(limit, position + windowBytes)) {
       // A read that arrived late must not refetch what later reads have consumed.
       if (at >= wantedEnd) at = Math.max(at, stream.end);
-      const known = this.#partAt(at)?.part.end;
-      let end = known ?? this.#source.partEnd(at, partBytes);
+      const next = this.#partFrom(at);
+      if (next !== undefined && next.start <= at) {
+        at = next.end;
+        continue;
+      }
+      const end = this.#source.partEnd(at, partBytes);
       // Wait until a whole part fits in the window, or each small read would start a small part.
       if (end === undefined || (end > limit && at >= wantedEnd)) break;
-      if (known === undefined) {
-        end = Math.min(end, limit, this.#nextPartStart(at));
-        const isAwaited = isMiss && at === position;
-        const hasSpace = () =>
-          stream.parts.size < maxParts && this.#budget.allows(stream, end! - at);
-        if (!isAwaited && !hasSpace()) break;
-        this.#start(stream, new Part(at, end));
-      }
-      at = end;
+      const length = Math.min(end, limit, next?.start ?? Infinity) - at;
+      const isAwaited = isMiss && at === position;
+      if (!isAwaited && !this.#budget.allows(stream, length)) break;
+      const part = stream.add(new Part(stream, at, (at += length)));
+      void part.fill(this.#source).then((isFull) => isFull || stream.drop(part, false));
     }
     stream.next = at;
-  }
-
-  #start(stream: Stream, part: Part): void {
-    stream.add(part);
-    void part.fill(this.#source).then((isFull) => isFull || stream.drop(part, { cancels: false }));
   }
 
   /** Returns the stream that a read continues: the nearest that ends or has its window there. */
@@ -325,18 +318,14 @@ export class ReadAhead {
     this.#streams.delete(oldest!);
   }
 
-  #partAt(position: number): { stream: Stream; part: Part } | undefined {
-    for (const stream of this.#streams) {
-      for (const part of stream.parts) {
-        if (part.start <= position && position < part.end) return { stream, part };
-      }
+  /** Returns the part that contains `position`, or else the next one. */
+  #partFrom(position: number): Part | undefined {
+    let found: Part | undefined;
+    for (const { parts } of this.#streams) {
+      for (const part of parts)
+        if (part.end > position && !(found && found.end < part.end)) found = part;
     }
-    return undefined;
-  }
-
-  #nextPartStart(position: number): number {
-    const starts = [...this.#streams].flatMap(({ parts }) => [...parts].map(({ start }) => start));
-    return Math.min(...starts.filter((start) => start > position));
+    return found;
   }
 }
 

@@ -3,6 +3,7 @@
  * is in the UFS is read in place from the pages of a co-located worker, and dirty data from its
  * leased block file. Everything else is streamed.
  */
+import { buffer } from "node:stream/consumers";
 import { byRendezvous } from "../../lib/rendezvous.ts";
 import { readLayout, sourceOf } from "../../blocks/read/layout-reader.ts";
 import type { BlockClient } from "../../blocks/types.ts";
@@ -45,7 +46,7 @@ export class SegmentReader {
     const count = await this.#sources.pages.read(at, target);
     if (count === undefined) this.#trustsPlaces = false;
     else if (count > 0) return count;
-    const file = await this.lease(cursor, target.length);
+    const file = await this.#lease(cursor, target.length);
     return (await file?.read(target, inBlockFile(cursor))) === true ? target.length : 0;
   }
 
@@ -58,7 +59,7 @@ export class SegmentReader {
   }
 
   /** Returns the block file with `length` bytes at `cursor` if it is open, or local and dirty. */
-  async lease(cursor: Cursor, length: number) {
+  async #lease(cursor: Cursor, length: number) {
     const { local } = this.#sources;
     const { layout, segment } = cursor;
     const { blockFile } = blockOffsetOf(cursor);
@@ -78,7 +79,7 @@ export class SegmentReader {
     const { layout, segment } = cursor;
     const range = { ...blockOffsetOf(cursor), blockLength: segment.block!.length, length };
     if (this.#trustsPlaces && pages.has(range, length)) return true;
-    if ((await this.lease(cursor, length)) !== undefined) return true;
+    if ((await this.#lease(cursor, length)) !== undefined) return true;
     const source = sourceOf(layout, segment.block!);
     const [first, ...others] = source === undefined ? [] : await this.#colocated(cursor);
     if (first === undefined) return false;
@@ -87,7 +88,8 @@ export class SegmentReader {
       await pages.locate(shared, [range], layout);
       if (pages.has(range, length)) return true;
     }
-    const from = holdersOf(segment).filter((id) => id !== first.id);
+    const partial = segment.partial?.map(({ worker }) => worker) ?? [];
+    const from = [...segment.locations, ...partial].filter((id) => id !== first.id);
     const ufs = layout.cache === false ? undefined : source;
     await pages.locate(first.shared, [{ ...range, ufs, from }], layout);
     return pages.has(range, length);
@@ -106,12 +108,14 @@ export class SegmentReader {
     yield* readLayout({ ...layout, segments: [segment] }, { offset, length }, sources);
   }
 
+  async readRemotely(cursor: Cursor, target: Uint8Array): Promise<void> {
+    target.set(await buffer(this.stream(cursor, target.length, new AbortController().signal)));
+  }
+
   /** Returns the workers that have some of the block, and then the other live ones. */
   async #candidates({ layout, segment }: Cursor): Promise<WorkerId[]> {
     const live = (await this.#sources.workers.live()).map(({ id }) => id);
     const hashed = byRendezvous(live, layout.status.inode, segment.block!.blockIndex);
-    // A worker that has a few pages of the block may not have the wanted ones, so keep the order
-    // that every reader computes.
     const partial = hashed.filter((id) => segment.partial?.some(({ worker }) => worker === id));
     return [...new Set([...segment.locations, ...partial, ...hashed])];
   }
@@ -144,9 +148,4 @@ export function blockOffsetOf({ layout, segment, position }: Cursor): BlockOffse
 
 function inBlockFile({ layout, segment: { block, fileOffset }, position }: Cursor): number {
   return block!.blockIndex * layout.blockSizeBytes + block!.offset + position - fileOffset;
-}
-
-/** Returns the workers that have all of a segment's block, and then those that have some of it. */
-function holdersOf({ locations, partial = [] }: Segment): WorkerId[] {
-  return [...locations, ...partial.map(({ worker }) => worker)];
 }

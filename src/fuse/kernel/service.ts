@@ -457,9 +457,6 @@ export class Service {
     const local = isCandidate
       ? await this.#own.localFile(handle).catch(() => undefined)
       : undefined;
-    if (isFirstReader && !isCandidate && !this.#pages.has(this.#own.opened(handle))) {
-      await this.#own.prepareRead(handle);
-    }
     const isCached = this.#pages.isOpen(node) || this.#openRetries.isAwaited(node, { by: pid });
     const backing =
       passthrough?.enter(handle, {

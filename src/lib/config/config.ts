@@ -413,7 +413,7 @@ export const configSchema = z
         /** Total read-ahead memory for all open files. */
         readAheadBytes: bytes.default(128 * 1024 ** 2),
         /**
-         * Total size of the small files that a mount has prefetched and not yet read; 0 turns
+         * Total size of the files that a client has prefetched and not yet read; 0 turns
          * prefetching off. At most `readAheadBytes` of them are in the mount's own memory.
          * Every client may also have this many bytes of unread partitions loaded on workers.
          */

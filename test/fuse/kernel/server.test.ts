@@ -160,21 +160,6 @@ describe("The FUSE request server", () => {
     assert.deepEqual([await keeps(), await keeps()], [false, true]);
   });
 
-  it("prefetches the start of a file opened for reading, unless the kernel may have cached it", async () => {
-    const served = new ServedFiles();
-    const [read, written] = [await served.make("read"), await served.make("written")];
-    const preparedAfter = async (inode: InodeId, flags: number) => {
-      await served.open(firstNodeOf(inode), flags);
-      const release = Buffer.alloc(24);
-      served.content.copy(release, 0, 0, 8);
-      await served.ask(opcode.release, inode, release);
-      return served.files.preparedReads;
-    };
-    assert.equal(await preparedAfter(written, constants.O_WRONLY), 0);
-    assert.equal(await preparedAfter(read, constants.O_RDONLY), 1);
-    assert.equal(await preparedAfter(read, constants.O_RDONLY), 1);
-  });
-
   /** Simulates programs that open, lock and close a file. */
   const programsOn = (served: ServedFiles, inode: InodeId) => {
     let handle = 0;

@@ -109,11 +109,11 @@ describe("Prefetching", function () {
 
     it(`costs one GET per object, and then reads without the ${kind} worker`, async () => {
       await begin({ shortCircuit });
-      assert.equal(reader.inodes.prefetcher!.missBytes, 0);
+      assert.equal(reader.inodes.prefetcher!.scheduler.missBytes, 0);
       cluster.workers[0]!.pause();
       await read(others).finally(() => cluster.workers[0]!.resume());
       assert.deepEqual(requestsFor(others), Array(others.length).fill("GET"));
-      assert.equal(reader.inodes.prefetcher!.missBytes, others.length * fileBytes);
+      assert.equal(reader.inodes.prefetcher!.scheduler.missBytes, others.length * fileBytes);
       const { mode, uid, mtime } = await admin.stat(`${root}/f50`);
       assert.deepEqual([mode, uid, mtime.sec, mtime.nsec], [0o640, 1234, 77, 5]);
     });
@@ -137,9 +137,6 @@ describe("Prefetching", function () {
       overwritten++;
     }
     assert.equal(overwritten, 1);
-    const layout = await reader.inodes.layouts.fetch((await reader.stat(`${root}/f50`)).inode, 0);
-    const prefetcher = reader.inodes.prefetcher!;
-    assert.ok(prefetcher.has(layout));
     await read(["f50"]);
     assert.deepEqual(requestsFor(["f50"]), ["GET", "GET"]);
   });
@@ -244,7 +241,7 @@ describe("Prefetching", function () {
     it("stays ahead of the reader, with one GET per object", async () => {
       await scan([...samples, ...rest]);
       assert.deepEqual(requestsFor(rest), Array(rest.length).fill("GET"));
-      assert.equal(reader.inodes.prefetcher!.missBytes, rest.length * chunkBytes);
+      assert.equal(reader.inodes.prefetcher!.scheduler.missBytes, rest.length * chunkBytes);
     });
 
     for (const [settings, count] of [

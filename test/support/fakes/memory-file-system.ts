@@ -43,7 +43,6 @@ export class MemoryFileSystem implements FileSystem {
   readonly #locks = new Map<InodeId, readonly FileLock[]>();
   /** Directory for short-circuit reads. Its files have "L" as the first byte, to reveal them. */
   localDirectory: string | undefined;
-  preparedReads = 0;
   readonly readBytes = { local: 0, remote: 0 };
   /** Number of unlock calls. */
   unlocks = 0;
@@ -303,9 +302,6 @@ export class MemoryFileSystem implements FileSystem {
         return { version, replica: path, descriptor, release: () => closeSync(descriptor) };
       },
       readInPlace: () => false,
-      prepareRead: async () => {
-        this.preparedReads++;
-      },
       punch: async (from, to) => {
         node.bytes.fill(0, from, to);
       },

@@ -101,7 +101,11 @@ describe("an uncached file read through a co-located worker", () => {
     client = new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger });
     const info = { id: worker, address: client.address } as WorkerInfo;
     local = new LocalStorage({
-      workers: { get: () => info, refresh: async () => undefined, connection: () => client },
+      workers: {
+        get: (id) => (id === worker ? info : undefined),
+        refresh: async () => undefined,
+        connection: () => client,
+      },
       clock: systemClock,
       logger: silentLogger,
       ...{ enabled: true, diskTimeoutMs: 30_000 },

@@ -106,12 +106,15 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
 
   /**
    * Updates the cached attributes with a status that a master returned at Raft log index `index`.
+   * Returns true for a file that is cached under a data set's lease, and so needs no other cache.
    */
-  onStatus(status: FileStatus, index: number): void {
+  onStatus(status: FileStatus, index: number): boolean {
     const { inode, kind, dataSet } = status;
     const isNew = kind === "directory" && this.listings.of(inode) === undefined;
     if (isNew && this.#admits(dataSet, index)) this.listings.begin(status, positionOfRead(index));
     else this.listings.update(inode, status, positionOfRead(index));
+    const listing = this.listings.covered(inode)?.listing;
+    return kind === "file" && listing?.dataSet !== undefined;
   }
 
   /** Caches the result of a lookup at Raft log index `index`, if it was in a leased data set. */
@@ -129,7 +132,7 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
    * Caches the block locations of a file that consists of a single extent, if it is small or in a
    * data set. This is safe because compaction never moves the data of such a file.
    */
-  onLayout(layout: FileLayout, token: BlockToken | undefined = layout.tokens?.[0]): void {
+  onLayout(layout: FileLayout, token?: BlockToken): void {
     const { inode, size, dataSet } = layout.status;
     if (size > maxLeasedOpenBytes && dataSet === undefined) return;
     if ((layout.segments[0]?.length ?? 0) !== size) return;

@@ -64,13 +64,13 @@ export class Entry {
   /** The last known layout, which may be of an earlier version. */
   get layout(): FileLayout | undefined {
     if (this.#layout === undefined) return undefined;
-    return fileLayout.with(unpack(fileLayout, this.#layout), {
-      tokens: this.#token && [this.#token],
-    });
+    const layout = unpack(fileLayout, this.#layout);
+    return this.#token === undefined ? layout : fileLayout.with(layout, { tokens: [this.#token] });
   }
 
+  /** `token` is shared by a page of the listing. Without it, the layout has its own. */
   setLayout(layout: FileLayout, token: BlockToken | undefined): void {
-    this.#layout = pack(fileLayout, layout.tokens ? { ...layout, tokens: undefined } : layout);
+    this.#layout = pack(fileLayout, layout);
     this.#token = token;
     this.isLocated = true;
   }

@@ -69,8 +69,11 @@ export interface Mark {
 }
 
 export class MetadataCache implements ChangeListener {
-  /** Receives every status that was read from the masters, with its log index. */
-  onStatus: ((status: FileStatus, index: number) => void) | undefined;
+  /**
+   * Receives every status that was read from the masters, with its log index. Returns true if the
+   * status need not be cached here.
+   */
+  onStatus: ((status: FileStatus, index: number) => boolean) | undefined;
   readonly #clock: Clock;
   readonly #statuses: Lru<InodeId, CacheEntry<FileStatus>>;
   /** `parent/name` → inode, or undefined for a name that is known to be absent. */
@@ -164,7 +167,7 @@ export class MetadataCache implements ChangeListener {
   /** Caches the status returned by a read. */
   putStatus(status: FileStatus, { index, requestedAtMs }: ResponseFreshness): void {
     if (status.attributesPending === true) return;
-    this.onStatus?.(status, index);
+    if (this.onStatus?.(status, index) === true) return;
     if (index < this.#changed.get(status.inode).index) return;
     if (index < (this.#statuses.get(status.inode)?.index ?? 0)) return;
     this.#statuses.set(status.inode, { value: status, index, requestedAtMs });

@@ -80,9 +80,11 @@ export class InodeMetadata {
         consistency: "linearizable",
       });
       const at = { index: appliedIndex, requestedAtMs: mark.requestedAtMs };
-      this.#cache.putName(parent, name, status.inode, at);
-      this.#cache.putStatus(status, at);
       this.#holder?.onLookup(parent, name, status, appliedIndex);
+      const isKept =
+        leases?.isInDataSet(parent) === true && leases.child(parent, name) === status.inode;
+      if (!isKept) this.#cache.putName(parent, name, status.inode, at);
+      this.#cache.putStatus(status, at);
       leases?.onFound(parent, status);
       return this.overlaid(status);
     } catch (error) {

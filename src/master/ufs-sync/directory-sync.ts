@@ -162,10 +162,11 @@ export class DirectorySync {
     }
   }
 
-  #noteLookup({ directory, startedAtMs }: SyncRun, name: string, { self }: Listing): void {
+  #noteLookup(run: SyncRun, name: string, { self }: Listing): void {
+    const { directory, startedAtMs, withSelf } = run;
     const { reader, freshness } = this.#options;
     freshness.noteName(directory, name, startedAtMs);
-    if (self !== undefined) freshness.rights.set(directory, startedAtMs);
+    if (self !== undefined || withSelf === true) freshness.rights.set(directory, startedAtMs);
     const edge = edgeOf(reader, directory, name);
     // The root of a mount has the rights of another UFS than the one that was asked.
     if (edge?.kind === "directory" && inodeOf(reader, edge.child)?.mountPoint === false)

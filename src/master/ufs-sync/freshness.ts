@@ -60,5 +60,7 @@ export function isFreshSince(
   if (!directory.mountPoint && directory.persistence !== "persisted") return true;
   if ((listedAtMs(directory, freshness) ?? directory.createdAtMs ?? -1) >= sinceMs) return true;
   if (name === undefined) return !directory.loaded;
-  return (freshness?.checkedAtMs(directory.id, name) ?? -1) >= sinceMs;
+  // The directory's rights guard the name, so they must be as recent.
+  const times = [freshness?.checkedAtMs(directory.id, name), freshness?.rights.get(directory.id)];
+  return times.every((atMs) => (atMs ?? -1) >= sinceMs);
 }

@@ -80,8 +80,8 @@ export class TaskExecutor {
             (await ufs.newDisks?.(task.findsDisks === "all" ? undefined : task.path));
           const page = { ...(await listIn(ufs, task, signal)), ...(disks?.length && { disks }) };
           // In a bucket, the status is worth its requests only if there is something to protect.
-          const isFutile =
-            isObjectStoreUri(ufs.uri) && (task.only ?? "") !== "" && page.entries.length === 0;
+          const isBeforeChange = (task.only ?? "") !== "" && task.hint === undefined;
+          const isFutile = isObjectStoreUri(ufs.uri) && isBeforeChange && page.entries.length === 0;
           const self =
             task.withSelf === true && !isFutile
               ? await ufs.stat(task.path, "directory")

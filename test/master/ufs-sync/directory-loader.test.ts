@@ -306,6 +306,16 @@ describe("DirectoryLoader", () => {
     await eventually("a listing", () => asked.pages === 4);
   });
 
+  it("does not let a name outlast the rights of its directory", async () => {
+    const asked = large(2000);
+    await loader.load(rootInodeId, never);
+    for (const name of ["n0000001", "n0000002", "n0000002"]) {
+      fixture.clock.advance(name.endsWith("1") ? 51 : 30);
+      await loader.freshen(rootInodeId, { name, maxAgeMs: 50 }, never);
+    }
+    assert.deepEqual(asked.alone, ["n0000001", "n0000002", "n0000002"]);
+  });
+
   it("A13: confirms absent names without a full listing, unless many are requested", async () => {
     const asked = large(2_000_000);
     assert.equal(await loader.lacks(rootInodeId, "n1234567", never), false);

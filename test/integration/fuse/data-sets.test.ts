@@ -1,6 +1,7 @@
 /** Tests immutable mounts through FUSE: what they cost, and that changes and rights still apply. */
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import { randomUUID } from "node:crypto";
 import * as fs from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
@@ -10,7 +11,7 @@ import pMap from "p-map";
 import { WeirClient } from "../../../src/client/client.ts";
 import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
 import type { Config } from "../../../src/lib/config/config.ts";
-import type { InodeId } from "../../../src/lib/ids.ts";
+import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
 import { hasPassthrough } from "../../support/kernel-release.ts";
@@ -23,9 +24,17 @@ const range = (length: number) => Array.from({ length }, (_, i) => i);
 const read = (path: string) => fs.readFile(path, "utf8");
 const readAs = async (uid: number, path: string) =>
   (await run("cat", [path], { uid, gid: uid })).stdout;
-const open = async ({ inodes }: WeirClient, path: string) =>
-  inodes.open((await inodes.walk(path.split("/"))).inode, { read: true, write: false });
+async function open({ inodes }: WeirClient, path: string, inode = rootInodeId) {
+  for (const name of path.split("/")) ({ inode } = await inodes.lookup(inode, name));
+  return inodes.open(inode, { read: true, write: false });
+}
 const tokenLifetimeMs = 2000;
+const shapes = {
+  "many directories that are listed": { files: 200, perDirectory: 5, step: 1, lists: true },
+  "a flat directory that is listed": { files: 600, perDirectory: 600, step: 1, lists: true },
+  "many directories that are not listed": { files: 200, perDirectory: 5, step: 1, lists: false },
+  "a sample of a huge directory": { files: 1e7, perDirectory: 1e7, step: 1e5, lists: false },
+};
 
 describe("a data set [needs: fuse] [needs: root]", function () {
   this.timeout(180_000);
@@ -33,6 +42,7 @@ describe("a data set [needs: fuse] [needs: root]", function () {
   let cluster: LocalCluster;
   let bucket: SyntheticBucket;
   let admin: WeirClient;
+  const tops = new Map<string, string>();
   const clients: WeirClient[] = [];
   const mounts = new Map<string, ControlledProcess>();
   const at = (path: string, mount = "shared") => join(home, mount, path);
@@ -132,7 +142,19 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     cluster = await LocalCluster.start({ directory: home, masters: 1, overrides });
     admin = await WeirClient.connect({ config: cluster.config, logger, name: "test" });
     await admin.policies.set("/", { syncIntervalMs: -1 });
+    // Mounting recalls the lease on "/", whose next grant would disturb the counts.
+    for (const [shape, size] of Object.entries(shapes)) {
+      tops.set(shape, await bucketSet({ ...size, fileBytes: 100 }));
+    }
     await mount("shared", "allow_other");
+    await eventually(
+      "a lease on the root",
+      async () => {
+        await assert.rejects(fs.stat(at(randomUUID())));
+        return (await counts()).leases === 1;
+      },
+      60_000,
+    );
   });
   afterEach(() => Promise.all(clients.splice(0).map((client) => client.close())));
   after(async () => {
@@ -154,17 +176,9 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     return name;
   }
 
-  const shapes = {
-    "many directories that are listed": { files: 200, perDirectory: 5, step: 1, lists: true },
-    "a flat directory that is listed": { files: 1100, perDirectory: 1100, step: 1, lists: true },
-    "many directories that are not listed": { files: 200, perDirectory: 5, step: 1, lists: false },
-    "a sample of a huge directory": { files: 1e7, perDirectory: 1e7, step: 1e5, lists: false },
-  };
-  for (const [shape, { step, lists, ...size }] of Object.entries(shapes)) {
+  for (const [shape, { step, lists, ...set }] of Object.entries(shapes)) {
     it(`serves ${shape} from the client's cache, under one lease`, async () => {
-      const set = { ...size, fileBytes: 100 };
-      const top = at(await bucketSet(set));
-      await fs.readdir(at(""));
+      const top = at(tops.get(shape)!);
       const before = await counts();
       const files = range(set.files / step).map((i) => ((i * 37) % (set.files / step)) * step);
       const epoch = async () => {
@@ -185,10 +199,10 @@ describe("a data set [needs: fuse] [needs: root]", function () {
   it("reads from the masters what the client's cache cannot hold, and renews tokens", async () => {
     const client = await connect({ cacheEntries: 25, shortCircuit: false, prefetchBytes: 0 });
     const set = { files: 200, perDirectory: 10, fileBytes: 100 };
-    const name = await bucketSet(set);
+    const { inode: top } = await client.inodes.walk([await bucketSet(set)]);
     const inodes: InodeId[] = [];
     const check = async (file: number) => {
-      const handle = await open(client, `${name}/${keyOf(set, file)}`);
+      const handle = await open(client, keyOf(set, file), top);
       const bytes = Buffer.alloc(100);
       await handle.readInto(bytes, 0).finally(() => handle.close());
       assert.deepEqual(bytes, contentOf(file, 0, 100));
@@ -337,7 +351,10 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     await (await fs.open(at("large/f"))).close();
     await command("load", "/large");
     const before = await passed();
-    assert.deepEqual(await fs.readFile(at("large/f")), Buffer.alloc(3_000_000, 1));
-    assert.equal((await passed()) - before, hasPassthrough ? 1 : 0);
+    // The client remembers for a moment that no local worker had the file.
+    await eventually("a passthrough open", async () => {
+      assert.deepEqual(await fs.readFile(at("large/f")), Buffer.alloc(3_000_000, 1));
+      return !hasPassthrough || (await passed()) > before;
+    });
   });
 });

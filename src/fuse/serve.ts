@@ -6,7 +6,6 @@
 import { randomUUID } from "node:crypto";
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
-import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { WeirClient } from "../client/client.ts";
 import { DeferredFiles } from "../client/deferred-writes/deferred-files.ts";
 import type { SessionTicket } from "../client/session/session.ts";
@@ -27,25 +26,13 @@ import { type RunningMount, startFuse } from "./server.ts";
 import { SessionFile } from "./session-file.ts";
 import { awaitTurn, crash, onHandOver, saveLine, notifySupervisor } from "./supervisor/link.ts";
 import { inheritedDescriptor } from "./supervisor/protocol.ts";
+import { tuneHeapGrowth } from "../lib/os/heap-growth.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 
 const operation = "Cannot run the mount";
 
-/**
- * Limits V8's heap growth once the heap is large. By default the heap may reach four times its live
- * size, which exceeds 1 GiB with 300,000 files cached. A small heap keeps the default, because more
- * frequent garbage collection slows down reads.
- */
-function limitGrowthOfLargeHeap(): void {
-  const timer = setInterval(() => {
-    if (getHeapStatistics().used_heap_size < 96 * 2 ** 20) return;
-    setFlagsFromString("--heap-growing-percent=80");
-    clearInterval(timer);
-  }, 1000).unref();
-}
-
 async function main(): Promise<void> {
-  limitGrowthOfLargeHeap();
+  tuneHeapGrowth();
   const { values } = parseArgs({
     options: {
       config: { type: "string" },

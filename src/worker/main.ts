@@ -7,6 +7,7 @@ import { resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { exitCodeOf } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
+import { tuneHeapGrowth } from "../lib/os/heap-growth.ts";
 import {
   printErrorLine,
   configOfProcess,
@@ -21,6 +22,7 @@ const operation = "Cannot run the worker";
 const dieAsWorker = (thrown: unknown) => die(thrown, operation);
 
 async function main(): Promise<void> {
+  tuneHeapGrowth();
   const { values } = parseArgs({
     options: { config: { type: "string" }, insecure: { type: "boolean" } },
   });

@@ -4,10 +4,11 @@
  *
  * Invariants
  * 1. The emitted pieces are exactly the received bytes, in order.
- * 2. The buffer of an emitted piece is never reused.
+ * 2. The buffer of an emitted piece is not reused until the receiver calls `recycle`.
  *
  * Source: https://docs.nats.io/reference/reference-protocols/nats-protocol (MSG, HMSG).
  */
+import { messageBuffer } from "./message-buffers.ts";
 
 /**
  * Size of the shared read buffer. A larger message gets its own buffer, so only the first part of
@@ -77,7 +78,7 @@ export class WholeMessages {
     // the NATS library's parser unchanged, to free the buffer.
     if (start === 0 && end === undefined && received.length === readBytes) start = readBytes;
     const whole = start > 0 ? Buffer.from(received.subarray(0, start)) : undefined;
-    if (end !== undefined) this.#memory = Buffer.allocUnsafeSlow(end - start);
+    if (end !== undefined) this.#memory = messageBuffer(end - start);
     this.#length = received.copy(this.#memory, 0, start);
     if (whole !== undefined) this.#onPiece(whole);
   }

@@ -9,6 +9,7 @@ import { ClientStream } from "../client-stream.ts";
 import type { BlockConnection } from "../nats-connection/connection.ts";
 import { smallestChunkBytes } from "../flow-control/credit.ts";
 import type { Message } from "../messages.ts";
+import { pageBytes } from "../pages.ts";
 import { type BlockRead, blockFileName } from "../types.ts";
 
 export interface ReadOptions {
@@ -24,7 +25,7 @@ export interface ReadOptions {
 
 /**
  * To save messages, the reader waits until it can grant at least this fraction of its flow-control
- * window at once. It grants less only if the worker would otherwise stall.
+ * window at once, and at least a page. It grants less only if the worker would otherwise stall.
  */
 const smallGrant = 1 / 4;
 
@@ -73,12 +74,12 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
   };
   /**
    * Reserves flow-control credit for up to `remaining` bytes. Rounds down to whole chunks, because
-   * a partial chunk would cost an extra message.
+   * a partial chunk would cost an extra message. Less than a chunk is rounded to pages.
    */
   const takeCredit = (remaining: number): number => {
     const taken = share.take(remaining);
-    const { maxChunkBytes } = connection;
-    const rest = taken < remaining && taken > maxChunkBytes ? taken % maxChunkBytes : 0;
+    const step = taken > connection.maxChunkBytes ? connection.maxChunkBytes : pageBytes;
+    const rest = taken < remaining && taken > step ? taken % step : 0;
     share.give(rest);
     return taken - rest;
   };
@@ -117,7 +118,10 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
           // Otherwise both sides would wait forever.
           const isShort = received.length === 0 && grantedTo - nextOffset < smallestChunkBytes;
           const more = takeCredit(remaining);
-          if (more >= Math.min(share.held * smallGrant, remaining) || isShort) {
+          if (
+            more >= Math.min(Math.max(share.held * smallGrant, pageBytes), remaining) ||
+            isShort
+          ) {
             grantedTo += more;
             stream.expecting = true;
             stream.send({ kind: "grant", bytes: more });

@@ -8,6 +8,7 @@
  * 2. Nothing is fetched beyond the range given to `expect`.
  * 3. Parts never overlap. Only a part that a read is waiting for may exceed the memory budget.
  */
+import { recycle } from "../../blocks/nats-connection/message-buffers.ts";
 import { pageBytes } from "../../blocks/pages.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { ReadRange } from "../file-system.ts";
@@ -127,6 +128,13 @@ class Part {
     return true;
   }
 
+  /** Gives up the bytes, unless a read is waiting for them. */
+  release(): void {
+    if (this.readers > 0) return;
+    for (const chunk of this.#chunks.splice(0)) recycle(chunk);
+    this.#filled = Number.NEGATIVE_INFINITY;
+  }
+
   #wake(): void {
     for (const wake of this.#waiters.splice(0)) wake();
   }
@@ -182,6 +190,7 @@ class Stream {
   drop(part: Part, cancels = part.readers === 0): void {
     if (!this.parts.delete(part)) return;
     if (cancels) part.abort.abort(cancelled);
+    part.release();
     if (this.parts.size === 0) this.#budget.streams.delete(this);
     this.heldBytes -= part.end - part.start;
     this.#budget.usedBytes -= part.end - part.start;

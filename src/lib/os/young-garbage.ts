@@ -1,6 +1,6 @@
 /**
  * Frees receive buffers early. Node allocates one for each socket read or TLS record. They barely
- * fill V8's young generation, so they would pile up until 64 MiB of them start a full collection.
+ * fill V8's young generation, so they would pile up until they start a full collection.
  */
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";

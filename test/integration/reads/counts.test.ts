@@ -79,9 +79,6 @@ for (const shortCircuit of [true, false]) {
       assertRequests(await world.read(name, epoch, { at: "user-mnt" }), epoch, 1.1);
     });
 
-    it("immutable: a cached epoch costs no UFS request and no log entry", () =>
-      world.assertFreeEpoch(1000));
-
     describe("through the S3 API", () => {
       let gateway: TestGateway;
       let s3: S3Client;
@@ -120,6 +117,15 @@ for (const shortCircuit of [true, false]) {
         });
       }
     });
+  });
+
+  // This needs its own cluster, because reading the master's metrics checks every other bucket.
+  describe(`the cost of ${side} reads of a data set [needs: fuse] [needs: root]`, function () {
+    this.timeout(600_000);
+    const world = new CountedCluster({ latencyMs, overrides });
+
+    it("immutable: a cached epoch costs no UFS request and no log entry", () =>
+      world.assertFreeEpoch(1000));
   });
 
   describe(`the cost of ${side} reads with a small cache [needs: fuse] [needs: root]`, function () {

@@ -26,7 +26,7 @@ export class WholeMessages {
   readonly #onPiece: (piece: Uint8Array) => void;
   readonly #readBuffer = Buffer.allocUnsafeSlow(readBytes);
   /** The buffer being filled: the shared `#readBuffer`, or one allocated for a single message. */
-  #memory = this.#readBuffer;
+  #memory: Buffer = this.#readBuffer;
   /**
    * Number of bytes in `#memory`. They begin at the start of a protocol line, and there is always
    * space for more.

@@ -13,7 +13,7 @@ const maxTracked = 100_000;
  * The number of lookups that pay for a page of a listing. The first page is cheap because most
  * directories end there. A page that loads new entries costs more than one that confirms them.
  */
-const lookupsPerPage = { first: 3, loading: 64, confirming: 16 };
+const lookupsPerPage = { first: 3, firstAgain: 2, loading: 64, confirming: 16 };
 /** A name is expected to be a file once this many lookups at its depth have found only files. */
 const minFileStreak = 8;
 
@@ -69,7 +69,8 @@ export class LookupHistory {
     // attributes of its entries, and in a union a lookup takes more requests than a page.
     const mount = mountOf(this.#reader, mountId);
     const isBucket = mount !== undefined && !mount.layers && isObjectStoreUri(mount.uri);
-    return isBucket ? lookupsPerPage.first : 1;
+    if (!isBucket) return 1;
+    return loaded ? lookupsPerPage.firstAgain : lookupsPerPage.first;
   }
 
   #levelOf({ id, mountId }: Inode): string {

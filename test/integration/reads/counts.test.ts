@@ -38,7 +38,8 @@ function assertCached(counts: BucketCounts): void {
 
 for (const shortCircuit of [true, false]) {
   const side = shortCircuit ? "local" : "remote";
-  const overrides = { client: { shortCircuit } };
+  // On a slow machine, the default interval would end during a pass and change the counts.
+  const overrides = { client: { shortCircuit }, master: { syncIntervalMs: 3_600_000 } };
 
   describe(`the cost of ${side} reads [needs: fuse] [needs: root]`, function () {
     this.timeout(600_000);

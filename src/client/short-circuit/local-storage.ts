@@ -148,6 +148,9 @@ export class LocalStorage {
     locations: readonly WorkerId[],
     length: number,
   ): Promise<Omit<LocalFile, "version"> | undefined> {
+    // A load may have made the file since a worker said that it has none.
+    const known = this.#entries.get(blockFileName(blockFile));
+    if (known?.isOpening === false && known.local === undefined) known.retryAtMs = -Infinity;
     const hold: Hold = { blockFile, locations, length, isOver: false };
     const local = await this.#take(hold);
     if (local === undefined) return undefined;

@@ -345,7 +345,7 @@ describe("a data set [needs: fuse] [needs: root]", function () {
   it("uses passthrough for a file that was loaded after its first open", async () => {
     const passed = async () =>
       Number(/"passedFiles": ?(\d+)/.exec(await read(at(".weir/stats")))![1]);
-    await fs.mkdir(inUfs("large"));
+    await fs.mkdir(inUfs("large"), { recursive: true });
     await fs.writeFile(inUfs("large/f"), Buffer.alloc(3_000_000, 1));
     await localSet("large", []);
     await (await fs.open(at("large/f"))).close();

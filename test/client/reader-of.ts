@@ -49,7 +49,7 @@ export function readerOf(
   live: readonly WorkerId[],
   others: { readonly [Key in keyof ReadSources]?: object } = {},
 ): FileReader {
-  const workers = live.map((id) => ({ id }));
+  const workers = live.map((id) => ({ id, address: "localhost:1" }));
   const sources = {
     layouts: { cached: () => layout, fetch: () => Promise.resolve(layout) },
     local: nothingShared,
@@ -59,7 +59,6 @@ export function readerOf(
       liveNow: () => workers,
       refresh: () => Promise.resolve(),
       distrusts: () => false,
-      get: (id: WorkerId) => ({ id, address: "localhost:1" }),
     },
     blocks,
     budget: new ReadBudget(),

@@ -16,7 +16,7 @@ import type { BlockClient } from "../../blocks/types.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { isPartitionSize, partitionSamples } from "../../rpc/protocol/bulk-reads.ts";
-import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { LeaseHolder } from "../directory-leases/holder.ts";
 import type { Entry, Listing } from "../directory-leases/listings.ts";
 import { PageLoader, type PageLoaderOptions } from "../directory-leases/page-loader.ts";
@@ -92,8 +92,7 @@ export class Prefetcher {
       const mayCache = layout.cache !== false;
       const batch = this.scheduler.enqueue(() => this.#prefetch(listing, part, entries, mayCache));
       void batch.done.then(() => (part.endedMs = clock.monotonicMs()));
-      // A file without attributes has not been read before, so the batch will have to load it.
-      const cold = entries.filter(({ state }) => state === "unknown");
+      const cold = entries.filter((each) => each.state === "unknown" && isCold(each.status));
       if (mayCache && this.scheduler.mayLoad) void this.#announce(cold, batch.done, batch.hurry);
     }
   }
@@ -270,4 +269,9 @@ export class Prefetcher {
       for (const { inode } of lacking()) unread.delete(inode);
     }
   }
+}
+
+/** A small file without attributes has not been read before, so a batch will have to load it. */
+function isCold({ kind, size, attributesPending }: FileStatus): boolean {
+  return kind === "file" && isSmallSize(size) && attributesPending === true;
 }

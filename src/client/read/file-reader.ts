@@ -150,7 +150,6 @@ export class FileReader {
   /** Returns a local block file that contains exactly this version, if there is one. */
   async localFile(): Promise<LocalFile | undefined> {
     const { inode, version, size } = this.#status;
-    const { local, workers } = this.#sources;
     // The file is verified before it is handed out, which would take too long for a larger one.
     if (size === 0 || size > layoutWindowBytes) return undefined;
     const { segments, blockSizeBytes, ufs } = this.#known(0) ?? (await this.#locate(0));
@@ -163,8 +162,8 @@ export class FileReader {
     }
     if (writeId === undefined || end < size || this.#status.version !== version) return undefined;
     // Any worker may have cached a file of the UFS after the locations were fetched.
-    const others = ufs === undefined ? [] : workers.liveNow().map(({ id }) => id);
-    const held = await local.hold({ inode, writeId }, [...segments[0]!.locations, ...others], size);
+    const holders = [...segments[0]!.locations, ...(ufs ? this.#segments.nearWorkers() : [])];
+    const held = await this.#sources.local.hold({ inode, writeId }, holders, size);
     // Count the whole file as read now. With FUSE passthrough, the kernel reads the block file
     // without calling this client again.
     if (held !== undefined) this.#countRead(size);
@@ -271,7 +270,7 @@ export class FileReader {
       const position = offset + done;
       const layout = this.#known(position) ?? (await this.#locate(position));
       // The file was replaced by a shorter version during this read. `readInto` will retry.
-      if (position >= layout.status.size || layout.status.version !== this.#status.version) return;
+      if (position >= layout.status.size) return;
       const segment = segmentAt(layout, position);
       const part = target.subarray(done, done + segmentEnd(layout, position) - position);
       if (segment?.block === undefined) done += part.fill(0).length;

@@ -29,6 +29,9 @@ const placeBytes = 240;
 const maxDescriptors = 1024;
 const sweepMs = 2000;
 const maxSweeps = 5;
+/** Buffers for reads from a disk, kept for reuse. */
+const spare: Buffer[] = [];
+const maxSpare = 16;
 const callOptions = { deadlineMs: callTimeoutMs };
 
 /** A byte of a block. */
@@ -125,12 +128,18 @@ export class LocatedPages {
   async read(at: BlockOffset, target: Uint8Array): Promise<number | undefined> {
     const place = this.#placeAt(at);
     if (place === undefined || this.#isClosed) return 0;
-    const part = target.subarray(0, place.end - at.offset);
+    // A disk read that times out can still fill its buffer later, with the bytes of a stale place.
+    const own = place.file.directory.inMemory
+      ? undefined
+      : (spare.pop() ?? Buffer.allocUnsafeSlow(2 ** 20));
+    const part = (own ?? target).subarray(0, Math.min(target.length, place.end - at.offset));
     const wasOpen = this.#descriptors.has(place.file.key);
     const descriptor = this.#open(place);
     const view =
       (descriptor.file ?? (await descriptor.opening)) && this.#view(descriptor, place, at);
     if (await view?.read(part, at.offset - place.offset).catch(() => false)) {
+      if (own !== undefined) target.set(part);
+      if (own !== undefined && spare.length < maxSpare) spare.push(own);
       this.#count(place, at);
       return part.length;
     }

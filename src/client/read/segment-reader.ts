@@ -99,9 +99,8 @@ export class SegmentReader {
   async *stream(cursor: Cursor, length: number, signal: AbortSignal): AsyncGenerator<Uint8Array> {
     const { blocks: client, replicas, local } = this.#sources;
     const { layout, segment, position: offset } = cursor;
-    const hasSource = sourceOf(layout, segment.block!) !== undefined;
     const rankOf = (id: WorkerId) => (replicas.avoids(id) ? 2 : local.sharesNow(id) ? 0 : 1);
-    const order = hasSource ? await this.#candidates(cursor) : [];
+    const order = await this.#candidates(cursor);
     const anyWorker = () => order.sort((a, b) => rankOf(a) - rankOf(b));
     const { cache = true, promote } = layout;
     const sources = { client, replicas, anyWorker, signal, cache, promote };
@@ -112,9 +111,23 @@ export class SegmentReader {
     target.set(await buffer(this.stream(cursor, target.length, new AbortController().signal)));
   }
 
+  /** Returns the workers that are co-located, or that have an address of this machine. */
+  nearWorkers(): WorkerId[] {
+    const { local, workers } = this.#sources;
+    const near = workers
+      .liveNow()
+      .filter(({ id, address }) => distanceTo(address, local.sharesNow(id)) < 2);
+    return near.map(({ id }) => id);
+  }
+
   /** Returns the workers that have some of the block, and then the other live ones. */
   async #candidates({ layout, segment }: Cursor): Promise<WorkerId[]> {
-    const live = (await this.#sources.workers.live()).map(({ id }) => id);
+    const { workers } = this.#sources;
+    // Use an outdated list while it is refreshed, so that reads continue without the masters.
+    const refreshed = workers.live();
+    refreshed.catch(() => undefined);
+    if (workers.liveNow().length === 0) await refreshed;
+    const live = workers.liveNow().map(({ id }) => id);
     const hashed = byRendezvous(live, layout.status.inode, segment.block!.blockIndex);
     const partial = hashed.filter((id) => segment.partial?.some(({ worker }) => worker === id));
     return [...new Set([...segment.locations, ...partial, ...hashed])];
@@ -125,14 +138,14 @@ export class SegmentReader {
    * until it has found one, and only if the worker has the block or an address of this machine.
    */
   async #colocated(cursor: Cursor): Promise<{ id: WorkerId; shared: ColocatedWorker }[]> {
-    const { local, replicas, workers } = this.#sources;
+    const { local, replicas } = this.#sources;
     const found: { id: WorkerId; shared: ColocatedWorker }[] = [];
-    for (const id of await this.#candidates(cursor)) {
+    const candidates = await this.#candidates(cursor);
+    const likely = [...cursor.segment.locations, ...this.nearWorkers()];
+    for (const id of candidates) {
       if (replicas.avoids(id)) continue;
       const proof = local.sharing.prove(id);
-      const isLikely = () =>
-        cursor.segment.locations.includes(id) || distanceTo(workers.get(id)?.address, false) < 2;
-      const isAwaited = local.sharesNow(id) || (found.length === 0 && isLikely());
+      const isAwaited = local.sharesNow(id) || (found.length === 0 && likely.includes(id));
       const shared = isAwaited ? await proof : undefined;
       if (shared !== undefined) found.push({ id, shared });
     }

@@ -8,7 +8,7 @@
  * 1. Prefetched data is keyed by inode, write id and size, so it cannot be mistaken for another
  *    version. Opening a file still selects the version and checks permissions.
  * 2. A read never fails because of a prefetch. It waits only for a load of its own small file from
- *    the UFS, and all reads that wait for the same batch share a timeout of `maxWaitMs`.
+ *    the UFS, and all reads that wait for the same batch share one timeout.
  * 3. Only a read starts a batch, so prefetching stops when the program stops reading.
  */
 import pMap from "p-map";
@@ -30,9 +30,8 @@ import { batchesOf, isSmallSize, rangeOf, type SmallFile, smallFileOf } from "./
 const fetchesAtOnce = 4;
 /** Minimum number of files worth prefetching. For fewer, reading on demand takes fewer requests. */
 const minFiles = 4;
-const maxWaitMs = 5000;
 /** Queued small files are dropped once none has been read for this long. */
-const abandonMs = 2 * maxWaitMs;
+const abandonMs = 20_000;
 /** Number of directories, and of partitions, whose reads are remembered. */
 const maxRemembered = 20_000;
 
@@ -174,10 +173,7 @@ export class Prefetcher {
     let waiting: Promise<void> | undefined;
     const wait = () => {
       hurry?.();
-      return (waiting ??= new Promise((resolve) => {
-        const cancel = this.#options.clock.after(maxWaitMs, resolve);
-        void work.then(cancel, cancel).then(resolve);
-      }));
+      return (waiting ??= this.scheduler.waitFor(work));
     };
     for (const entry of entries) entry.untilPrefetched ??= wait;
     await work.finally(() => {

@@ -6,7 +6,7 @@
  *    prefetch shares its fetch.
  * 2. After the workers have declined a batch, nothing is loaded for a while.
  */
-import type { Clock } from "../../lib/clock.ts";
+import { type Clock, waitAtMost } from "../../lib/clock.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -21,6 +21,9 @@ import { UnreadFiles } from "./unread-files.ts";
 const batchesAtOnce = 4;
 /** Unread files may fill this fraction of the workers' tiers, so they do not evict each other. */
 const tierShare = 1 / 4;
+/** A reader stops waiting once no batch has ended for this long, or after `maxWaits` times that. */
+const waitMs = 5000;
+const maxWaits = 3;
 const minPauseMs = 5000;
 const maxPauseMs = 60_000;
 
@@ -42,6 +45,7 @@ export class Scheduler {
   readonly #options: SchedulerOptions;
   readonly #queue: (() => void)[] = [];
   #running = 0;
+  #ended = 0;
   #pauseMs = minPauseMs;
   #pausedUntilMs = Number.NEGATIVE_INFINITY;
 
@@ -91,6 +95,15 @@ export class Scheduler {
     return { done, hurry };
   }
 
+  /** Waits for a batch, unless it seems stuck. A reader that gives up costs an extra request. */
+  async waitFor(work: Promise<void>): Promise<void> {
+    const done = work.catch(() => undefined).then(() => true);
+    for (let count = 0, ended = -1; count < maxWaits && ended !== this.#ended; count++) {
+      ended = this.#ended;
+      if (await waitAtMost(waitMs, done)) return;
+    }
+  }
+
   /** Has the leader load files from the UFS (see `masterApi.prefetch`), and tracks them. */
   async load(selection: Selection, wasRead: (inode: InodeId) => boolean) {
     const { masters, config, clock } = this.#options;
@@ -118,6 +131,7 @@ export class Scheduler {
 
   #startNext(ended: number): void {
     this.#running -= ended;
+    this.#ended += ended;
     if (this.#running >= batchesAtOnce || this.#queue.length === 0) return;
     this.#running++;
     this.#queue.shift()!();

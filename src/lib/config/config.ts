@@ -415,7 +415,6 @@ export const configSchema = z
         /**
          * Total size of the files that a client has prefetched and not yet read; 0 turns
          * prefetching off. At most `readAheadBytes` of them are in the mount's own memory.
-         * Every client may also have this many bytes of unread partitions loaded on workers.
          */
         prefetchBytes: z
           .number()

@@ -22,6 +22,7 @@ describe("a reader that fetches the full layout of a large file", () => {
       },
     };
     const answer = async (version = layout.status.version) => {
+      await nextTurn();
       for (const each of waiting.splice(0))
         each({ ...layout, status: { ...layout.status, version } });
       await nextTurn();
@@ -33,6 +34,7 @@ describe("a reader that fetches the full layout of a large file", () => {
   it("requests eight windows at a time, each only once for all callers", async () => {
     const { reader, asked, answer } = readerOfWindows(10);
     const both = Promise.all([reader.locateAll(), reader.locateAll()]);
+    await nextTurn();
     assert.deepEqual(asked, [0, 1, 2, 3, 4, 5, 6, 7]);
     await answer();
     assert.deepEqual(asked.slice(8), [8, 9]);
@@ -84,6 +86,7 @@ describe("a reader that fetches the full layout of a large file", () => {
   it("restarts if it switches to a new version meanwhile", async () => {
     const { reader, answer } = readerOfWindows(2);
     const former = reader.locateAll();
+    await nextTurn();
     reader.adopt({ ...reader.status, version: 2 });
     const latter = reader.locateAll();
     await answer(2);

@@ -270,7 +270,7 @@ describe("Prefetching", function () {
       };
       const masters = admin.masters.as({ uid: 999, gid: 999, groups: [] });
       const { loaded } = await masters.call(masterApi.prefetch, request, limits);
-      const readable = rest.filter((name) => name.startsWith("c/1/"));
+      const readable = rest.filter((name) => !name.startsWith("c/0/") && name !== "c/2/5/0");
       // The private file's mode is known only from its GET.
       assert.deepEqual(fetched(), [...readable, "c/2/5/0"]);
       assert.equal(loaded.length, readable.length);

@@ -57,8 +57,9 @@ def read_all(_):
             with open(f"{job['root']}/{key}", "rb") as stream:
                 stream.seek(offset)
                 verify(stream, file, offset, length)
-                # Otherwise the kernel's page cache would serve the next pass.
-                os.posix_fadvise(stream.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+                # Otherwise the kernel's page cache would serve the next pass. Dropping the whole
+                # file could interrupt another thread's read, which the kernel then reads ahead of.
+                os.posix_fadvise(stream.fileno(), offset, length, os.POSIX_FADV_DONTNEED)
         count += 1
     return count
 

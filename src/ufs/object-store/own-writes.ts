@@ -68,8 +68,9 @@ export function signatureOf({ at, head, properties }: Inspected): string {
 function traitsOf(properties: ObjectProperties): string[][] {
   const { headers, metadata = {}, grants } = toPortable(properties);
   const tags = Object.fromEntries(new URLSearchParams(properties.Tagging));
-  // The owner's grant is shown only until Weir finds out that the bucket has ACLs disabled.
-  const shared = { ...grants, GrantFullControl: "" };
+  // A sole full-control grant is shown only until Weir finds out that the bucket has ACLs disabled.
+  const full = grants?.["GrantFullControl"]?.split(",") ?? [];
+  const shared = { ...grants, GrantFullControl: full.length > 1 ? full.sort().join() : "" };
   return [{ ...headers, Tagging: "" }, metadata, tags, shared].map((each) =>
     Object.entries(each)
       .map(([name, value]) => `${name}=${value}`)

@@ -52,6 +52,8 @@ export interface UfsStat {
   readonly directoryId?: string | undefined;
   /** The object's stored mtime is later than its time of writing, so `utimes` has set it. */
   readonly isPostdated?: true;
+  /** No stored mtime is known for the object, so `mtime` is its time of writing. */
+  readonly isWriteTime?: true;
   /** Listings show the object under another name. Only queued changes may still use this one. */
   readonly isUnlisted?: true;
 }
@@ -167,7 +169,7 @@ export interface RetainOptions {
   readonly must: boolean;
 }
 
-export type TimeTest = (object: Pick<UfsStat, "mtime" | "isPostdated">) => boolean;
+export type TimeTest = (object: Pick<UfsStat, "mtime" | "isPostdated" | "isWriteTime">) => boolean;
 
 /**
  * What to delete: a single entry that is not a directory, or a directory provided that it is empty.
@@ -221,6 +223,11 @@ export interface Move {
   readonly isExpectedTime?: TimeTest | undefined;
   /** In an object store, a source that fails this test was written again, and is only copied. */
   readonly isSourceTime?: TimeTest | undefined;
+  /**
+   * In an object store, another program's object at the target that fails this test follows the
+   * rename. If it has the source's bytes, it stays in place of the copy. Otherwise it is a conflict.
+   */
+  readonly isTargetTime?: TimeTest | undefined;
   /** The mtime to give a file's copy, if the rename makes one. Default: that of the source. */
   readonly copyMtime?: UfsTimestamp | undefined;
   /**

@@ -3,12 +3,13 @@
  * covers changes whose client has not looked the name up in the bucket, such as those of a mount.
  */
 import type { Clock } from "../../lib/clock.ts";
+import { isLater } from "../../rpc/inode-rules/relatime.ts";
 import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Link, WritebackOp } from "../state/core/model.ts";
-import { mountOf } from "../state/core/queries.ts";
-import { baseOf } from "../state/writeback/base-versions.ts";
-import { hasBucket } from "../state/writeback/recent-objects.ts";
+import { inodeOf, mountOf } from "../state/core/queries.ts";
+import { baseOf, sourceNameOf } from "../state/writeback/base-versions.ts";
+import { firstChangeOf, hasBucket } from "../state/writeback/recent-objects.ts";
 
 /** S3 refuses requests from a clock that differs by more than this. */
 const maxSkewSec = 900;
@@ -28,4 +29,15 @@ export function expectedBase(
   if (queuedAt === undefined || !hasBucket(mountOf(reader, mountId))) return base;
   const toSec = Math.ceil(clock.wallMs() / 1000) + maxSkewSec;
   return { ...base, laterTimes: { from: queuedAt, toSec } };
+}
+
+/**
+ * Like `expectedBase`, for the object of the file that `op` uploads, moves or updates. An object that
+ * follows the file's first change is another program's, whatever was done to the file since.
+ */
+export function expectedOwnBase(options: ObjectTimesOptions, op: WritebackOp): BaseVersion {
+  const file = op.action.inode && inodeOf(options.reader, op.action.inode);
+  const first = file && firstChangeOf(options.reader, file);
+  const queuedAt = first && op.queuedAt && isLater(op.queuedAt, first) ? first : op.queuedAt;
+  return expectedBase(options, { ...op, queuedAt }, sourceNameOf(op));
 }

@@ -1,7 +1,7 @@
 /** Builds the worker task for a write-back operation from the current state. */
 import { isDeepStrictEqual } from "node:util";
 import type { Clock } from "../../lib/clock.ts";
-import { expectedBase } from "./object-times.ts";
+import { expectedBase, expectedOwnBase } from "./object-times.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { BaseVersion, KnownDirectory } from "../../rpc/protocol/conflicts.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
@@ -58,7 +58,7 @@ export async function workOf(
 ): Promise<WritebackWork | undefined> {
   const { action } = op;
   const { reader } = context;
-  const base = expectedBase(context, op, sourceNameOf(op));
+  const base = expectedOwnBase(context, op);
   switch (action.kind) {
     case "persist": {
       const layout = await layoutOf();

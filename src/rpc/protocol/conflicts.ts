@@ -79,6 +79,8 @@ export const baseVersion = struct({
    * sync ignores the time of an object with the same ETag. Later ones were set by `utimes`.
    */
   laterTimes: appended(struct({ from: timestamp, toSec: unsigned() })),
+  /** The mtime of `object`, if Weir has set it to a whole second, like the times of a bucket. */
+  givenMtime: appended(timestamp),
 });
 export type BaseVersion = Infer<typeof baseVersion>;
 
@@ -140,16 +142,37 @@ export function isStoredAs(given: Timestamp, stored: Timestamp): boolean {
   return Math.abs(lostNs) <= 2000 || lostNs === given.nsec % 1e6;
 }
 
+/** The time that an object shows. `UfsStat` describes the fields. */
+interface ObjectTime {
+  readonly mtime: Timestamp;
+  readonly isPostdated?: true;
+  readonly isWriteTime?: true;
+}
+
+/** Returns whether an object was given this mtime, and not merely written in that second. */
+export function hasGivenTime(given: Timestamp, { mtime, isWriteTime }: ObjectTime): boolean {
+  return isWriteTime !== true && isStoredAs(given, mtime);
+}
+
+/** Returns whether Weir has given this mtime to an object of `base`. */
+export function isGivenTime({ givenMtime, uploads }: BaseVersion, mtime: Timestamp): boolean {
+  const given = [givenMtime, ...uploads.map((each) => each.mtime)];
+  return given.some((each) => each !== undefined && isStoredAs(each, mtime));
+}
+
 /** Returns whether an object with this `mtime` was written after the change of its name. */
-export function isRewritten(
-  base: BaseVersion,
-  { mtime, isPostdated }: { readonly mtime: Timestamp; readonly isPostdated?: true },
-): boolean {
-  const { foundTimes, laterTimes, object, uploads } = base;
-  const known = [foundTimes, object?.mtime, uploads.map((each) => each.mtime)].flat();
+export function isRewritten(base: BaseVersion, time: ObjectTime): boolean {
+  const { mtime, isWriteTime } = time;
+  const isLater = isInLaterTimes(base, time);
+  // Weir's own object has such an mtime in its metadata or its time note.
+  if (isGivenTime(base, mtime)) return isLater && isWriteTime === true;
+  const known = [base.foundTimes, base.object?.mtime].flat();
   if (known.some((each) => each !== undefined && isStoredAs(each, mtime))) return false;
-  if (foundTimes !== undefined) return true;
-  if (laterTimes === undefined || base.target !== undefined || isPostdated) return false;
+  return isLater || base.foundTimes !== undefined;
+}
+
+function isInLaterTimes({ laterTimes, target }: BaseVersion, { mtime, isPostdated }: ObjectTime) {
+  if (laterTimes === undefined || target !== undefined || isPostdated) return false;
   const { from, toSec } = laterTimes;
   // A bucket's own times are whole seconds.
   if (mtime.sec === from.sec) return mtime.nsec === 0 || mtime.nsec > from.nsec;

@@ -14,8 +14,8 @@ import { hasCode } from "../../lib/errors.ts";
 import { areSameBytes, conflictError, requireExpected } from "../conditions.ts";
 import { requirePermit } from "../errors.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
-import type { Conditional, Move, OperationControl } from "../types.ts";
-import { below, compareKeys, noteKey, replacedKey } from "./keys.ts";
+import type { Conditional, Move, OperationControl, TimeTest } from "../types.ts";
+import { below, compareKeys, fromMetadata, noteKey, replacedKey, timestampOf } from "./keys.ts";
 import { pathOfKey } from "./locations.ts";
 import { noteFormer, previousFingerprints, retainHiddenCopy } from "./previous-fingerprints.ts";
 import { hasHeadersAndTags, haveSameProperties, propertiesAfterRename } from "./properties.ts";
@@ -32,6 +32,9 @@ import {
   withMtime,
 } from "./responses.ts";
 import { type ObjectStore, pageLimit } from "./store.ts";
+import { notedTimes, standsForTime } from "./time-notes.ts";
+
+type DirectoryControl = Conditional & Pick<Move, "onDenied" | "isTargetTime">;
 
 interface RenameKeys {
   readonly source: string;
@@ -74,7 +77,14 @@ export async function renameObject(
     const original = { key: source, head };
     const noted = await previousFingerprints(store, original, operation);
     let now: string | undefined = objectFingerprint(head);
+    const found = present && control.isTargetTime && { key: target, head: present };
     if (
+      found &&
+      (await ageOf(store, original, found, control.isTargetTime, operation)) === "later"
+    ) {
+      await requireSameBytes(store, original, found, operation);
+      now = objectFingerprint(present);
+    } else if (
       present === undefined ||
       control.copyMtime !== undefined ||
       !isCopy(present, head) ||
@@ -107,7 +117,7 @@ export async function renameObject(
 export async function renameBelow(
   store: ObjectStore,
   renameKeys: RenameKeys,
-  control: Conditional & Pick<Move, "onDenied">,
+  control: DirectoryControl,
   operation: string,
 ): Promise<boolean> {
   const checkpoint = new RenameCheckpoint(store, renameKeys, operation);
@@ -146,11 +156,11 @@ interface DirectoryRenameKeys extends RenameKeys {
 class DirectoryRename {
   readonly #store: ObjectStore;
   readonly #renameKeys: DirectoryRenameKeys;
-  readonly #control: Conditional & Pick<Move, "onDenied">;
+  readonly #control: DirectoryControl;
   readonly #operation: string;
   /**
-   * Objects that were already copied but cannot be matched to their copy by ETag. Maps the source
-   * key to its fingerprint, so that later passes do not copy it again.
+   * Objects that were already copied but cannot be matched to their copy in a listing. Maps the
+   * source key to its listed version, so that later passes do not copy it again.
    */
   readonly #changed = new Map<string, string>();
   /**
@@ -164,7 +174,7 @@ class DirectoryRename {
   constructor(
     store: ObjectStore,
     renameKeys: DirectoryRenameKeys,
-    control: Conditional & Pick<Move, "onDenied">,
+    control: DirectoryControl,
     operation: string,
   ) {
     this.#store = store;
@@ -203,22 +213,23 @@ class DirectoryRename {
       const present = new Map(keys.map((each) => [each.key, each]));
       const isCopied = (object: ListedObject) => {
         const { key, size, etag } = object;
-        if (this.#changed.get(key) === listedFingerprint(object)) return true;
+        if (this.#changed.get(key) === listedVersion(object)) return true;
         const copy = present.get(this.#targetOf(key));
         if (copy === undefined || !isUsableEtag(etag)) return false;
         if (fingerprintOf(copy.etag) !== fingerprintOf(etag)) return false;
+        // A source that is newer than its copy may have been written again with the same bytes.
+        if (!(Number(object.modified) < Number(copy.modified))) return false;
         // Equal ETags do not prove that an empty object was copied: all empty objects, such as
         // directory markers, have the same ETag even if their metadata differs.
         if (deletes) return size > 0;
-        // A source that is newer than its copy may have other metadata by now.
-        const isOlder = Number(object.modified) < Number(copy.modified);
-        return isOlder && copiedThrough !== undefined && compareKeys(key, copiedThrough) <= 0;
+        return copiedThrough !== undefined && compareKeys(key, copiedThrough) <= 0;
       };
       if (deletes) await this.#deleteCopied(page.filter(isCopied));
       const others = page.filter((each) => !isCopied(each));
-      const move = ({ key }: ListedObject) => {
+      const move = (object: ListedObject) => {
+        const { key } = object;
         const mayBeThere = token !== undefined || present.has(this.#targetOf(key));
-        const moved = this.#move(key, { mayBeThere, deletes });
+        const moved = this.#move(object, { mayBeThere, deletes });
         // Once deleting has begun, the markers above the object may be gone.
         return deletes ? moved : moved.catch((thrown: unknown) => this.#leave(key, thrown));
       };
@@ -256,20 +267,11 @@ class DirectoryRename {
     if (objects.length > refusals.length) this.#control.onProgress?.();
   }
 
-  /**
-   * Checks that an existing target object is only a copy of the source, and so may be overwritten.
-   * @throws WeirError `Conflict` otherwise
-   */
-  async #requireReplaceable(source: ObjectHead, target: ObjectHead): Promise<void> {
-    if (this.#copies.get(source.key) === objectFingerprint(target.head)) return;
-    const read = ({ key, head }: ObjectHead) => this.#store.contentOf(key, head);
-    const isSame =
-      source.head.ContentLength === target.head.ContentLength &&
-      (await areSameBytes(read(source), read(target)));
-    if (!isSame) throw conflictError(this.#operation);
-  }
-
-  async #move(key: string, { mayBeThere, deletes }: { mayBeThere: boolean; deletes: boolean }) {
+  async #move(
+    listed: ListedObject,
+    { mayBeThere, deletes }: { mayBeThere: boolean; deletes: boolean },
+  ) {
+    const { key } = listed;
     const [store, control, operation] = [this.#store, this.#control, this.#operation];
     const target = this.#targetOf(key);
     const [head, present] = await Promise.all([
@@ -277,17 +279,16 @@ class DirectoryRename {
       mayBeThere ? store.head(target, operation) : undefined,
     ]);
     if (head === undefined) return;
+    const source = { key, head };
+    const found = present && { key: target, head: present };
+    const age = found && (await ageOf(store, source, found, control.isTargetTime, operation));
+    if (age === "later") await requireSameBytes(store, source, found!, operation);
     // An earlier attempt may have copied the object but not its tags.
     const isPresent =
-      present !== undefined &&
-      isCopy(present, head) &&
-      (deletes ||
-        (await hasHeadersAndTags(
-          store.properties,
-          { key, head },
-          { key: target, head: present },
-          operation,
-        )));
+      age === "later" ||
+      (age === "same" &&
+        isCopy(present!, head) &&
+        (deletes || (await hasHeadersAndTags(store.properties, source, found!, operation))));
     const print = objectFingerprint(head);
     const noted = this.#renameKeys.hasNotes
       ? await previousFingerprints(store, { key, head }, operation)
@@ -296,23 +297,28 @@ class DirectoryRename {
       noteFormer(store, target, { former: [...noted, print], now }, control, operation);
     if (isPresent) {
       // An earlier attempt may have copied the object without recording its previous fingerprints.
-      await note(print);
+      await note(objectFingerprint(present));
       if (!deletes) return;
       requirePermit(control, operation);
       await store.delete(key, operation, print);
+      control.onProgress?.();
       return;
     }
-    let { expected } = control;
-    if (expected === null && present !== undefined) {
-      await this.#requireReplaceable({ key, head }, { key: target, head: present });
+    let { expected, isExpectedTime } = control;
+    if (expected === null && found !== undefined) {
       expected = objectFingerprint(present);
+      isExpectedTime = ({ mtime }) => mtime.sec === timestampOf(found.head.LastModified).sec;
+      if (this.#copies.get(key) !== expected)
+        await requireSameBytes(store, source, found, operation);
     }
     requirePermit(control, operation);
     try {
-      const now = await this.#copy({ key, head }, target, { ...control, expected });
+      const now = await this.#copy(source, target, { ...control, expected, isExpectedTime });
       this.#copies.set(key, now);
       await note(now);
-      if (now !== print || !isUsableEtag(head.ETag)) this.#changed.set(key, print);
+      // If the source has a time in the future, every new copy may look earlier.
+      if (now !== print || !isUsableEtag(head.ETag) || age === "earlier")
+        this.#changed.set(key, listedVersion(listed));
       else control.onProgress?.();
     } catch (thrown) {
       // The object was replaced or deleted after the HEAD. The next pass handles it.
@@ -337,6 +343,58 @@ class DirectoryRename {
   #targetOf(key: string): string {
     return this.#renameKeys.target + key.slice(this.#renameKeys.source.length);
   }
+}
+
+/** Unlike a fingerprint, this changes if the same bytes are written again. */
+function listedVersion(object: ListedObject): string {
+  return `${listedFingerprint(object)} ${Number(object.modified)}`;
+}
+
+/**
+ * Compares the times of a source and of the object at its target, which is:
+ * - `later`: written by another program after both the source and the rename, and must stay;
+ * - `earlier`: for example a copy from before the source was written again;
+ * - `same`: as far as times can tell, a copy of this source.
+ */
+async function ageOf(
+  store: ObjectStore,
+  source: ObjectHead,
+  target: ObjectHead,
+  isTargetTime: TimeTest | undefined,
+  operation: string,
+): Promise<"earlier" | "same" | "later"> {
+  // A marker must get the rights that protect the directory's files.
+  if (source.key.endsWith("/")) return "same";
+  const { mtime = timestampOf(source.head.LastModified) } = fromMetadata(
+    source.head.Metadata ?? {},
+  );
+  const given =
+    fromMetadata(target.head.Metadata ?? {}).mtime ??
+    (await notedTimes(store, target.key, operation)).at(-1);
+  const order = given && (given.sec - mtime.sec || given.nsec - mtime.nsec);
+  if (order !== undefined && order <= 0) return order < 0 ? "earlier" : "same";
+  const { LastModified: written } = target.head;
+  const isOlder = Number(written) < Number(source.head.LastModified);
+  const precedes = (object: ObjectHead) => standsForTime(store, object, isTargetTime, operation);
+  if (await precedes(target)) return isOlder ? "earlier" : "same";
+  // The source may itself be a recent copy, whose time of writing says nothing.
+  const isReplaced = isOlder && timestampOf(written).sec < mtime.sec && !(await precedes(source));
+  return isReplaced ? "earlier" : "later";
+}
+
+/** @throws WeirError `Conflict` unless the two objects have the same bytes */
+async function requireSameBytes(
+  store: ObjectStore,
+  source: ObjectHead,
+  target: ObjectHead,
+  operation: string,
+): Promise<void> {
+  if (isUsableEtag(source.head.ETag) && source.head.ETag === target.head.ETag) return;
+  const read = ({ key, head }: ObjectHead) => store.contentOf(key, head);
+  const isSame =
+    source.head.ContentLength === target.head.ContentLength &&
+    (await areSameBytes(read(source), read(target)));
+  if (!isSame) throw conflictError(operation);
 }
 
 /** Returns whether two objects have the same content and metadata, so that no copy is needed. */

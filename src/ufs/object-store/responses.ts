@@ -107,17 +107,16 @@ export function hasTime(
   isExpected: TimeTest | undefined,
 ): boolean {
   const written = { sec: timestampOf(LastModified).sec, nsec: 0 };
-  const { mtime = written } = fromMetadata(Metadata);
+  const { mtime } = fromMetadata(Metadata);
   return (
     isExpected === undefined ||
-    isExpected({ mtime, ...postdating(mtime, LastModified) }) ||
-    isExpected({ mtime: written })
+    (mtime !== undefined && isExpected({ mtime, ...postdating(mtime, LastModified) })) ||
+    isExpected({ mtime: written, isWriteTime: true })
   );
 }
 
-function postdating(mtime: UfsTimestamp | undefined, written: Date | undefined) {
-  const isPostdated =
-    mtime !== undefined && written !== undefined && mtime.sec > timestampOf(written).sec;
+function postdating(mtime: UfsTimestamp, written: Date | undefined) {
+  const isPostdated = written !== undefined && mtime.sec > timestampOf(written).sec;
   return isPostdated ? { isPostdated } : {};
 }
 
@@ -167,7 +166,7 @@ export function statOf(head: Head, { attributes, owner }: AttributeOptions): Ufs
     fingerprint: objectFingerprint(head),
     target,
     hasDefaultRights: (mode ?? uid ?? gid) === undefined,
-    ...postdating(mtime, head.LastModified),
+    ...(mtime === undefined ? { isWriteTime: true } : postdating(mtime, head.LastModified)),
   };
 }
 

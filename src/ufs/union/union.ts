@@ -638,14 +638,14 @@ export class UnionFileSystem implements UnderFileSystem {
     const layers = this.#layers;
     const control = controlOf(options);
     const operation = cannotRename(this, from, to);
-    const { expected, onDenied } = options;
+    const { expected, onDenied, isTargetTime } = options;
     const context = { union: this, layers, control, operation, onDenied };
     const isCopiedUp = await copyUpTree(context, from, found);
     if (isCopiedUp) await layers.hideOthers(from, control);
     const isClear = await this.#clearTarget(to, control);
     const { ufs } = layers.write;
     if (isClear && isCopiedUp) {
-      await ufs.rename(from, to, { of: "directory", expected, onDenied, ...control });
+      await ufs.rename(from, to, { of: "directory", expected, onDenied, isTargetTime, ...control });
       return;
     }
     const { stat } = found;
@@ -681,7 +681,8 @@ export class UnionFileSystem implements UnderFileSystem {
             staying.add(name);
           });
         try {
-          await this.rename(`${from}/${name}`, `${to}/${name}`, { of, onDenied, ...control });
+          const move = { of, onDenied, isTargetTime: options.isTargetTime, ...control } as const;
+          await this.rename(`${from}/${name}`, `${to}/${name}`, move);
         } catch (thrown) {
           if (!onDenied || of !== "file" || !hasCode(thrown, "PermissionDenied")) throw thrown;
           onDenied(`${from}/${name}`, thrown);

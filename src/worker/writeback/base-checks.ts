@@ -7,7 +7,7 @@ import { probeOwner, stagingPath } from "../../lib/reserved-names.ts";
 import {
   type BaseVersion,
   substitutePrefix,
-  isStoredAs,
+  hasGivenTime,
   type ObjectVersion,
 } from "../../rpc/protocol/conflicts.ts";
 import type { UfsObject } from "../../rpc/protocol/namespace.ts";
@@ -75,7 +75,7 @@ export class BaseChecks {
     if (seen.kind === "symlink" && seen.target === target) return true;
     if (observed?.includes(seen.fingerprint) === true) return true;
     for (const { size, mtime, uid } of uploads) {
-      const isAlike = size === seen.size && isStoredAs(mtime, seen.mtime);
+      const isAlike = size === seen.size && hasGivenTime(mtime, seen);
       if (isAlike && (await this.#isWrittenFor(seen, uid))) return true;
     }
     return object !== undefined && (await this.#isVersion(seen, object.fingerprint));
@@ -85,7 +85,7 @@ export class BaseChecks {
   async isRetimed(seen: Seen, base: BaseVersion, change: UfsAttributes): Promise<boolean> {
     const { object, rights, uploads } = base;
     const { mtime } = change;
-    if (seen.kind !== "file" || mtime === undefined || !isStoredAs(mtime, seen.mtime)) return false;
+    if (seen.kind !== "file" || mtime === undefined || !hasGivenTime(mtime, seen)) return false;
     if (object?.size === seen.size) {
       if (isSameFile(object.fingerprint, seen.fingerprint)) return true;
       // A hard-linked file gets its mtime by being copied. The owner in `rights` is the stored one,

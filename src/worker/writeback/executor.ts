@@ -11,6 +11,7 @@ import {
   type BaseVersion,
   type ObjectVersion,
   refusedNameCodes,
+  hasGivenTime,
   isStoredAs,
   isRewritten,
 } from "../../rpc/protocol/conflicts.ts";
@@ -206,7 +207,8 @@ export class WritebackExecutor {
     const seen = await this.#checks.lookAtTarget(path);
     if (seen === undefined) return { expected: null };
     const isOurs = !(await this.#isLater(seen, base)) && (await this.#checks.isOurs(seen, base));
-    const isExpectedTime: TimeTest = ({ mtime }) => isStoredAs(seen.mtime, mtime);
+    const isExpectedTime: TimeTest = (now) =>
+      seen.isWriteTime ? isStoredAs(seen.mtime, now.mtime) : hasGivenTime(seen.mtime, now);
     return (isOurs || (await isIdentical(seen))) && { expected: seen.fingerprint, isExpectedTime };
   }
 
@@ -291,12 +293,7 @@ export class WritebackExecutor {
         const seen = await this.#checks.lookAtTarget(path);
         expected = await this.#checks.exactly(seen, base?.object);
         // An earlier attempt may have succeeded. Equal bytes alone could be a competitor's.
-        if (
-          expected === false &&
-          seen &&
-          isStoredAs(mtime, seen.mtime) &&
-          (await isIdentical(seen))
-        ) {
+        if (expected === false && seen && hasGivenTime(mtime, seen) && (await isIdentical(seen))) {
           const { fingerprint } = seen;
           return { fingerprint, stored: { fingerprint, size, mtime }, rights: pickRights(seen) };
         }
@@ -452,7 +449,7 @@ export class WritebackExecutor {
       const moved = { ...source, mtime: copyMtime ?? source.mtime };
       // A delete or upload that follows would take another program's equal bytes for the copy.
       const isCopyTime: TimeTest = (object) =>
-        isStoredAs(moved.mtime, object.mtime) || !isRewritten(targetBase!, object);
+        hasGivenTime(moved.mtime, object) || !isRewritten(targetBase!, object);
       const condition = await this.#replaceable(
         to,
         targetBase,
@@ -495,9 +492,17 @@ export class WritebackExecutor {
   }
 
   /** Renames a directory, including any files that were created in it outside Weir. */
-  async #renameDirectory({ from, to, directory, remaining }: ActionOf<"rename">): Promise<Outcome> {
+  async #renameDirectory(action: ActionOf<"rename">): Promise<Outcome> {
+    const { from, to, directory, remaining, base } = action;
+    // Only the time of the rename applies to the files in the directory.
+    const control = {
+      ...this.#attempt,
+      isTargetTime: timeTestOf(
+        base && { object: undefined, target: undefined, uploads: [], laterTimes: base.laterTimes },
+      ),
+    };
     if (remaining !== undefined)
-      return { obstacle: await moveRemaining(this.#ufs, { from, to, remaining }, this.#attempt) };
+      return { obstacle: await moveRemaining(this.#ufs, { from, to, remaining }, control) };
     const checks = this.#checks;
     const [source, target] = await Promise.all([checks.look(from), checks.look(to)]);
     if ((source ?? target)?.kind !== "directory") return skipped;
@@ -505,7 +510,7 @@ export class WritebackExecutor {
     if (isReplaced(directory, source))
       return target?.directoryId === directory?.base.directoryId ? {} : skipped;
     if (source && target && (await checks.wouldOverwrite(source, target))) return occupied(to);
-    const obstacle = await moveDirectory(this.#ufs, { from, to }, this.#attempt);
+    const obstacle = await moveDirectory(this.#ufs, { from, to }, control);
     return obstacle === undefined ? {} : { obstacle };
   }
 
@@ -545,7 +550,7 @@ export class WritebackExecutor {
     const seen = await this.#checks.look(path);
     if (seen === undefined) return skipped;
     // A later object keeps its time, and Weir must not learn it: a change that follows spares it.
-    const isRetried = action.mtime !== undefined && isStoredAs(action.mtime, seen.mtime);
+    const isRetried = action.mtime !== undefined && hasGivenTime(action.mtime, seen);
     const isLater = !isRetried && (await this.#isLater(seen, base));
     const earlier = isRetried ? undefined : earlierTime(base, seen);
     const mtime = isLater ? undefined : (action.mtime ?? earlier);

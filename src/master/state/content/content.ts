@@ -45,6 +45,7 @@ import {
 import { offsetOfExtent } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
 import { oldObjectOf } from "../writeback/old-objects.ts";
+import { changedAtOf } from "../writeback/recent-objects.ts";
 import { blockFileOf, holesOf, referencedSourceId, visibleSource } from "../core/queries.ts";
 import { requireStorableSize } from "../writeback/ufs-limits.ts";
 import { beforeOverwrite, patchPrevious, previousOf } from "./previous-content.ts";
@@ -158,6 +159,7 @@ export function changeContent(
     blockFileGc: blockFileGcAfter(context, inode, { deadBytes, extentCount }),
     holes: isTailLong ? undefined : holeBytes(data, size),
     version: inode.version + 1,
+    changedAt: changedAtOf(context, inode),
     persistence: inode.persistOp === undefined ? "none" : "pending",
     ...withoutLineage(inode),
     mtime: context.wallTime,
@@ -270,6 +272,7 @@ export function setContent(
     size: content.size,
     holes: holeBytes(bytesOf(content.extents), content.size),
     version: content.version,
+    changedAt: changedAtOf(context, inode),
     source: undefined,
     cleared,
     isHollow: undefined,

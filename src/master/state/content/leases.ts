@@ -25,6 +25,7 @@ import { inodeOf, isOpen } from "../core/queries.ts";
 import { isEntryFull, persistByWriteType } from "../writeback/queue.ts";
 import { nearestValue } from "../policies/path-policies.ts";
 import { patchPrevious, previousOf } from "./previous-content.ts";
+import { changedAtOf } from "../writeback/recent-objects.ts";
 
 /** Rejects the command unless the inode is a regular file. */
 export function requireFile(inode: Inode): void {
@@ -43,7 +44,10 @@ export function grantLease(context: Context, id: InodeId): WriteId {
   requireNoOtherLease(context, inode);
   if (inode.lease !== undefined) endLease(context, id);
   const writeId = context.position as number as WriteId;
-  patchInternal(context, id, { lease: { session, writeId } });
+  patchInternal(context, id, {
+    lease: { session, writeId },
+    changedAt: changedAtOf(context, inode),
+  });
   context.state.put(leaseKey(session, id), presence);
   if (inode.writeType === undefined && context.usage.tree.defaults > 0) {
     // A file from the UFS has no write type yet. It must keep being written back.

@@ -302,6 +302,7 @@ export function patchInternal(
       | "baseRights"
       | "rightsFromOp"
       | "plainVersion"
+      | "changedAt"
       | "aside"
       | "syncedAtMs"
       | "compaction"

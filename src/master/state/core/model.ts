@@ -469,6 +469,8 @@ export const inode = struct({
   plainVersion: appended(unsigned()),
   /** For a private directory, files below it that are being overwritten (access/exposed-drafts.ts). */
   overwrites: appended(list(unsigned<InodeId>())),
+  /** In a bucket, when the content last began to differ from the UFS. See `firstChangeOf`. */
+  changedAt: appended(timestamp),
 });
 export type Inode = Infer<typeof inode>;
 

@@ -14,7 +14,12 @@ import type { InodeId } from "../../../lib/ids.ts";
 import { isExchangePath } from "../../../lib/reserved-names.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import { type BaseVersion, baseVersion } from "../../../rpc/protocol/conflicts.ts";
+import {
+  type BaseVersion,
+  baseVersion,
+  isGivenTime,
+  isStoredAs,
+} from "../../../rpc/protocol/conflicts.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -168,8 +173,10 @@ export function advanceBase(
     isFollowed && before.foundTimes !== undefined
       ? withFoundTime(before.foundTimes, before.object?.mtime)
       : undefined;
-  const put = (now: Partial<BaseVersion>) =>
-    putBase(context, target, { ...now, observed, foundTimes });
+  const put = (now: Partial<BaseVersion>) => {
+    const givenMtime = now.object && givenMtimeOf(op, base, now.object.mtime);
+    putBase(context, target, { ...now, observed, foundTimes, givenMtime });
+  };
   let { copyOf } = base;
   if (action.kind === "persist") copyOf = action.primary ? undefined : action.version;
   const inode = action.kind === "rename" ? base.inode : action.inode;
@@ -184,4 +191,11 @@ export function advanceBase(
   else if (action.kind === "migrate" && fingerprint !== undefined && base.object !== undefined) {
     put({ object: { ...base.object, fingerprint }, inode, rights });
   }
+}
+
+/** Returns `BaseVersion.givenMtime` for the object with `mtime` that an operation has left. */
+function givenMtimeOf({ action }: WritebackOp, base: BaseVersion, mtime: Timestamp) {
+  const isSet = action.kind === "setAttributes" && action.mtime && isStoredAs(action.mtime, mtime);
+  const isGiven = action.kind === "persist" || isSet === true || isGivenTime(base, mtime);
+  return isGiven && mtime.nsec === 0 ? mtime : undefined;
 }

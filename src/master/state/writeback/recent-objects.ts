@@ -8,8 +8,8 @@ import type { Command } from "../../../rpc/protocol/commands.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Context, StateEvent } from "../core/context.ts";
-import { writebackOpKey } from "../core/keys.ts";
-import { type Link, type Mount, writebackOp } from "../core/model.ts";
+import { arrivalKey, writebackOpKey } from "../core/keys.ts";
+import { type Inode, type Link, type Mount, writebackOp } from "../core/model.ts";
 import { edgeOf, inodeOf, linksOf, mountOf } from "../core/queries.ts";
 import { baseOf, putBase, sourceNameOf, targetNameOf } from "./base-versions.ts";
 
@@ -79,6 +79,21 @@ export function forgetRecentTimes(context: Context, names: readonly Link[], now:
     if (object === undefined || ambiguityMs(object.mtime, wallMsOf(now)) === 0) continue;
     putBase(context, link, { ...base, object: { ...object, mtime: minus(object.mtime, 1) } });
   }
+}
+
+/** Returns when the first change of a file's content began that its bucket may still lack. */
+export function firstChangeOf(reader: PointReader, file: Inode): Timestamp | undefined {
+  const { changedAt, version, persistedVersion, lease, nlink } = file;
+  // The holder of a lease may have writes that it has not committed yet.
+  if (changedAt === undefined || version !== persistedVersion || lease) return changedAt;
+  const isQueued = ({ parent, name }: Link) => reader.get(arrivalKey(parent, name)) !== undefined;
+  return nlink > 1 && linksOf(reader, file.id).some(isQueued) ? changedAt : undefined;
+}
+
+/** Returns `Inode.changedAt` for a file whose content the command changes, or lets a client change. */
+export function changedAtOf({ state, seenAt, wallTime }: Context, file: Inode) {
+  if (!hasBucket(mountOf(state, file.mountId))) return undefined;
+  return firstChangeOf(state, file) ?? seenAt ?? wallTime;
 }
 
 function wallMsOf({ sec, nsec }: Timestamp): number {

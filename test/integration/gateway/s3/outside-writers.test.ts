@@ -4,7 +4,7 @@ import { mkdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { S3, type S3ServiceException } from "@aws-sdk/client-s3";
-import { notesDirectory } from "../../../../src/lib/reserved-names.ts";
+import { notesDirectory, temporaryPrefix } from "../../../../src/lib/reserved-names.ts";
 import { masterApi } from "../../../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { startGateway } from "../../../support/gateway.ts";
@@ -677,6 +677,85 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       assert.deepEqual(contents, ["same", "news"]);
       await parts.admin.remove(pathOf(versions[1]!));
     });
+
+    for (const step of ["chmod", "write", "reopen", "rename"]) {
+      it(`keeps both versions if the old bytes follow the first write (then: ${step})`, async () => {
+        const name = `first-${step}`;
+        const finalKeys = await mountNew(name, ["a"]);
+        const { bucket } = finalKeys;
+        let file = await parts.admin.open(`/${name}/a`, "r+");
+        // No attempt may see the object before the last step.
+        refused = new RegExp(`^(PUT|DELETE|POST) |^HEAD /${bucket}/a|prefix=a`);
+        await file.write(0, Buffer.from("news"));
+        if (step === "reopen") await file.close();
+        await put(direct, "a", "same", { Bucket: bucket });
+        await newSecond();
+        if (step === "reopen") file = await parts.admin.open(`/${name}/a`, "r+");
+        if (step === "chmod") await parts.admin.setAttributes(`/${name}/a`, { mode: 0o600 });
+        else if (step === "rename") await parts.admin.rename(`/${name}/a`, `/${name}/b`);
+        else await file.write(0, Buffer.from("news"));
+        await file.close();
+        refused = undefined;
+        const shown = (await finalKeys()).filter((key) => !key.startsWith(temporaryPrefix));
+        const contents = shown.map(async (Key) =>
+          (await direct.getObject({ Bucket: bucket, Key })).Body!.transformToString(),
+        );
+        assert.deepEqual(await Promise.all(contents), ["same", "news"]);
+      });
+    }
+
+    it("spares the same bytes that are written in the second of an mtime that Weir has set", async () => {
+      const finalKeys = await mountNew("given", ["a"]);
+      const object = { Bucket: finalKeys.bucket, Key: "a" };
+      const sec = Math.floor(Date.now() / 1000) + 3;
+      await parts.admin.setAttributes("/given/a", { mtime: { sec, nsec: 0 } });
+      await drained();
+      refused = /^(DELETE|POST|HEAD) /;
+      await parts.admin.remove("/given/a");
+      await eventually("an object of that second", async () => {
+        await direct.putObject({ ...object, Body: "same" });
+        return Number((await direct.headObject(object)).LastModified) >= sec * 1000;
+      });
+      refused = undefined;
+      assert.deepEqual(await finalKeys(), ["a"]);
+    });
+
+    it("spares the same bytes at the target of a directory rename", async () => {
+      const finalKeys = await mountNew("twins", ["d/a", "d/b", "d/c"]);
+      const { bucket } = finalKeys;
+      const Metadata = { by: "outside" };
+      refuseChanges();
+      await parts.admin.rename("/twins/d", "/twins/between");
+      await parts.admin.rename("/twins/between", "/twins/e");
+      await parts.admin.remove("/twins/e/a");
+      for (const key of ["e/a", "e/b"])
+        await put(direct, key, "same", { Bucket: bucket, Metadata });
+      // The first rename's copies are then newer than these objects.
+      await newSecond();
+      refused = undefined;
+      assert.deepEqual(await finalKeys(), ["e/a", "e/b", "e/c"]);
+      for (const Key of ["e/a", "e/b"])
+        assert.deepEqual((await direct.headObject({ Bucket: bucket, Key })).Metadata, Metadata);
+    });
+
+    for (const [index, key] of ["d/a", "e/a"].entries()) {
+      it(`keeps the same bytes that are written to ${key} after a directory rename's copy`, async () => {
+        const name = `recopied-${index}`;
+        const finalKeys = await mountNew(name, ["d/b"]);
+        const { bucket } = finalKeys;
+        // The copy of an empty object is examined again before its source is deleted.
+        const object = { Bucket: bucket, Body: Buffer.from(key === "e/a" ? "" : "same") };
+        await direct.putObject({ ...object, Key: "d/a" });
+        const copied = gate.holdNext((call) => call.isDone && call.paths[0] === `/${bucket}/e/a`);
+        await Promise.all([copied, parts.admin.rename(`/${name}/d`, `/${name}/e`)]);
+        const Metadata = { by: "outside" };
+        await direct.putObject({ ...object, Key: key, Metadata });
+        gate.open();
+        assert.deepEqual(await finalKeys(), ["e/a", "e/b"]);
+        const head = await direct.headObject({ Bucket: bucket, Key: "e/a" });
+        assert.equal(head.Metadata?.["by"], "outside");
+      });
+    }
 
     for (const rewritten of [["a"], ["a", "b"]]) {
       it(`spares only ${rewritten.join(" and ")} if written again after a rename and a delete`, async () => {

@@ -71,6 +71,29 @@ describe("a change of a bucket's object during the second of its writing", () =>
     assert.ok(isRewritten(base, { mtime: { sec, nsec: 0 } }));
   });
 
+  for (const outcome of ["unconfirmed", "confirmed"]) {
+    it(`tells an upload with that mtime from another object of that second (${outcome})`, () => {
+      const mtime = { sec, nsec: 0 };
+      const apply = (command: Command, fields = {}) => {
+        const requests = [requestOf([command], fields)];
+        assert.ok(machine.applyEntry({ ...at(300), requests }).results[0]![0]!.ok);
+      };
+      apply({ kind: "truncate", inode: machine.at("/m/old").id, size: 1 });
+      const op = machine.pending()[0]!.id;
+      apply({ kind: "ufsAttempt", op, size: 1, mtime });
+      apply(unlink("old"), { isOverdue: true });
+      const stored = { fingerprint: "new", size: 1, mtime };
+      if (outcome === "confirmed")
+        apply({ kind: "ufsDone", op, fingerprint: "new", error: undefined, stored });
+      const clock = new ManualClock();
+      clock.advance(sec * 1000 - clock.wallMs());
+      const options = { reader: machine.state, clock };
+      const base = expectedBase(options, machine.pending().at(-1)!, { parent, name: "old" });
+      assert.equal(isRewritten(base, { mtime, isWriteTime: true }), true);
+      assert.equal(isRewritten(base, { mtime }), false);
+    });
+  }
+
   it("is proposed again, while other requests go ahead", async () => {
     const { proposer, log, clock } = new ProposerFixture();
     const [recent, other] = ["new", "old"].map((name) =>

@@ -629,7 +629,10 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
         tap.beforeCall = async (request) => {
           const { method, path, query, headers } = request;
           const isRemoval = method === "DELETE" && /\/(f\/|other)/.test(path);
-          if (isRemoval && isHeld) return { status: 403, code: "AccessDenied" };
+          // An attempt may have examined f/b just before it was written again. If later attempts
+          // did not spare it, write-back would never end.
+          if (isRemoval && (isHeld || path.endsWith("/f/b")))
+            return { status: 403, code: "AccessDenied" };
           if (kind === "full metadata" && headers["x-amz-meta-weir-mtime"] !== undefined)
             return { status: 400, code: "MetadataTooLarge" };
           if (kind === "unreadable tags" && method === "GET" && query.includes("tagging"))

@@ -75,7 +75,7 @@ describe("locating pages for a co-located client", () => {
         throw new WeirError("NotFound", "Cannot read: no replica");
       },
     };
-    serveLocations(server, { blockStore, loader, client: peer as never, tokens }, shared);
+    serveLocations(server, { blockStore, loader, client: peer, tokens }, shared);
     serveChecksums(server, blockStore, shared);
     client = new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger });
   });
@@ -120,7 +120,10 @@ describe("locating pages for a co-located client", () => {
       300_000 - pageBytes,
     ]);
     assert.equal(loader.storeBytes, pageBytes + 300_000);
-    assert.deepEqual((await locate(rangeOf(1, 3 * pageBytes, 1)))?.range, [pageBytes, 3 * pageBytes]);
+    assert.deepEqual((await locate(rangeOf(1, 3 * pageBytes, 1)))?.range, [
+      pageBytes,
+      3 * pageBytes,
+    ]);
   });
 
   it("locates written data", async () => {

@@ -102,14 +102,15 @@ describe("Small tiers [needs: s3]", function () {
   it("accept writes after a long read has filled them with cached data", async () => {
     const ufs = await mountLocal("read");
     const readers: FileHandle[] = [];
-    // Neighbouring inodes are cached on different workers.
-    for (const name of ["a", "b"]) await writeFile(join(ufs, name), randomBytes(6 * MiB));
-    for (const name of ["a", "b"]) readers.push(await client.open(`/read/${name}`));
+    // Files are placed by a hash, so it takes many to fill both workers.
+    const names = Array.from({ length: 48 }, (_, n) => `f${n}`);
+    for (const name of names) await writeFile(join(ufs, name), randomBytes(MiB));
+    for (const name of names) readers.push(await client.open(`/read/${name}`));
     const readAll = async () => {
-      for (const reader of readers) for (let at = 0; at < 6; at++) await reader.read(at * MiB, MiB);
+      for (const reader of readers) await reader.read(0, MiB);
     };
     await eventually(
-      "both files to be cached",
+      "the tiers to be full",
       async () => {
         await readAll();
         const { workers } = await client.masters.call(
@@ -117,7 +118,7 @@ describe("Small tiers [needs: s3]", function () {
           { consistency: "stale" },
           { deadlineMs: 30_000, idempotent: true },
         );
-        return workers.every(({ tiers }) => tiers[1]!.usedBytes === 6 * MiB);
+        return workers.every(({ tiers }) => tiers[1]!.usedBytes >= 5 * MiB);
       },
       30_000,
     );

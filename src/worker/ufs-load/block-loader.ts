@@ -8,6 +8,8 @@
  * 2. Bytes can be served as they arrive, because a UFS read fails rather than return another version
  *    of the object. They are stored only after the read has ended without an error.
  * 3. A disk that is full, failing or hung never fails a read of data that is in the UFS.
+ * 4. A worker's read, which names no UFS object, never waits for a fetch that is queued or reading
+ *    from other workers. Two workers that miss the same page would wait for each other.
  */
 import { setMaxListeners } from "node:events";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
@@ -116,7 +118,7 @@ export class BlockLoader {
         const range = { offset: cached.offset, length: cached.end - at };
         pieces = blockStore.read(cached.blockFile.id, cached.index, range, options.demand);
         if (request.promote === true) blockStore.promoteSoon(cached.blockFile);
-      } else if (fetch !== undefined) {
+      } else if (fetch !== undefined && (ufs !== undefined || fetch.isPastPeers)) {
         pieces = follow(fetch, { from: at, to: Math.min(end, fetch.to) }, signal, options.demand);
         void this.#noteRead(request, fetch);
       } else {
@@ -312,6 +314,7 @@ export class BlockLoader {
       signal.throwIfAborted();
       this.#options.logger.debug({ err, inode }, "replica read failed; the UFS supplies the rest");
     }
+    fetch.isPastPeers = true;
     const rest = { offset: source.blockOffset + fetch.end, length: fetch.to - fetch.end };
     for await (const chunk of this.#fromUfs(inode, source, rest, signal)) fetch.add(chunk);
   }

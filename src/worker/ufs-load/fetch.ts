@@ -18,6 +18,7 @@ export class Fetch {
   readonly signals = new Set<AbortSignal>();
   /** Why the pages are stored. Undefined if they are not admitted. */
   reason: "read" | "prefetch" | "load" | undefined;
+  isPastPeers = false;
   chunks: Uint8Array[] = [];
   /** The block offset up to which bytes have arrived. */
   end: number;

@@ -344,6 +344,15 @@ describe("the block loader", () => {
     assert.equal(pagesOf(1).isWhole, false);
   });
 
+  it("does not deadlock with a worker that misses the same page and asks this one", async () => {
+    await start();
+    const request = requestOf(1, 0, 1);
+    const others = (range: { offset: number; length: number }) =>
+      service.read({ ...request, ...range, ufs: undefined, cache: false }, never);
+    await loader.hold(request, request.ufs, { reason: "load", others, signal: never });
+    assert.deepEqual(storeReads, [{ offset: 0, length: pageBytes }]);
+  });
+
   it("fails with NotFound for a block that is neither local nor in a UFS", async () => {
     await start();
     const request = readOf(blockFileOf(1), { length: 10 });

@@ -92,6 +92,11 @@ export class CacheUses {
     return true;
   }
 
+  /** Gives back the room of an admitted miss that was not fetched. */
+  cancel(id: BlockFileId, bytes: number): void {
+    this.#arrived(blockFileName(id), bytes);
+  }
+
   /** Returns the initial usage of a block file that is created with `bytes`. */
   created({ key, bytes }: BlockFile): Usage {
     return { usedMs: this.#nowMs(), isReused: this.#arrived(key, bytes) };

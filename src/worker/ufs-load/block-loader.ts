@@ -253,10 +253,13 @@ export class BlockLoader {
     const { blockStore } = this.#options;
     const bytes = missing.reduce((sum, { from, to }) => sum + to - from, 0);
     const first = missing[0]!;
-    const isObject = this.#isObject(block, first);
-    const id = isObject ? block.blockFile : blockStore.stripes.idOf(block, first.from);
-    const page = (first.from % stripeBytes) / pageBytes;
+    const [id, page] = [this.#targetOf(block, first), (first.from % stripeBytes) / pageBytes];
     return this.#fits(block, bytes, reason) && blockStore.admits(id, bytes, reason, page);
+  }
+
+  #targetOf(block: Block, fetch: Fetch): Block["blockFile"] {
+    const { stripes } = this.#options.blockStore;
+    return this.#isObject(block, fetch) ? block.blockFile : stripes.idOf(block, fetch.from);
   }
 
   /** A load must fit beside the rest of its object, or it would evict that and report success. */
@@ -295,6 +298,7 @@ export class BlockLoader {
         if (fetch.state === "running") fetch.failure = err;
         else fetch.refusal = err;
       }
+      if (fetch.state === "running") blockStore.uses.cancel(this.#targetOf(block, fetch), length);
       fetches.delete(fetch);
       if (fetches.size === 0) this.#fetches.delete(key);
       // Slow readers continue from the disk, so that they tie up no more than a page.

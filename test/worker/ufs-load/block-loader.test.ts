@@ -353,6 +353,14 @@ describe("the block loader", () => {
     assert.deepEqual(storeReads, [{ offset: 0, length: pageBytes }]);
   });
 
+  it("evicts nothing for reads that keep failing while there is room", async () => {
+    await start([8 * MiB, 1]);
+    await hold(1, 0, MiB);
+    fingerprint = "of another version";
+    for (let i = 0; i < 20; i++) await assert.rejects(hold(2, 0, MiB));
+    assert.equal(pagesOf(1).bytes, MiB);
+  });
+
   it("fails with NotFound for a block that is neither local nor in a UFS", async () => {
     await start();
     const request = readOf(blockFileOf(1), { length: 10 });

@@ -3,7 +3,7 @@
  * files for a faster tier. A read from a slower tier is a miss of the faster ones, so promotion
  * follows the admission rule too, and a scan does not move data back and forth.
  */
-import { pageBytes } from "../../blocks/pages.ts";
+import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
 import type { BlockFile, Tier } from "../storage/block-file.ts";
@@ -77,7 +77,7 @@ export class CacheUses {
     const isEarly = coldest?.loaded && coldest.readBlocks === 0 && this.#isFresh(victim!, nowMs);
     // The history is lost at a restart, so it is incomplete while recovered data is the coldest.
     const mayBeOld = victim !== undefined && victim.usedMs <= this.#startMs;
-    const pageCount = id.stripe === undefined ? 1 : Math.ceil(bytes / pageBytes);
+    const pageCount = Math.ceil(bytes / pageBytes);
     const missOf = (i: number): Miss => {
       return { key: keyOf(id, page + i), bytes: bytes / pageCount, nowMs, victim, mayBeOld };
     };
@@ -163,7 +163,8 @@ export class CacheUses {
 
   #evict(tier: Tier, bytes: number): void {
     for (const { id, blocks } of this.#options.space.evictColdest(tier, bytes)) {
-      for (const [page, { length }] of blocks) this.#admission.noteEvicted(keyOf(id, page), length);
+      const pages = id.stripe === undefined ? firstPagesOf(blocks.get(0)?.length ?? 0) : blocks;
+      for (const [page, { length }] of pages) this.#admission.noteEvicted(keyOf(id, page), length);
     }
   }
 
@@ -206,6 +207,15 @@ export class CacheUses {
   }
 }
 
-function keyOf(id: BlockFileId, page: number): number {
+/** Yields the pages that the first stripe of a block with `bytes` would have. */
+function* firstPagesOf(bytes: number): Iterable<[number, { length: number }]> {
+  for (let at = 0; at < Math.min(bytes, stripeBytes); at += pageBytes) {
+    yield [at / pageBytes, { length: Math.min(pageBytes, bytes - at) }];
+  }
+}
+
+/** A prefetch may get a whole object that a read gets in parts, so both have the same history. */
+function keyOf({ inode, writeId, stripe = 0 }: BlockFileId, page: number): number {
+  const id = { inode, writeId, stripe };
   return hashOf(id, 2 * page) * 0x10000 + (hashOf(id, 2 * page + 1) & 0xffff);
 }

@@ -15,6 +15,7 @@ import { setMaxListeners } from "node:events";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { type BlockRead, blockFileName, type Demand, type UfsSource } from "../../blocks/types.ts";
 import { waitAtMost } from "../../lib/clock.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -55,6 +56,8 @@ export class BlockLoader {
   /** The fetches in flight, by stripe. */
   readonly #fetches = new Map<string, Set<Fetch>>();
   readonly #running = new Set<Promise<void>>();
+  /** Refused misses of short-circuit readers, who then stream them. That is no second use. */
+  readonly #refused = lru<string, true>(4096);
   readonly #queue = new FetchQueue();
   readonly #closing = new AbortController();
   #ufsBytes = 0;
@@ -249,12 +252,16 @@ export class BlockLoader {
     return [...joined, ...missing];
   }
 
-  #admits(block: Block, missing: readonly Fetch[], { reason }: Miss): boolean {
+  #admits(block: Block, missing: readonly Fetch[], { reason, isStreamed }: Miss): boolean {
     const { blockStore } = this.#options;
     const bytes = missing.reduce((sum, { from, to }) => sum + to - from, 0);
     const first = missing[0]!;
     const [id, page] = [this.#targetOf(block, first), (first.from % stripeBytes) / pageBytes];
-    return this.#fits(block, bytes, reason) && blockStore.admits(id, bytes, reason, page);
+    const key = `${blockFileName(id)}/${page}`;
+    if (this.#refused.delete(key) && isStreamed === true) return false;
+    if (this.#fits(block, bytes, reason) && blockStore.admits(id, bytes, reason, page)) return true;
+    if (reason === "read" && isStreamed !== true) this.#refused.set(key, true);
+    return false;
   }
 
   #targetOf(block: Block, fetch: Fetch): Block["blockFile"] {

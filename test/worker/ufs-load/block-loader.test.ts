@@ -6,6 +6,7 @@ import { join } from "node:path";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { Reporter } from "../../../src/worker/heartbeat/reporter.ts";
 import { pageBytes, stripeBytes } from "../../../src/blocks/pages.ts";
+import { systemClock } from "../../../src/lib/clock.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
@@ -47,8 +48,12 @@ describe("the block loader", () => {
   const bytes = randomBytes(blockSizeBytes + 5000);
   let fingerprint: string;
 
+  let nowMs = 0;
+  const clock = { ...systemClock, monotonicMs: () => nowMs };
+
   const start = async (quotas: [number, number] = [64 * MiB, MiB]) => {
-    ({ blockStore, writers } = await openStore(twoTiers(root.path, quotas), 1, blockSizeBytes));
+    const tiers = twoTiers(root.path, quotas);
+    ({ blockStore, writers } = await openStore(tiers, 1, blockSizeBytes, clock));
     const counted: UnderFileSystem = Object.assign(Object.create(ufs) as UnderFileSystem, {
       read: async function* (path: string, options: Parameters<UnderFileSystem["read"]>[1]) {
         storeReads.push({ offset: options.offset, length: options.length });
@@ -101,7 +106,7 @@ describe("the block loader", () => {
     inode: number,
     at: number,
     length: number,
-    reason: "read" | "load" = "read",
+    reason: "read" | "prefetch" | "load" = "read",
     size?: number,
   ) => {
     const request = requestOf(inode, at, length, size);
@@ -359,6 +364,28 @@ describe("the block loader", () => {
     fingerprint = "of another version";
     for (let i = 0; i < 20; i++) await assert.rejects(hold(2, 0, MiB));
     assert.equal(pagesOf(1).bytes, MiB);
+  });
+
+  it("counts a refused short-circuit read and the streamed read after it as one use", async () => {
+    await start([2 * MiB, 1]);
+    await hold(1, 0, 2 * MiB, "load");
+    nowMs += 2000;
+    await assert.rejects(hold(2, 0, 1), (error) => hasCode(error, "NoSpace"));
+    nowMs += 2000;
+    await read(2, 0, 1);
+    assert.deepEqual([storeReads.at(-1), pagesOf(1).bytes], [{ offset: 0, length: 1 }, 2 * MiB]);
+    await hold(2, 0, 1);
+  });
+
+  it("decides alike on the prefetch of a whole object and on a read of its start", async () => {
+    await start([2 * MiB, 1]);
+    await hold(1, 0, 2 * MiB, "load");
+    nowMs += 2000;
+    await assert.rejects(hold(2, 0, MiB, "prefetch", MiB), (error) => hasCode(error, "NoSpace"));
+    await read(2, 0, 1, MiB);
+    assert.equal(pagesOf(1).bytes, 2 * MiB);
+    nowMs += 2000;
+    await hold(2, 0, MiB, "prefetch", MiB);
   });
 
   it("fails with NotFound for a block that is neither local nor in a UFS", async () => {

@@ -16,6 +16,7 @@ import { sourceOf } from "../../blocks/read/layout-reader.ts";
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
+import { maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { BytesTaker, LocalFile, ReadRange } from "../file-system.ts";
 import { firstIn, isMoved, type Layouts, layoutWindowBytes, objectWindow } from "./layouts.ts";
@@ -150,19 +151,21 @@ export class FileReader {
   /** Returns a local block file that contains exactly this version, if there is one. */
   async localFile(): Promise<LocalFile | undefined> {
     const { inode, version, size } = this.#status;
-    // The file is verified before it is handed out, which would take too long for a larger one.
-    if (size === 0 || size > layoutWindowBytes) return undefined;
+    if (size === 0 || size > maxPassthroughBytes) return undefined;
     const { segments, blockSizeBytes, ufs } = this.#known(0) ?? (await this.#locate(0));
-    const writeId = segments[0]?.block?.writeId;
-    let end = 0;
-    for (const { block, fileOffset, length } of segments) {
-      if (block === undefined || block.writeId !== writeId || fileOffset !== end) return undefined;
+    const [writeId, near] = [segments[0]?.block?.writeId, this.#segments.nearWorkers()];
+    // This call delays open(2), so it waits for more locations only if the file may be local.
+    if (segments[0]?.locations.some((id) => near.includes(id))) await this.locateAll();
+    for (let at = 0; at < size; ) {
+      const layout = this.#described(at);
+      const { block, fileOffset, length = 0 } = (layout && segmentAt(layout, at)) ?? {};
+      if (block === undefined || block.writeId !== writeId) return undefined;
       if (block.blockIndex * blockSizeBytes + block.offset !== fileOffset) return undefined;
-      end += length;
+      at = fileOffset + length;
     }
-    if (writeId === undefined || end < size || this.#status.version !== version) return undefined;
+    if (writeId === undefined || this.#status.version !== version) return undefined;
     // Any worker may have cached a file of the UFS after the locations were fetched.
-    const holders = [...segments[0]!.locations, ...(ufs ? this.#segments.nearWorkers() : [])];
+    const holders = [...segments[0]!.locations, ...(ufs ? near : [])];
     const held = await this.#sources.local.hold({ inode, writeId }, holders, size);
     // Count the whole file as read now. With FUSE passthrough, the kernel reads the block file
     // without calling this client again.

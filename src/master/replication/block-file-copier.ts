@@ -13,11 +13,12 @@ import { sleepOn } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
-import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
+import { maxJoinedBytes, maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Medium, UfsObject } from "../../rpc/protocol/namespace.ts";
 import type { BlockSpan, TaskResult } from "../../rpc/protocol/tasks.ts";
-import { clusterOf, blockFileOf, workerOf, workersOf } from "../state/core/queries.ts";
+import { clusterOf, blockFileOf, inodeOf, workerOf, workersOf } from "../state/core/queries.ts";
+import { statusForOpen } from "../state/policies/immutable.ts";
 import type { Locations } from "../workers/locations.ts";
 import { type BlockRange, blocksInRange, isStaying, type Part } from "./under-replicated-ranges.ts";
 import type { NewTask, Placement } from "../workers/task-dispatcher.ts";
@@ -83,6 +84,7 @@ interface Destination {
   /** Restricts a copy of persisted data to these blocks. */
   readonly range?: BlockRange;
   readonly bytesPerSecond?: number | undefined;
+  readonly isJoin?: boolean;
   /** Cancels the copy. */
   readonly signal?: AbortSignal;
 }
@@ -216,7 +218,7 @@ export class BlockFileCopier {
   }
 
   /**
-   * Has the workers that cache all of a small file in stripes turn those into one block file, which
+   * Has the workers that cache all of a file in stripes turn those into one block file, which
    * FUSE passthrough needs. Never rejects, because the file stays cached either way.
    */
   async join(
@@ -225,7 +227,7 @@ export class BlockFileCopier {
     { signal }: Pick<ReplicaCopyOptions, "signal">,
   ): Promise<void> {
     const join = (target: WorkerId) =>
-      this.#copy(inode, part, { target, medium: undefined, signal });
+      this.#copy(inode, part, { target, medium: undefined, isJoin: true, signal });
     await Promise.allSettled(this.#stripedHolders(inode, part).map(join));
   }
 
@@ -237,14 +239,17 @@ export class BlockFileCopier {
     if (!isDue || this.#inFlight.has(name) || this.#count >= maxConcurrent / 2) return;
     for (const target of this.#stripedHolders(inode, part)) {
       this.#joinedAtMs.set(name, nowMs);
-      this.#start(inode, part, { target, medium: undefined });
+      this.#start(inode, part, { target, medium: undefined, isJoin: true });
     }
   }
 
   #stripedHolders(inode: InodeId, { writeId, size, isStored, holders }: Part): WorkerId[] {
-    if (!isStored || size > maxJoinedBytes) return [];
-    const { locations } = this.#options;
-    return holders.filter((worker) => locations.hasOnlyStripes(worker, { inode, writeId }));
+    const { reader, locations } = this.#options;
+    const striped = holders.filter((each) => locations.hasOnlyStripes(each, { inode, writeId }));
+    if (!isStored || striped.length === 0 || size > maxPassthroughBytes) return [];
+    const file = inodeOf(reader, inode);
+    const isImmutable = file !== undefined && statusForOpen(reader, file).isImmutable === true;
+    return isImmutable || size <= maxJoinedBytes ? striped : [];
   }
 
   /**
@@ -406,7 +411,7 @@ export class BlockFileCopier {
   }
 
   async #copy(inode: InodeId, part: Part, to: Destination): Promise<void> {
-    const { target: worker, medium, bytesPerSecond, range } = to;
+    const { target: worker, medium, bytesPerSecond, range, isJoin } = to;
     const { reader, locations, objectOf, propose, leaderTerm } = this.#options;
     const { writeId, size, isStored } = part;
     const operation = `Cannot copy block file ${nameOf(inode, writeId)} to worker ${worker}`;
@@ -422,7 +427,7 @@ export class BlockFileCopier {
     const isRepair = blockFileOf(reader, inode, writeId)?.holders.includes(worker) === true;
     const task = {
       ...{ kind: "copyBlockFile" as const, inode, writeId, size, from, ufs, medium },
-      ...{ bytesPerSecond, blocks: range && { from: range.from, to: range.to } },
+      ...{ bytesPerSecond, isJoin, blocks: range && { from: range.from, to: range.to } },
       toDisk: isStored || isRepair ? undefined : diskNeed(reader, inode, [writeId], part.holders),
     };
     const result = await this.#run(task, to, operation);

@@ -7,6 +7,7 @@ import { sleep } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { failureClassOf } from "../../lib/ufs-failures.ts";
+import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { BlockFileCopier } from "./block-file-copier.ts";
 import type { Locations } from "../workers/locations.ts";
@@ -80,13 +81,20 @@ export async function copyFile(
     if (left < fewestLeft) attempt = 1;
     fewestLeft = Math.min(left, fewestLeft);
     onProgress({ bytes: 0, leftBytes: Math.ceil(left / replicas) });
+    const targets = new Set<WorkerId>();
     try {
       await runConcurrently(pieces, request.tryAcquireSlot, (piece) =>
-        copyPiece(inode, piece, request, options, () => {
+        copyPiece(inode, piece, request, options, (worker) => {
+          if (piece.part.isStored) targets.add(worker);
           left -= piece.bytes;
           onProgress({ bytes: piece.bytes, leftBytes: Math.ceil(left / replicas) });
         }),
       );
+      // A worker joins a small file by itself. For a large one, that could outlast a range's timeout.
+      const { part } = pieces.at(-1)!;
+      if (part.size > maxJoinedBytes) {
+        await options.copier.join(inode, { ...part, holders: [...targets] }, { signal });
+      }
       // All copies succeeded. Do not count the replicas again, because the workers may not have
       // reported the new replicas yet.
       return;
@@ -132,7 +140,7 @@ async function copyPiece(
   { part, range, bytes, holders: before }: Piece,
   { replicas, rateLimit, bytesPerSecond, signal }: ReplicationRequest,
   { copier }: FileReplicasOptions,
-  done: () => void,
+  done: (worker: WorkerId) => void,
 ): Promise<void> {
   const holders = [...before];
   while (holders.length < replicas) {
@@ -143,7 +151,7 @@ async function copyPiece(
         ? await copier.addHolder(inode, { ...part, holders }, copyOptions)
         : await copier.load(inode, part, { ...range, holders }, copyOptions);
     holders.push(worker);
-    done();
+    done(worker);
   }
 }
 

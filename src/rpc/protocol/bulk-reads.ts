@@ -10,10 +10,11 @@ export const bulkLoadConcurrency = 24;
 export const maxLocatedFiles = 1024;
 
 /**
- * An explicit load keeps an object of up to this size in one file, which FUSE passthrough needs. A
- * mount does not verify more than this when it opens a file.
+ * A load or pin keeps an object of up to this size in one file, which FUSE passthrough needs. Larger
+ * ones are worth the copy only if they are immutable.
  */
 export const maxJoinedBytes = 64 * 1024 * 1024;
+export const maxPassthroughBytes = 64 * 1024 ** 3;
 
 /**
  * Files are prefetched once a client has read one in `filesPerRead` of a directory or data set, or

@@ -331,6 +331,8 @@ export const task = union({
     /** Copy only blocks [from, to) of a persisted block file. */
     blocks: appended(struct({ from: unsigned(), to: unsigned() })),
     toDisk: appended(toDisk),
+    /** Fetch nothing. If the worker has the whole object in stripes, turn those into one file. */
+    isJoin: appended(boolean),
   },
   /** Loads small UFS objects into the cache. Each fits in one block. */
   loadObjects: {

@@ -2,7 +2,7 @@
  * Stores the cached pages of UFS objects. A stripe is a clean, sparse block file whose "blocks" are
  * pages, so it is moved, verified, evicted and recovered like any other block file.
  *
- * Invariant: only `drop` visits more stripes than those of one block or of one small object.
+ * Invariant: a read or a report visits at most the stripes of one block.
  */
 import { type BlockInfo, GrowingBlocks } from "../../blocks/block-checksums.ts";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
@@ -12,11 +12,12 @@ import { ownLoopIteration } from "../../lib/event-loop.ts";
 import { writeAllFully } from "../../lib/os/file-io.ts";
 import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import type { Placement } from "../tiers/placement.ts";
-import type { BlockFile, NewBlockFile } from "./block-file.ts";
+import type { BlockFile, NewBlockFile, Tier } from "./block-file.ts";
 
 /** The part of the block store that stripes are built on. */
 interface Store {
   readonly blockSizeBytes: number;
+  readonly tiers: readonly Pick<Tier, "limitBytes">[];
   readonly placement: Pick<Placement, "exclusively">;
   peek(id: BlockFileId): BlockFile | undefined;
   lookUp(id: BlockFileId): Promise<BlockFile | undefined>;
@@ -50,8 +51,17 @@ export interface Cached {
   readonly end: number;
 }
 
-/** Stripes dropped per event loop iteration. */
+/** Whole blocks that a join copies at once, and the bytes that it takes from each stripe. */
+interface Step {
+  readonly position: number;
+  bytes: number;
+  readonly sources: Map<BlockFile, number>;
+}
+
+/** Stripes visited per event loop iteration. */
 const perTurn = 200;
+/** Each step of a join rewrites the sidecar, and needs space for a second copy of its data. */
+const maxSteps = 64;
 
 export class Stripes {
   readonly #store: Store;
@@ -110,43 +120,75 @@ export class Stripes {
    * Replaces the stripes of a completely cached object with one ordinary block file. Does nothing if
    * pages are missing. @throws WeirError `NoSpace`; disk errors
    */
-  async join(id: BlockFileId, size: number): Promise<void> {
-    await this.#inTurn(objectName(id), () => this.#join(id, size));
+  async join(id: BlockFileId, size: number, signal: AbortSignal): Promise<void> {
+    await this.#inTurn(objectName(id), () => this.#join(id, size, signal));
   }
 
-  async #join(id: BlockFileId, size: number): Promise<void> {
+  async #join(id: BlockFileId, size: number, signal: AbortSignal): Promise<void> {
     const store = this.#store;
-    const stripes = [...(this.#objects.get(objectName(id))?.stripes ?? [])];
-    const bytes = stripes.reduce((sum, stripe) => sum + storedBytesOf(stripe), 0);
-    if (bytes !== size || store.peek(id) !== undefined) return;
-    stripes.sort((a, b) => a.id.stripe! - b.id.stripe!);
-    const chunks = async function* () {
-      for (const stripe of stripes) {
-        const range = { offset: 0, length: storedBytesOf(stripe) };
-        for await (const chunk of store.read(stripe.id, 0, range)) yield [chunk];
-      }
-    };
-    // Making space for the copy must not evict its source.
+    const fits = store.tiers.some(({ limitBytes }) => size <= limitBytes);
+    const steps = fits && store.peek(id) === undefined ? this.#stepsOf(id, size) : [];
+    const stripes = steps.flatMap(({ sources }) => [...sources.keys()]);
+    // Making space for the copy must evict neither its sources nor the part that is done.
     for (const stripe of stripes) stripe.leases += 1;
+    let whole: BlockFile | undefined;
     try {
-      // Announce the copy as loaded data, so that it is not the first to be evicted.
-      store.admits(id, bytes, "load");
-      const whole = await store.create(id, { loaded: true, kept: false, bytes });
-      await this.#write(whole, { position: 0, bytes }, chunks());
+      for (const step of steps) {
+        const { bytes, sources } = step;
+        signal.throwIfAborted();
+        // Announce the copy as loaded data, so that it is not the first to be evicted.
+        store.admits(id, bytes, "load");
+        if (whole === undefined) {
+          whole = await store.create(id, { loaded: true, kept: false, bytes });
+          whole.writers += 1;
+        } else await this.#grow(whole, bytes);
+        await this.#write(whole, step.position, this.#chunksOf(step));
+        for (const stripe of sources.keys()) store.drop(stripe);
+      }
     } finally {
+      if (whole !== undefined) whole.writers -= 1;
       for (const stripe of stripes.filter(({ dropped }) => !dropped)) {
         stripe.leases -= 1;
         store.settleLeases(stripe);
       }
     }
-    for (const stripe of stripes) store.drop(stripe);
+  }
+
+  /** Plans the join of an object's first `size` bytes. Returns no steps if pages are missing. */
+  #stepsOf(blockFile: BlockFileId, size: number): readonly Step[] {
+    const { blockSizeBytes } = this.#store;
+    const stepBytes = blockSizeBytes * Math.ceil(size / maxSteps / blockSizeBytes);
+    const steps: Step[] = [];
+    for (let position = 0; position < size; ) {
+      const block = { blockFile, blockIndex: Math.floor(position / blockSizeBytes) };
+      const offset = position % blockSizeBytes;
+      const length = Math.min(stripeBytes, blockSizeBytes - offset, size - position);
+      const found = this.find(block, offset, offset + length);
+      if (found?.end !== offset + length) return [];
+      if (position % stepBytes === 0) steps.push({ position, bytes: 0, sources: new Map() });
+      steps.at(-1)!.sources.set(found.blockFile, length);
+      steps.at(-1)!.bytes += length;
+      position += length;
+    }
+    return steps;
+  }
+
+  async *#chunksOf({ sources }: Step): AsyncIterable<readonly Uint8Array[]> {
+    for (const [{ id }, length] of sources) {
+      for await (const chunk of this.#store.read(id, 0, { offset: 0, length })) yield [chunk];
+    }
   }
 
   /** Drops all stripes of an object. */
   async drop(id: BlockFileId): Promise<void> {
+    await this.forEachOf(id, (stripe) => this.#store.drop(stripe));
+  }
+
+  /** Visits the stripes of an object, yielding to the event loop periodically. */
+  async forEachOf(id: BlockFileId, visit: (stripe: BlockFile) => void): Promise<void> {
     let count = 0;
     for (const stripe of [...(this.#objects.get(objectName(id))?.stripes ?? [])]) {
-      this.#store.drop(stripe);
+      if (!stripe.dropped) visit(stripe);
       if (++count % perTurn === 0) await ownLoopIteration();
     }
   }
@@ -223,27 +265,31 @@ export class Stripes {
     if (stripe !== undefined && stripe.blockLength !== blockLength) store.drop(stripe);
     if (stripe === undefined || stripe.dropped) {
       stripe = await store.create(id, { loaded: true, kept: false, bytes, blockLength });
-    } else {
-      // Count as a writer, so that making space does not evict this stripe.
-      stripe.writers += 1;
-      try {
-        if (!store.grow(stripe, bytes)) await store.move(stripe, bytes);
-      } finally {
-        stripe.writers -= 1;
-      }
+    } else await this.#grow(stripe, bytes);
+    await this.#write(stripe, position, [chunks]);
+  }
+
+  /** Reserves `bytes` more in a file, moving it if necessary. */
+  async #grow(target: BlockFile, bytes: number): Promise<void> {
+    if (target.dropped) throw wasDropped(target);
+    // Count as a writer, so that making space does not evict this file.
+    target.writers += 1;
+    try {
+      if (!this.#store.grow(target, bytes)) await this.#store.move(target, bytes);
+    } finally {
+      target.writers -= 1;
     }
-    await this.#write(stripe, { position, bytes }, [chunks]);
   }
 
   /** Fills the space that was reserved in a file, and publishes it. Releases it after an error. */
   async #write(
     target: BlockFile,
-    { position, bytes }: { readonly position: number; readonly bytes: number },
+    position: number,
     batches: AsyncIterable<readonly Uint8Array[]> | Iterable<readonly Uint8Array[]>,
   ): Promise<void> {
     const store = this.#store;
     while (target.exclusiveLock !== undefined) await target.exclusiveLock;
-    if (target.dropped) throw new WeirError("NotFound", `Cannot cache "${target.key}": dropped`);
+    if (target.dropped) throw wasDropped(target);
     const { directory, path, blocks } = target;
     const fill = async (): Promise<ReadonlyMap<number, BlockInfo>> => {
       const checksums = new GrowingBlocks(target.blockSizeBytes);
@@ -260,8 +306,7 @@ export class Stripes {
       } finally {
         await file.close();
       }
-      if (at - position === bytes) return checksums.infos();
-      throw new WeirError("NotFound", `Cannot cache "${target.key}": a page was dropped`);
+      return checksums.infos();
     };
     await store.placement.exclusively(target, async () => {
       const written = await fill().catch((error: unknown) => {
@@ -274,6 +319,10 @@ export class Stripes {
       await store.publish(target, written, { sync: false });
     });
   }
+}
+
+function wasDropped({ key }: BlockFile): WeirError {
+  return new WeirError("NotFound", `Cannot cache "${key}": it was dropped`);
 }
 
 function objectName({ inode, writeId }: BlockFileId): string {

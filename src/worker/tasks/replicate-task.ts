@@ -96,14 +96,14 @@ async function cache(
   { blockStore, loader, client }: CopyOptions,
   signal: AbortSignal,
 ): Promise<{ readonly striped?: readonly number[] }> {
-  const { inode, writeId, size, bytesPerSecond } = task;
+  const { inode, writeId, size, bytesPerSecond, isJoin = false } = task;
   const blockFile = { inode, writeId };
   const { blockSizeBytes, stripes } = blockStore;
   const found = await blockStore.lookUp(blockFile);
   const isSmall = size <= maxJoinedBytes;
   // A partial block file cannot be completed, and would keep a whole one from being made.
   const mustDrop =
-    isSmall && found?.kept === false && found.writers === 0 && found.soundLength < size;
+    isSmall && !isJoin && found?.kept === false && found.writers === 0 && found.soundLength < size;
   if (mustDrop) blockStore.drop(found);
   // The leader asks only for the missing blocks, and expects the dropped ones to be here too.
   const { from = 0, to = Infinity } = (mustDrop ? undefined : task.blocks) ?? {};
@@ -121,7 +121,7 @@ async function cache(
   };
   let dueMs = performance.now();
   await pMap(
-    ranges(),
+    isJoin ? [] : ranges(),
     async (range) => {
       if (bytesPerSecond !== undefined) {
         const waitMs = dueMs - performance.now();
@@ -136,7 +136,7 @@ async function cache(
     { concurrency: stripesAtOnce },
   );
   // If the stripes cannot be joined, the file is still cached. It only lacks passthrough.
-  if (isSmall) await stripes.join(blockFile, size).catch(() => undefined);
+  if (isSmall || isJoin) await stripes.join(blockFile, size, signal).catch(() => undefined);
   const whole = blockStore.peek(blockFile)?.blocks;
   if (blocks.every((each) => whole?.get(each.blockIndex)?.length === each.blockLength)) return {};
   const indexes = blocks.map(({ blockIndex }) => blockIndex);

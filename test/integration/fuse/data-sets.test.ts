@@ -342,19 +342,23 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     );
   });
 
-  it("uses passthrough for a file that was loaded after its first open", async () => {
+  // The larger file has several layout windows, and is verified by reading it.
+  for (const size of [3_000_000, 270_000_000]) {
+  it(`uses passthrough for a file of ${size} bytes that was loaded after its first open`, async () => {
     const passed = async () =>
       Number(/"passedFiles": ?(\d+)/.exec(await read(at(".weir/stats")))![1]);
-    await fs.mkdir(inUfs("large"), { recursive: true });
-    await fs.writeFile(inUfs("large/f"), Buffer.alloc(3_000_000, 1));
-    await localSet("large", []);
-    await (await fs.open(at("large/f"))).close();
-    await command("load", "/large");
+    const [set, bytes] = [`large${size}`, Buffer.alloc(size, "seven b")];
+    await fs.mkdir(inUfs(set), { recursive: true });
+    await fs.writeFile(inUfs(`${set}/f`), bytes);
+    await localSet(set, []);
+    await (await fs.open(at(`${set}/f`))).close();
+    await command("load", `/${set}`);
     const before = await passed();
     // The client remembers for a moment that no local worker had the file.
     await eventually("a passthrough open", async () => {
-      assert.deepEqual(await fs.readFile(at("large/f")), Buffer.alloc(3_000_000, 1));
+      assert.ok(bytes.equals(await fs.readFile(at(`${set}/f`))));
       return !hasPassthrough || (await passed()) > before;
     });
   });
+  }
 });

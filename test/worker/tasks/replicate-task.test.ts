@@ -181,6 +181,14 @@ describe("a replication task", () => {
     assert.ok(bytes.equals(await content(id)));
   });
 
+  it("joins the stripes in a tier that has no room for a second copy", async () => {
+    await blockStore.close();
+    await start([3.5 * MiB, 1]);
+    assert.deepEqual(await copy(true, []), {});
+    assert.deepEqual([blockStore.count, blockStore.usage[0]!.usedBytes], [1, bytes.length]);
+    assert.ok(bytes.equals(await content(id)));
+  });
+
   it("reads from the UFS block by block, within the rate limit", async () => {
     const beganMs = performance.now();
     await copy(true, [], 10 * MiB);

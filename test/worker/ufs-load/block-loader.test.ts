@@ -388,6 +388,13 @@ describe("the block loader", () => {
     await hold(2, 0, MiB, "prefetch", MiB);
   });
 
+  it("joins no stripes that have a gap, even if their bytes add up to the size", async () => {
+    await start();
+    for (const at of [0, stripeBytes]) await hold(1, at, MiB, "load");
+    await blockStore.stripes.join(blockFileOf(1), 2 * MiB, never);
+    await read(1, MiB, MiB, 2 * MiB);
+  });
+
   it("fails with NotFound for a block that is neither local nor in a UFS", async () => {
     await start();
     const request = readOf(blockFileOf(1), { length: 10 });

@@ -24,6 +24,7 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
 const tasksAtOnce = 2;
 const taskTimeoutMs = 60_000;
+const refreshTimeoutMs = 2000;
 
 export interface BulkLoaderOptions {
   readonly reader: StateReader;
@@ -88,6 +89,29 @@ export class BulkLoader {
     if (worker === undefined || files.length === 0) return [];
     const run = () => this.#run(inodes, worker, load).catch(() => []);
     return this.#enqueue(worker, files[0]!.mountId, run);
+  }
+
+  /**
+   * Has the workers rank what they already cache of these files as just loaded. Otherwise a load
+   * could evict the very data that it skips. Never rejects.
+   */
+  async refresh(inodes: readonly InodeId[], { caller }: Pick<BulkLoad, "caller">): Promise<void> {
+    const { reader, locations, dispatcher, targets } = this.#options;
+    const replicas = inodes.flatMap((inode) => {
+      const cached = locations.blockFilesOf(inode);
+      const file = cached.length === 0 ? undefined : inodeOf(reader, inode);
+      if (file === undefined || !may(reader, caller, file, permission.read)) return [];
+      const current = cached.filter(({ writeId }) => writeId === file.source?.writeId);
+      return current.map(({ worker, writeId }) => ({ worker, inode, writeId }));
+    });
+    const refreshAt = async ({ id }: { readonly id: WorkerId }) => {
+      const own = replicas.filter(({ worker }) => worker === id);
+      const blockFiles = own.map(({ inode, writeId }) => ({ inode, writeId }));
+      if (blockFiles.length === 0) return;
+      const task = { kind: "refreshBlockFiles", blockFiles } as const;
+      await dispatcher.run(task, { only: id, urgent: true }, timeoutSignal(refreshTimeoutMs));
+    };
+    if (replicas.length > 0) await Promise.allSettled(targets().map(refreshAt));
   }
 
   /** Returns whether the file is an uncached UFS object of one block and at most `maxFileBytes`. */

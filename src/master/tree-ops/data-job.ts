@@ -214,6 +214,7 @@ class Run {
     try {
       const inode = inodeOf(reader, directory);
       if (inode?.kind === "file") {
+        await this.#actions.refresh([directory]);
         this.#enqueue(open, [{ name: "", child: directory, kind: "file" }], () => true);
       }
       if (inode?.kind !== "directory") {
@@ -237,7 +238,9 @@ class Run {
         // would not help, because the new leader would resume the job and stall in the same way.
         await ownLoopIteration();
         const selected = page.filter(({ name }) => matches(`${above}${name}`));
-        const loadedBytes = await this.#actions.loadSmall(selected.map(({ child }) => child));
+        const children = selected.map(({ child }) => child);
+        await this.#actions.refresh(children);
+        const loadedBytes = await this.#actions.loadSmall(children);
         open.movedBytes = saturatingAdd(open.movedBytes, loadedBytes);
         await this.#loadAttributes(selected);
         open.isWhole = page.length < namesPerPage;

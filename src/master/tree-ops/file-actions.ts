@@ -36,7 +36,7 @@ const pollIntervalMs = 100;
 export interface FileActionsOptions extends FileReplicasOptions {
   readonly reader: StateReader;
   readonly propose: Propose;
-  readonly bulkLoader: Pick<BulkLoader, "spread">;
+  readonly bulkLoader: Pick<BulkLoader, "spread" | "refresh">;
   /** Asks workers to drop replicas. */
   readonly drop: (replicas: readonly CachedReplica[], signal: AbortSignal) => Promise<number>;
   /** Returns the number of workers available for loading. */
@@ -77,6 +77,12 @@ export class FileActions {
   /** Whether the concurrency budget allows starting another file. */
   get hasFreeSlot(): boolean {
     return this.#share < 1;
+  }
+
+  /** Call before the files are processed, so that a load keeps what is already cached of them. */
+  async refresh(inodes: readonly InodeId[]): Promise<void> {
+    if (this.#job.what !== "load") return;
+    await this.#options.bulkLoader.refresh(inodes, { caller: this.#caller });
   }
 
   /**

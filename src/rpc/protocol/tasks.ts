@@ -334,6 +334,8 @@ export const task = union({
     /** Fetch nothing. If the worker has the whole object in stripes, turn those into one file. */
     isJoin: appended(boolean),
   },
+  /** Counts the cached data of these block files as just loaded, so that it is evicted last. */
+  refreshBlockFiles: { taskId: unsigned(), blockFiles: list(blockFileId) },
   /** Loads small UFS objects into the cache. Each fits in one block. */
   loadObjects: {
     taskId: unsigned(),

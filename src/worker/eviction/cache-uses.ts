@@ -102,6 +102,11 @@ export class CacheUses {
     return { usedMs: this.#nowMs(), isReused: this.#arrived(key, bytes) };
   }
 
+  /** Call when a load asks for a block file that is already cached. */
+  reloaded(blockFile: BlockFile): void {
+    this.#options.index.setUsage(blockFile, { usedMs: this.#nowMs(), isReused: true });
+  }
+
   /** Call when a clean block file grows. */
   grown(blockFile: BlockFile, bytes: number): void {
     const { index } = this.#options;

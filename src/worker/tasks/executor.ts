@@ -13,7 +13,7 @@ import {
 import { requestConcurrency } from "../../ufs/resilience/retries.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
-import { loadObjects } from "./load-task.ts";
+import { loadObjects, refreshBlockFiles } from "./load-task.ts";
 import { compact, type CompactOptions } from "./rewrite-task.ts";
 import { copyBlockFile, type CopyOptions } from "./replicate-task.ts";
 import { type JobOptions, runJob } from "../jobs/attempt.ts";
@@ -135,6 +135,8 @@ export class TaskExecutor {
         }
         return { kind: "dropped", taskId };
       }
+      case "refreshBlockFiles":
+        return refreshBlockFiles(task, this.#options);
       case "loadObjects":
         return loadObjects(task, this.#options, signal);
       case "compact":

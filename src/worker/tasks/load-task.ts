@@ -1,4 +1,4 @@
-/** Caches a batch of small UFS objects, each with one request. */
+/** The tasks that load files in batches. */
 import pMap from "p-map";
 import { bulkLoadConcurrency } from "../../rpc/protocol/bulk-reads.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
@@ -8,7 +8,8 @@ import type { CopyOptions } from "./replicate-task.ts";
 type LoadTask = Extract<Task, { kind: "loadObjects" }>;
 
 /**
- * Caches the objects. An object that fails is reported as not loaded, and does not stop the others.
+ * Caches small UFS objects, each with one request. An object that fails is reported as not loaded,
+ * and does not stop the others.
  */
 export async function loadObjects(
   { taskId, objects, isPrefetch }: LoadTask,
@@ -42,4 +43,18 @@ export async function loadObjects(
     objects: outcomes,
     ...(striped.length > 0 && { striped }),
   };
+}
+
+/** Ranks cached data as if it had just been loaded. */
+export async function refreshBlockFiles(
+  { taskId, blockFiles }: Extract<Task, { kind: "refreshBlockFiles" }>,
+  { blockStore }: Pick<CopyOptions, "blockStore">,
+): Promise<TaskResult> {
+  const { uses, stripes } = blockStore;
+  for (const id of blockFiles) {
+    const whole = blockStore.peek(id);
+    if (whole !== undefined) uses.reloaded(whole);
+    await stripes.forEachOf(id, (stripe) => uses.reloaded(stripe));
+  }
+  return { kind: "copied", taskId };
 }

@@ -143,6 +143,7 @@ export function obey(task: Task): TaskResult {
     case "dropBlockFiles":
       return { kind: "dropped", taskId };
     case "copyBlockFile":
+    case "refreshBlockFiles":
       return { kind: "copied", taskId };
     case "readProperties":
       return { kind: "properties", taskId, found: undefined };

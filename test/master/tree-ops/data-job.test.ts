@@ -3,6 +3,7 @@ import type { InodeId, MountId, TreeOpId, WorkerId } from "../../../src/lib/ids.
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { dropReplicas } from "../../../src/master/replication/cached-replicas.ts";
 import { BlockFileCopier } from "../../../src/master/replication/block-file-copier.ts";
+import { BulkLoader } from "../../../src/master/replication/bulk-loader.ts";
 import { runDataJob } from "../../../src/master/tree-ops/data-job.ts";
 import { fileReplicas } from "../../../src/master/replication/target-replicas.ts";
 import { TreeOps } from "../../../src/master/tree-ops/runner.ts";
@@ -25,6 +26,7 @@ describe("data jobs", () => {
   let fixture: LeaderFixture;
   let workers: WorkerId[];
   let copied: CopyTask[];
+  let refreshed: InodeId[];
   let answer: (task: CopyTask) => TaskResult | Promise<TaskResult>;
   let load: (directory: InodeId) => Promise<void>;
   let isInformed: boolean;
@@ -33,12 +35,15 @@ describe("data jobs", () => {
   beforeEach(() => {
     fixture = new LeaderFixture();
     copied = [];
+    refreshed = [];
     isInformed = true;
     onPage = () => undefined;
     answer = ({ taskId }) => ({ kind: "copied", taskId });
     load = () => assert.fail("all names are known");
     workers = ["u", "v"].map((name) =>
       fixture.worker(name, (task) => {
+        if (task.kind === "refreshBlockFiles")
+          refreshed.push(...task.blockFiles.map(({ inode }) => inode));
         if (task.kind !== "copyBlockFile") return obey(task);
         copied.push(task);
         return answer(task);
@@ -68,6 +73,11 @@ describe("data jobs", () => {
           arriving: [],
         })),
     });
+    const bulkLoader = new BulkLoader({
+      ...{ ...common, dispatcher, layouts: { objectOf: () => undefined } },
+      loadAttributes: () => Promise.resolve(),
+      targets: () => workers.map((id) => ({ id, freeBytes: 1000 })),
+    });
     const service = new TreeOps({
       loadAttributes: () => Promise.resolve(),
       ...{ ...common, leaderTerm: fixture.leaderTerm },
@@ -80,6 +90,7 @@ describe("data jobs", () => {
           load: (directory) => load(directory),
           copier,
           bulkLoader: {
+            refresh: (inodes, options) => bulkLoader.refresh(inodes, options),
             spread: async () => {
               onPage();
               return [];
@@ -134,6 +145,14 @@ describe("data jobs", () => {
     for (const path of paths) assert.equal(holdersOf(path).length, 1, path);
     const byFirst = paths.filter((path) => holdersOf(path)[0] === workers[0]);
     assert.equal(byFirst.length, 20);
+  });
+
+  it("refresh the rank of what is already cached, in a directory or a single file", async () => {
+    stored(["/t/a/cold"]);
+    stored(["/t/a/there"], [workers[1]!]);
+    leaderTerm();
+    for (const path of ["/t", "/t/a/there"]) await end(start(path, {}));
+    assert.deepEqual(refreshed, Array(2).fill(fixture.machine.at("/t/a/there").id));
   });
 
   it("examine one page of files in each event loop iteration", async () => {

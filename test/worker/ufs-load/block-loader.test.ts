@@ -12,6 +12,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { BlockLoader } from "../../../src/worker/ufs-load/block-loader.ts";
+import { refreshBlockFiles } from "../../../src/worker/tasks/load-task.ts";
 import { WorkerBlockService } from "../../../src/worker/block-service.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
@@ -393,6 +394,17 @@ describe("the block loader", () => {
     for (const at of [0, stripeBytes]) await hold(1, at, MiB, "load");
     await blockStore.stripes.join(blockFileOf(1), 2 * MiB, never);
     await read(1, MiB, MiB, 2 * MiB);
+  });
+
+  it("evicts stripes and whole files last once a load has asked for them again", async () => {
+    await start([3 * MiB, 1]);
+    await hold(1, 0, MiB);
+    await hold(2, 0, MiB / 2, "read", MiB / 2);
+    await hold(3, 0, MiB, "load");
+    const blockFiles = [1, 2, 9].map((inode) => blockFileOf(inode));
+    await refreshBlockFiles({ kind: "refreshBlockFiles", taskId: 1, blockFiles }, { blockStore });
+    await hold(4, 0, 1.5 * MiB, "load");
+    assert.deepEqual([pagesOf(1).bytes, pagesOf(3).bytes, blockStore.count], [MiB, 0, 3]);
   });
 
   it("fails with NotFound for a block that is neither local nor in a UFS", async () => {

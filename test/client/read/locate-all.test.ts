@@ -43,6 +43,19 @@ describe("a reader that fetches the full layout of a large file", () => {
     assert(reader.isLocated);
   });
 
+  it("looks for a passthrough file of several windows", async () => {
+    const size = 3 * layoutWindowBytes;
+    const whole = layoutInStore({ size: layoutWindowBytes, blockSizeBytes: 2 ** 26, fingerprint: "a" });
+    const holder = 7 as WorkerId;
+    const first = { ...whole, status: { ...whole.status, size }, objectHolders: [holder] };
+    const layouts = { cached: (_: unknown, offset: number) => (offset === 0 ? first : undefined) };
+    const asked: unknown[] = [];
+    const hold = async (_: unknown, ...rest: unknown[]) => void asked.push(rest);
+    const local = { sharesNow: () => true, hold };
+    await readerOf(first, {} as never, [holder], { layouts, local }).localFile();
+    assert.deepEqual(asked, [[[holder], size]]);
+  });
+
   it("needs one layout for a whole object, and keeps reading it after an overwrite", async () => {
     const size = 4096 * layoutWindowBytes;
     const whole = layoutInStore({

@@ -13,6 +13,7 @@ import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
 import type { Config } from "../../../src/lib/config/config.ts";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import { maxJoinedBytes } from "../../../src/rpc/protocol/bulk-reads.ts";
 import { eventually } from "../../support/eventually.ts";
 import { hasPassthrough } from "../../support/kernel-release.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
@@ -361,4 +362,17 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     });
   });
   }
+
+  it("keeps a large loaded file in one block file, which passthrough needs", async () => {
+    const bytes = Buffer.alloc(maxJoinedBytes + 1000, "seven b");
+    await fs.mkdir(inUfs("joined"), { recursive: true });
+    await fs.writeFile(inUfs("joined/f"), bytes);
+    await localSet("joined", []);
+    await command("load", "/joined");
+    const { inode } = await admin.stat("/joined/f");
+    const pattern = join(home, "*", "{mem,ssd}", "block-files", `${inode}.*`);
+    const files = await Array.fromAsync(fs.glob(pattern));
+    const whole = files.find((path) => /\/\d+\.\d+$/.test(path));
+    assert.ok(whole !== undefined && bytes.equals(await fs.readFile(whole)), files.join());
+  });
 });

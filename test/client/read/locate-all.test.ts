@@ -45,7 +45,11 @@ describe("a reader that fetches the full layout of a large file", () => {
 
   it("looks for a passthrough file of several windows", async () => {
     const size = 3 * layoutWindowBytes;
-    const whole = layoutInStore({ size: layoutWindowBytes, blockSizeBytes: 2 ** 26, fingerprint: "a" });
+    const whole = layoutInStore({
+      size: layoutWindowBytes,
+      blockSizeBytes: 2 ** 26,
+      fingerprint: "a",
+    });
     const holder = 7 as WorkerId;
     const first = { ...whole, status: { ...whole.status, size }, objectHolders: [holder] };
     const layouts = { cached: (_: unknown, offset: number) => (offset === 0 ? first : undefined) };

@@ -345,22 +345,22 @@ describe("a data set [needs: fuse] [needs: root]", function () {
 
   // The larger file has several layout windows, and is verified by reading it.
   for (const size of [3_000_000, 270_000_000]) {
-  it(`uses passthrough for a file of ${size} bytes that was loaded after its first open`, async () => {
-    const passed = async () =>
-      Number(/"passedFiles": ?(\d+)/.exec(await read(at(".weir/stats")))![1]);
-    const [set, bytes] = [`large${size}`, Buffer.alloc(size, "seven b")];
-    await fs.mkdir(inUfs(set), { recursive: true });
-    await fs.writeFile(inUfs(`${set}/f`), bytes);
-    await localSet(set, []);
-    await (await fs.open(at(`${set}/f`))).close();
-    await command("load", `/${set}`);
-    const before = await passed();
-    // The client remembers for a moment that no local worker had the file.
-    await eventually("a passthrough open", async () => {
-      assert.ok(bytes.equals(await fs.readFile(at(`${set}/f`))));
-      return !hasPassthrough || (await passed()) > before;
+    it(`uses passthrough for a file of ${size} bytes that was loaded after its first open`, async () => {
+      const passed = async () =>
+        Number(/"passedFiles": ?(\d+)/.exec(await read(at(".weir/stats")))![1]);
+      const [set, bytes] = [`large${size}`, Buffer.alloc(size, "seven b")];
+      await fs.mkdir(inUfs(set), { recursive: true });
+      await fs.writeFile(inUfs(`${set}/f`), bytes);
+      await localSet(set, []);
+      await (await fs.open(at(`${set}/f`))).close();
+      await command("load", `/${set}`);
+      const before = await passed();
+      // The client remembers for a moment that no local worker had the file.
+      await eventually("a passthrough open", async () => {
+        assert.ok(bytes.equals(await fs.readFile(at(`${set}/f`))));
+        return !hasPassthrough || (await passed()) > before;
+      });
     });
-  });
   }
 
   it("keeps a large loaded file in one block file, which passthrough needs", async () => {
@@ -370,9 +370,7 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     await localSet("joined", []);
     await command("load", "/joined");
     const { inode } = await admin.stat("/joined/f");
-    const pattern = join(home, "*", "{mem,ssd}", "block-files", `${inode}.*`);
-    const files = await Array.fromAsync(fs.glob(pattern));
-    const whole = files.find((path) => /\/\d+\.\d+$/.test(path));
-    assert.ok(whole !== undefined && bytes.equals(await fs.readFile(whole)), files.join());
+    const { stdout } = await run("find", [home, "-xdev", "-regex", `.*/${inode}\\.[0-9]+`]);
+    assert.ok(bytes.equals(await fs.readFile(stdout.trim())));
   });
 });

@@ -381,7 +381,7 @@ describe("the block loader", () => {
   it("decides alike on the prefetch of a whole object and on a read of its start", async () => {
     await start([2 * MiB, 1]);
     await hold(1, 0, 2 * MiB, "load");
-    nowMs += 2000;
+    nowMs += 60_000;
     await assert.rejects(hold(2, 0, MiB, "prefetch", MiB), (error) => hasCode(error, "NoSpace"));
     await read(2, 0, 1, MiB);
     assert.equal(pagesOf(1).bytes, 2 * MiB);

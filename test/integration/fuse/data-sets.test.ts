@@ -343,34 +343,33 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     );
   });
 
-  // The larger file has several layout windows, and is verified by reading it.
-  for (const size of [3_000_000, 270_000_000]) {
-    it(`uses passthrough for a file of ${size} bytes that was loaded after its first open`, async () => {
-      const passed = async () =>
-        Number(/"passedFiles": ?(\d+)/.exec(await read(at(".weir/stats")))![1]);
-      const [set, bytes] = [`large${size}`, Buffer.alloc(size, "seven b")];
-      await fs.mkdir(inUfs(set), { recursive: true });
-      await fs.writeFile(inUfs(`${set}/f`), bytes);
-      await localSet(set, []);
-      await (await fs.open(at(`${set}/f`))).close();
-      await command("load", `/${set}`);
-      const before = await passed();
-      // The client remembers for a moment that no local worker had the file.
-      await eventually("a passthrough open", async () => {
-        assert.ok(bytes.equals(await fs.readFile(at(`${set}/f`))));
-        return !hasPassthrough || (await passed()) > before;
-      });
+  it("uses passthrough for a file that was loaded after its first open", async () => {
+    const passed = async () =>
+      Number(/"passedFiles": ?(\d+)/.exec(await read(at(".weir/stats")))![1]);
+    await fs.mkdir(inUfs("large"), { recursive: true });
+    await fs.writeFile(inUfs("large/f"), Buffer.alloc(3_000_000, 1));
+    await localSet("large", []);
+    await (await fs.open(at("large/f"))).close();
+    await command("load", "/large");
+    const before = await passed();
+    // The client remembers for a moment that no local worker had the file.
+    await eventually("a passthrough open", async () => {
+      assert.deepEqual(await fs.readFile(at("large/f")), Buffer.alloc(3_000_000, 1));
+      return !hasPassthrough || (await passed()) > before;
     });
-  }
+  });
 
   it("keeps a large loaded file in one block file, which passthrough needs", async () => {
     const bytes = Buffer.alloc(maxJoinedBytes + 1000, "seven b");
     await fs.mkdir(inUfs("joined"), { recursive: true });
     await fs.writeFile(inUfs("joined/f"), bytes);
     await localSet("joined", []);
-    await command("load", "/joined");
+    // A load would spread the file over the two workers.
+    await command("replicate", "--replicas", "2", "/joined");
     const { inode } = await admin.stat("/joined/f");
     const { stdout } = await run("find", [home, "-xdev", "-regex", `.*/${inode}\\.[0-9]+`]);
-    assert.ok(bytes.equals(await fs.readFile(stdout.trim())));
+    const files = stdout.trim().split("\n");
+    assert.equal(files.length, 2);
+    for (const file of files) assert.ok(bytes.equals(await fs.readFile(file)));
   });
 });

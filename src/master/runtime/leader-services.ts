@@ -160,26 +160,16 @@ export class LeaderServices {
       },
       syncWaitMs: config.master.syncWaitMs,
     });
-    /** Syncs a name or directory that was found to have changed. A data set waits for its user. */
-    const syncChanged = async (
-      directory: InodeId,
-      name: string | undefined,
-      signal: AbortSignal,
-    ) => {
-      if (isInDataSet(reader, directory)) return;
-      if (name === undefined) await this.loader.syncNow(directory, signal);
-      else await this.loader.syncName(directory, name, signal);
-    };
     this.attributes = new AttributeLoader({
       ...shared,
       freshness: this.loader.freshness,
       renamesOf: (mount) => moves.renamesOf(mount),
-      syncName: syncChanged,
+      syncName: (directory, name, signal) => this.loader.syncName(directory, name, signal),
     });
     this.properties = new PropertyLoader({
       ...shared,
       renamesOf: (mount) => moves.renamesOf(mount),
-      syncName: syncChanged,
+      syncName: (directory, name, signal) => this.loader.syncName(directory, name, signal),
       syncWaitMs: config.master.syncWaitMs,
     });
     this.revalidation = new Revalidation({ ...shared, loader: this.loader, config: config.master });
@@ -242,7 +232,11 @@ export class LeaderServices {
             isCapable(registry.jobAbilities(id), needs) && registry.silentMs(id) < returnTimeoutMs,
         ),
       expandInputs: (lineage, upstream) => this.inputs.expand(lineage, upstream),
-      sync: (directory, name) => syncChanged(directory, name, leaderTerm.signal),
+      sync: async (directory, name) => {
+        if (isInDataSet(reader, directory)) return;
+        if (name === undefined) await this.loader.syncNow(directory, leaderTerm.signal);
+        else await this.loader.syncName(directory, name, leaderTerm.signal);
+      },
       untilMayRun: (lineage) => this.checkpoints.untilMayRun(lineage),
       mayGetSpace: () => this.checkpoints.mayFreeSpace(),
       writeReplicasFor: (lineage, durationMs) =>

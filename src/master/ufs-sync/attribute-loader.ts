@@ -8,6 +8,7 @@ import type { InodeId, MountId } from "../../lib/ids.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { Inode, WritebackOp } from "../state/core/model.ts";
+import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
 import {
   ancestorsOf,
@@ -170,11 +171,11 @@ export class AttributeLoader {
     const loaded = asked
       .filter(({ inode, paths }) => possiblePaths(reader, inode, renamesNow)[0] === paths[0])
       .map(async ({ inode, paths }) => {
-        const entry = bestEntry(
+        const best = bestEntry(
           inode,
           paths.flatMap((path) => found.get(path) ?? []),
         );
-        if (paths.length === 1) await this.#syncIfChanged(inode, entry);
+        const entry = paths.length === 1 ? await this.#syncIfChanged(inode, best) : best;
         if (entry?.kind === "directory") freshness.rights.set(inode.id, startedAtMs);
         // An inode missing from the UFS keeps its placeholder attributes, which grant no access.
         const { mode, uid, gid, mtime } = entry ?? inode;
@@ -196,15 +197,19 @@ export class AttributeLoader {
 
   /**
    * Syncs an inode whose UFS object has changed since it was listed. Otherwise the inode would
-   * combine the old object's size with the new object's owner and mode.
+   * combine the old object's size with the new object's owner and mode. Returns `entry` if it
+   * describes the inode. A data set keeps the old version, whose bytes may be cached and private.
    */
-  async #syncIfChanged(inode: Inode, entry: UfsEntry | undefined): Promise<void> {
+  async #syncIfChanged(inode: Inode, entry: UfsEntry | undefined): Promise<UfsEntry | undefined> {
     const { reader, syncName, leaderTerm } = this.#options;
     const isSame =
       entry !== undefined &&
       (inode.kind !== "file" || entry.fingerprint === inode.source?.fingerprint);
+    if (isSame) return entry;
+    if (isInDataSet(reader, inode.id)) return undefined;
     const link = primaryLinkOf(reader, inode.id);
-    if (!isSame && link !== undefined) await syncName(link.parent, link.name, leaderTerm.signal);
+    if (link !== undefined) await syncName(link.parent, link.name, leaderTerm.signal);
+    return entry;
   }
 
   async #stat(

@@ -13,6 +13,7 @@ import { tombstoneKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
 import { mountOf, mountTargetOf, primaryLinkOf } from "../state/core/queries.ts";
 import { bucketHolding, bucketsOf } from "../state/mounts/buckets.ts";
+import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { baseOf } from "../state/writeback/base-versions.ts";
 import { ufsMayHold } from "../state/writeback/queue.ts";
 import { type AttributeLoaderOptions, possiblePaths } from "./attribute-loader.ts";
@@ -114,7 +115,7 @@ export class PropertyLoader {
 
   /**
    * Returns the properties of the inode's object. If the object turns out to have been replaced,
-   * syncs the inode, so the caller must read the inode again.
+   * syncs the inode, so the caller must read the inode again. In a data set it has no properties.
    * @throws WeirError the UFS's error, unless earlier properties are known
    */
   async load(
@@ -165,6 +166,8 @@ export class PropertyLoader {
     const link = primaryLinkOf(reader, inode.id);
     const isClean = inode.form === "source" && paths.length === 1;
     if (link !== undefined && isClean && result.found?.fingerprint !== inode.source?.fingerprint) {
+      // A data set keeps the old version, whose readers may have no right to the new one.
+      if (isInDataSet(reader, inode.id)) return none;
       await syncName(link.parent, link.name, leaderTerm.signal);
     }
     return result.found?.properties ?? none;

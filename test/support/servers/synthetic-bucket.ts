@@ -21,6 +21,8 @@ export interface DataSet {
   readonly metadata?: Readonly<Record<string, string>>;
   /** Replaces the computed content of every object. */
   readonly content?: Buffer;
+  /** Is part of every ETag, so changing it replaces all objects. */
+  readonly generation?: number;
 }
 
 export interface BucketCounts {
@@ -125,7 +127,7 @@ export class SyntheticBucket {
     if (key === "") return xml(200, kind === "list" ? listing(name, set, url.searchParams) : "");
     const file = firstAtLeast(set, key);
     if (file >= set.files || keyOf(set, file) !== key) return fail(404, "NoSuchKey");
-    const etag = etagOf(file);
+    const etag = etagOf(set, file);
     if ((request.headers["if-match"] ?? etag) !== etag) return fail(412, "PreconditionFailed");
 
     const size = set.fileBytes;
@@ -199,7 +201,7 @@ function listing(name: string, set: DataSet, query: URLSearchParams): string {
     const key = keyOf(set, file);
     const common = key.slice(0, delimiter ? key.indexOf(delimiter, prefix.length) + 1 : 0);
     if (common === "") {
-      const fields = { Key: key, LastModified: modified.toISOString(), ETag: etagOf(file++) };
+      const fields = { Key: key, LastModified: modified.toISOString(), ETag: etagOf(set, file++) };
       rows.push(tag("Contents", tags({ ...fields, Size: set.fileBytes })));
     } else {
       rows.push(tag("CommonPrefixes", tag("Prefix", common)));
@@ -217,8 +219,8 @@ function noCounts(): BucketCounts {
 }
 
 /** The ETag of a multipart upload, which no client takes for an MD5 of the content. */
-function etagOf(file: number): string {
-  return `"${padded(file, 30)}ab-2"`;
+function etagOf({ generation = 0 }: DataSet, file: number): string {
+  return `"${padded(generation, 10)}${padded(file, 20)}ab-2"`;
 }
 
 function padded(number: number, width: number): string {

@@ -4,7 +4,8 @@
  *
  * Invariants
  * 1. A data set is read-only.
- * 2. Only an explicit sync changes or removes an entry that has been loaded.
+ * 2. Only an explicit sync changes or removes an entry that has been loaded. Loading a name may
+ *    still refresh the rights of its directory, since they guard that name.
  * 3. One shared lease on its root covers all its inodes, but not those of a mount below it.
  */
 import { WeirError } from "../../../lib/errors.ts";
@@ -32,7 +33,9 @@ export function isInDataSet(reader: PointReader, id: InodeId): boolean {
 export function withDataSet(reader: PointReader, status: FileStatus): FileStatus {
   const dataSet = dataSetOf(reader, status);
   if (dataSet === undefined) return status;
-  return { ...status, dataSet, isImmutable: status.kind === "file" || undefined };
+  // A writer from before the declaration may still append to the block file (see `statusForOpen`).
+  const isClosed = status.kind === "file" && inodeOf(reader, status.inode)?.lease === undefined;
+  return { ...status, dataSet, isImmutable: isClosed || undefined };
 }
 
 interface Page {

@@ -49,8 +49,10 @@ export class DataSets {
   async enter(directory: InodeId, root: InodeId): Promise<boolean> {
     if (this.covers(directory)) return true;
     const { masters, cache, config } = this.#options;
-    const { table, demand, acquiring } = this.#holder;
-    if (!this.#holder.mayLoadDataSet(root) || demand.isRefused(root, "shared")) return false;
+    const { table, listings, demand, acquiring } = this.#holder;
+    // A full cache must still renew the lease of the directories that it has.
+    const fits = listings.of(directory) !== undefined || this.#holder.mayLoadDataSet(root);
+    if (!fits || demand.isRefused(root, "shared")) return false;
     // A lease that the change feed has yet to confirm would not be helped by another grant.
     if (table.has(root) && table.remainingMs(root) === 0) return false;
     try {

@@ -254,5 +254,6 @@ describe("A Dataset [needs: kubernetes]", function () {
     await assert.rejects(namespace.shell("reader", "touch /photos/x"), /Read-only/);
     assert.match(await weir.weir("fs", "ls", "--as=7:7", "/datasets/photos"), /late/);
     assert.match(await weir.weir("fs", "mounts"), /photos.* immutable /);
+    await assert.rejects(patch({ immutable: false }), /only on a Dataset with readOnly/);
   });
 });

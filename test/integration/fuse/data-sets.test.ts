@@ -10,6 +10,7 @@ import { promisify } from "node:util";
 import pMap from "p-map";
 import { WeirClient } from "../../../src/client/client.ts";
 import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
+import { systemClock } from "../../../src/lib/clock.ts";
 import type { Config } from "../../../src/lib/config/config.ts";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
@@ -213,8 +214,19 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     await epoch();
     await sleep(1.5 * tokenLifetimeMs);
     assert.ok((await assertFree(epoch)) <= 3 * set.files);
-    const cached = inodes.filter((inode) => client.inodes.leases!.status(inode) !== undefined);
-    assert.ok(cached.length > 25 && cached.length <= 100, `${cached.length} files are cached`);
+    const cached = () => inodes.filter((id) => client.inodes.leases!.status(id)).length;
+    assert.ok(cached() > 25 && cached() <= 100, `${cached()} files are cached`);
+
+    // A step of the wall clock looks like a suspended machine, so the lease must be renewed.
+    const clock: { wallMs: () => number } = systemClock;
+    const { wallMs } = clock;
+    clock.wallMs = () => wallMs() + 200;
+    try {
+      assert.equal(cached(), 0);
+      await eventually("a renewal", () => epoch().then(() => cached() > 25), 30_000);
+    } finally {
+      clock.wallMs = wallMs;
+    }
   });
 
   it("changes only with a sync, which the next access sees", async () => {
@@ -264,6 +276,43 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     assert.equal(await count(), 2500);
     await admin.sync(dirname(last));
     assert.equal(await count(), 2498);
+  });
+
+  it("takes neither rights nor properties from an object that has replaced the listed one", async () => {
+    const set = { files: 1, perDirectory: 1, fileBytes: 100, generation: 0, metadata: {} };
+    const path = `/${await bucketSet(set)}/${keyOf(set, 0)}`;
+    const { entries } = await admin.listPage(dirname(path), { limit: 1, namesOnly: true });
+    assert.equal(entries[0]!.status.attributesPending, true);
+    set.generation++;
+    set.metadata = { "weir-mode": "644", note: "new" };
+    const describe = async () => {
+      const { status, properties } = await admin.resolve(path, {
+        forReading: true,
+        withProperties: true,
+      });
+      return [status.mode & 0o777, JSON.stringify(properties).includes("note")];
+    };
+    assert.deepEqual(await describe(), [0o600, false]);
+    await admin.sync(dirname(path));
+    assert.deepEqual(await describe(), [0o644, true]);
+  });
+
+  it("does not call a file immutable that has a writer from before the declaration", async () => {
+    await fs.mkdir(inUfs("written"), { recursive: true });
+    await admin.mounts.add("/written", `file://${inUfs("written")}`);
+    await admin.policies.set("/written", { writeType: "MUST_CACHE" });
+    const file = await fs.open(at("written/f"), "w");
+    try {
+      await file.write("data");
+      await file.sync();
+      await admin.mounts.update("/written", { immutable: true });
+      const { dataSet, isImmutable } = await admin.stat("/written/f");
+      assert.deepEqual([dataSet, isImmutable], [(await admin.stat("/written")).inode, undefined]);
+    } finally {
+      // The last commit is refused, because the mount is read-only by now.
+      await file.close().catch(() => undefined);
+    }
+    assert.equal(await read(at("written/f")), "data");
   });
 
   it("shows each user only what its rights allow, also after they change", async () => {

@@ -123,7 +123,7 @@ services:
       WEIR_WORKER_HOST: worker-1
       # Each hanging UFS call occupies a thread.
       UV_THREADPOOL_SIZE: "32"
-      # Return large buffers to the operating system as soon as they are freed.
+      # Return large buffers to the operating system, but reuse those of single messages.
       MALLOC_MMAP_THRESHOLD_: "4194304"
       MALLOC_TRIM_THRESHOLD_: "16777216"
     healthcheck:

@@ -83,7 +83,7 @@ worker:
   # Slower disk tiers, each with the same keys as `storage`.
   extraTiers: []
   # The memory request defaults to 1.25 × memory.size + 512Mi. A limit must also exceed
-  # 2 × memory.size.
+  # 2 × memory.size, and leave another 512Mi for fetches from the UFS.
   resources:
     requests: { cpu: 100m }
   # Time to move dirty data from memory to disk, in addition to config.worker.shutdownTimeoutMs.

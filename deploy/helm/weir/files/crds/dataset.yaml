@@ -78,7 +78,7 @@ spec:
                   default: false
                   x-kubernetes-validations: [*immutable]
                 immutable:
-                  description: Declares that the storage does not change, so that pods can cache all its metadata. Implies readOnly.
+                  description: Declares that the storage changes only before an explicit sync, so that pods can cache all its metadata. Implies readOnly.
                   type: boolean
                   default: false
                 shared:

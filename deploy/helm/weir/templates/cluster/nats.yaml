@@ -21,7 +21,7 @@ spec:
               {{- .Files.Get "files/run-nats.sh" | replace "$" "$$" | trim | nindent 14 }}
           {{- include "weir.environment" $nats | nindent 10 }}
             - { name: POD_HOST, value: $(POD_NAME).{{ include "weir.domain" $nats }} }
-            # Less garbage collection improves throughput.
+            # Fewer garbage collections and page faults improve throughput.
             - { name: GOGC, value: "400" }
             - { name: GODEBUG, value: madvdontneed=0 }
           ports:

@@ -29,7 +29,7 @@ spec:
             - { name: WEIR_WORKER_CONTAINER_READS, value: "true" }
             # Each hanging UFS call occupies a thread.
             - { name: UV_THREADPOOL_SIZE, value: "32" }
-            # Return large buffers to the operating system as soon as they are freed.
+            # Return large buffers to the operating system, but reuse those of single messages.
             - { name: MALLOC_MMAP_THRESHOLD_, value: "4194304" }
             - { name: MALLOC_TRIM_THRESHOLD_, value: "16777216" }
           ports:

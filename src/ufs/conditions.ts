@@ -44,5 +44,5 @@ export async function passesTimeTest(
 ): Promise<boolean> {
   if (test === undefined || test(file)) return true;
   const noted = (await ufs.notedTimes?.(file.path, file.fingerprint)) ?? [];
-  return noted.some((mtime) => test({ mtime }));
+  return noted.some(test);
 }

@@ -54,6 +54,8 @@ export interface UfsStat {
   readonly isPostdated?: true;
   /** No stored mtime is known for the object, so `mtime` is its time of writing. */
   readonly isWriteTime?: true;
+  /** Nobody has set the stored mtime. It is the time of writing of the object that was copied. */
+  readonly isCopiedTime?: true | undefined;
   /** Listings show the object under another name. Only queued changes may still use this one. */
   readonly isUnlisted?: true;
 }
@@ -121,6 +123,8 @@ export interface UfsAttributes {
   readonly uid?: number | undefined;
   readonly gid?: number | undefined;
   readonly mtime?: UfsTimestamp | undefined;
+  /** See `UfsStat`. Only object stores record it. */
+  readonly isCopiedTime?: true | undefined;
 }
 
 export interface DirectoryAttributes extends UfsAttributes {
@@ -169,7 +173,10 @@ export interface RetainOptions {
   readonly must: boolean;
 }
 
-export type TimeTest = (object: Pick<UfsStat, "mtime" | "isPostdated" | "isWriteTime">) => boolean;
+export type StoredTime = Pick<UfsStat, "mtime" | "isCopiedTime">;
+export type TimeTest = (
+  object: StoredTime & Pick<UfsStat, "isPostdated" | "isWriteTime">,
+) => boolean;
 
 /**
  * What to delete: a single entry that is not a directory, or a directory provided that it is empty.
@@ -382,7 +389,7 @@ export interface UnderFileSystem {
    * If a bucket did not let Weir store an mtime with the file that has `fingerprint`, returns the
    * mtimes that the file stands for. Returns none once another program has written it again.
    */
-  notedTimes?(path: string, fingerprint: string): Promise<readonly UfsTimestamp[]>;
+  notedTimes?(path: string, fingerprint: string): Promise<readonly StoredTime[]>;
   /** Returns the properties of a file, for a `write` to another UFS; undefined if it is missing. */
   propertiesOf?(path: string): Promise<PortableProperties | undefined>;
   /**

@@ -95,13 +95,15 @@ describe("a sweep", function () {
       for (const [name, at] of Object.entries({ kept: keptAt, gone: keptAt, later: new Date(0) })) {
         const Metadata = {
           "weir-written": signatureOf({ at, head, properties }),
-          "weir-times": "5.6",
+          "weir-times": "5.000000006",
         };
         const note = { Bucket, Key: noteOf(name), Body: Buffer.alloc(0), Metadata };
         await client.send(new PutObjectCommand(note));
       }
       await ufs.sweep!(notesDirectory, anyAge);
-      assert.deepEqual(await ufs.notedTimes!("d/kept", fingerprint), [{ sec: 5, nsec: 6 }]);
+      assert.deepEqual(await ufs.notedTimes!("d/kept", fingerprint), [
+        { mtime: { sec: 5, nsec: 6 } },
+      ]);
       await ufs.close();
       assert.deepEqual(
         (await list()).map(({ Key }) => Key),

@@ -147,11 +147,17 @@ interface ObjectTime {
   readonly mtime: Timestamp;
   readonly isPostdated?: true;
   readonly isWriteTime?: true;
+  readonly isCopiedTime?: true | undefined;
 }
 
-/** Returns whether an object was given this mtime, and not merely written in that second. */
-export function hasGivenTime(given: Timestamp, { mtime, isWriteTime }: ObjectTime): boolean {
-  return isWriteTime !== true && isStoredAs(given, mtime);
+/** Returns whether this mtime is stored with an object, which was not merely written in that second. */
+export function hasStoredTime(stored: Timestamp, { mtime, isWriteTime }: ObjectTime): boolean {
+  return isWriteTime !== true && isStoredAs(stored, mtime);
+}
+
+/** Returns whether an object was given this mtime, and is no copy of one written in that second. */
+export function hasGivenTime(given: Timestamp, time: ObjectTime): boolean {
+  return time.isCopiedTime !== true && hasStoredTime(given, time);
 }
 
 /** Returns whether Weir has given this mtime to an object of `base`. */
@@ -162,10 +168,10 @@ export function isGivenTime({ givenMtime, uploads }: BaseVersion, mtime: Timesta
 
 /** Returns whether an object with this `mtime` was written after the change of its name. */
 export function isRewritten(base: BaseVersion, time: ObjectTime): boolean {
-  const { mtime, isWriteTime } = time;
+  const { mtime } = time;
   const isLater = isInLaterTimes(base, time);
   // Weir's own object has such an mtime in its metadata or its time note.
-  if (isGivenTime(base, mtime)) return isLater && isWriteTime === true;
+  if (isGivenTime(base, mtime)) return isLater && !hasGivenTime(mtime, time);
   const known = [base.foundTimes, base.object?.mtime].flat();
   if (known.some((each) => each !== undefined && isStoredAs(each, mtime))) return false;
   return isLater || base.foundTimes !== undefined;

@@ -43,6 +43,7 @@ import {
   type StatHint,
   type SweepOptions,
   type SweepPage,
+  type StoredTime,
   type UfsAttributes,
   type UfsPage,
   type UfsStat,
@@ -92,7 +93,7 @@ export class ObjectFileSystem implements UnderFileSystem {
     this.#maxHoleBytes = holeLimit;
   }
 
-  async notedTimes(path: string): Promise<readonly UfsTimestamp[]> {
+  async notedTimes(path: string): Promise<readonly StoredTime[]> {
     const operation = cannot(this, "stat", path);
     return notedTimes(this.#store, (await this.#locate(path, operation)).key, operation);
   }

@@ -11,7 +11,7 @@ import { notesDirectory } from "../../lib/reserved-names.ts";
 import { encodeTarget, maxKeyBytes, maxTargetBytes } from "../../lib/s3-limits.ts";
 import { latin1Of, percentDecoded, replacedName } from "../paths.ts";
 import { plainModeOf } from "../permissions.ts";
-import type { UfsAttributes, UfsTimestamp } from "../types.ts";
+import type { StoredTime, UfsAttributes, UfsTimestamp } from "../types.ts";
 
 export const defaultFileMode = 0o644;
 
@@ -83,24 +83,34 @@ export function toMetadata(attributes: UfsAttributes): Record<string, string> {
   if (mode !== undefined) metadata["weir-mode"] = (mode & 0o1777).toString(8);
   if (attributes.uid !== undefined) metadata["weir-uid"] = String(attributes.uid);
   if (attributes.gid !== undefined) metadata["weir-gid"] = String(attributes.gid);
-  if (attributes.mtime !== undefined) {
-    const { sec, nsec } = attributes.mtime;
-    metadata["weir-mtime"] = `${sec}.${String(nsec).padStart(9, "0")}`;
-  }
+  const { mtime } = attributes;
+  if (mtime !== undefined) metadata["weir-mtime"] = encodeTime({ ...attributes, mtime });
   return metadata;
 }
 
 /** Decodes attributes from object metadata, ignoring invalid values. */
 export function fromMetadata(metadata: Readonly<Record<string, string>>): UfsAttributes {
   const mode = /^[0-7]{1,7}$/.exec(metadata["weir-mode"] ?? "");
-  const mtime = /^(-?\d{1,15})\.(\d{9})$/.exec(metadata["weir-mtime"] ?? "");
   return {
     // Keep only the permission and sticky bits: anyone with write access can forge this metadata.
     mode: mode === null ? undefined : Number.parseInt(mode[0], 8) & 0o1777,
     uid: idOf(metadata["weir-uid"]),
     gid: idOf(metadata["weir-gid"]),
-    mtime: mtime === null ? undefined : { sec: Number(mtime[1]), nsec: Number(mtime[2]) },
+    ...decodeTime(metadata["weir-mtime"] ?? ""),
   };
+}
+
+/** A time that was only the bucket's has no fraction, unlike any mtime that was set. */
+export function encodeTime({ mtime: { sec, nsec }, isCopiedTime }: StoredTime): string {
+  return isCopiedTime && nsec === 0 ? `${sec}` : `${sec}.${String(nsec).padStart(9, "0")}`;
+}
+
+/** Returns undefined if the text is invalid. */
+export function decodeTime(text: string): StoredTime | undefined {
+  const [, sec, nsec] = /^(-?\d{1,15})(?:\.(\d{9}))?$/.exec(text) ?? [];
+  if (sec === undefined) return undefined;
+  const mtime = { sec: Number(sec), nsec: Number(nsec ?? 0) };
+  return nsec === undefined ? { mtime, isCopiedTime: true } : { mtime };
 }
 
 /** Parses a uid or gid. Returns undefined if it is missing or invalid. */

@@ -370,7 +370,7 @@ async function ageOf(
   );
   const given =
     fromMetadata(target.head.Metadata ?? {}).mtime ??
-    (await notedTimes(store, target.key, operation)).at(-1);
+    (await notedTimes(store, target.key, operation)).at(-1)?.mtime;
   const order = given && (given.sec - mtime.sec || given.nsec - mtime.nsec);
   if (order !== undefined && order <= 0) return order < 0 ? "earlier" : "same";
   const { LastModified: written } = target.head;

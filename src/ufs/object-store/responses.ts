@@ -107,10 +107,11 @@ export function hasTime(
   isExpected: TimeTest | undefined,
 ): boolean {
   const written = { sec: timestampOf(LastModified).sec, nsec: 0 };
-  const { mtime } = fromMetadata(Metadata);
+  const { mtime, isCopiedTime } = fromMetadata(Metadata);
   return (
     isExpected === undefined ||
-    (mtime !== undefined && isExpected({ mtime, ...postdating(mtime, LastModified) })) ||
+    (mtime !== undefined &&
+      isExpected({ mtime, isCopiedTime, ...postdating(mtime, LastModified) })) ||
     isExpected({ mtime: written, isWriteTime: true })
   );
 }
@@ -139,14 +140,14 @@ export function hiddenCopyMetadata(head: Head): Record<string, string> | undefin
 
 /**
  * Returns metadata that preserves an object's mtime in a copy. If the object's metadata has no
- * mtime, its LastModified time is stored there. A given `mtime` replaces both.
+ * mtime, its LastModified time is stored there, marked as such. A given `mtime` replaces both.
  */
 export function withMtime(
   head: Head,
   metadata = head.Metadata,
   mtime?: UfsTimestamp,
 ): Record<string, string> {
-  const written = toMetadata({ mtime: timestampOf(head.LastModified) });
+  const written = toMetadata({ mtime: timestampOf(head.LastModified), isCopiedTime: true });
   return { ...written, ...metadata, ...toMetadata({ mtime }) };
 }
 
@@ -154,7 +155,7 @@ export function withMtime(
 export function statOf(head: Head, { attributes, owner }: AttributeOptions): UfsStat {
   const metadata = head.Metadata ?? {};
   const target = targetOf(metadata);
-  const { mtime } = fromMetadata(metadata);
+  const { mtime, isCopiedTime } = fromMetadata(metadata);
   const { mode, uid, gid } = fromMetadata(attributes ? metadata : {});
   return {
     kind: target === undefined ? "file" : "symlink",
@@ -167,6 +168,7 @@ export function statOf(head: Head, { attributes, owner }: AttributeOptions): Ufs
     target,
     hasDefaultRights: (mode ?? uid ?? gid) === undefined,
     ...(mtime === undefined ? { isWriteTime: true } : postdating(mtime, head.LastModified)),
+    ...(isCopiedTime && { isCopiedTime }),
   };
 }
 

@@ -10,8 +10,8 @@
  */
 import { undefinedOn } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
-import type { TimeTest, UfsTimestamp } from "../types.ts";
-import { noteKey } from "./keys.ts";
+import type { StoredTime, TimeTest } from "../types.ts";
+import { decodeTime, encodeTime, noteKey } from "./keys.ts";
 import { inspect, isResultOf, type Receipt, signatureOf } from "./own-writes.ts";
 import type { ObjectProperties } from "./properties.ts";
 import { hasTime, type ObjectHead } from "./responses.ts";
@@ -23,7 +23,7 @@ const [writtenName, timesName] = ["weir-written", "weir-times"];
 const maxTimes = 8;
 
 export interface Written extends Receipt {
-  readonly mtime: UfsTimestamp;
+  readonly time: StoredTime;
   readonly properties: ObjectProperties;
   /** For a copy, the key of the original. */
   readonly source?: string;
@@ -33,7 +33,7 @@ export interface Written extends Receipt {
 export async function noteTime(
   store: ObjectStore,
   key: string,
-  { mtime, source, ...write }: Written,
+  { time, source, ...write }: Written,
   operation: string,
 ): Promise<void> {
   const note = timeNoteKey(store, key);
@@ -44,7 +44,7 @@ export async function noteTime(
   ]);
   // Another program may already have replaced the object.
   if (written === undefined || !isResultOf(written, write)) return;
-  const [first, ...later] = [...inherited, mtime].map(({ sec, nsec }) => `${sec}.${nsec}`);
+  const [first, ...later] = [...inherited, time].map(encodeTime);
   const times = [first, ...later.slice(1 - maxTimes)].join(" ");
   await store.putEmpty(
     note,
@@ -58,15 +58,14 @@ export async function notedTimes(
   store: ObjectStore,
   key: string,
   operation: string,
-): Promise<UfsTimestamp[]> {
+): Promise<StoredTime[]> {
   const at = timeNoteKey(store, key);
   if (at === undefined) return [];
   const note = (await store.head(at, operation).catch(undefinedOn("NameTooLong")))?.Metadata;
   if (note?.[writtenName] === undefined) return [];
   const found = await inspect(store, key, operation);
   if (found === undefined || note[writtenName] !== signatureOf(found)) return [];
-  const times = (note[timesName] ?? "").matchAll(/(-?\d{1,15})\.(\d{1,9})/g);
-  return Array.from(times, ([, sec, nsec]) => ({ sec: Number(sec), nsec: Number(nsec) }));
+  return (note[timesName] ?? "").split(" ").flatMap((text) => decodeTime(text) ?? []);
 }
 
 /** Like `hasTime`, but consults the time note of an object that fails the test. */
@@ -77,7 +76,7 @@ export async function standsForTime(
   operation: string,
 ): Promise<boolean> {
   if (isExpected === undefined || hasTime(head, isExpected)) return true;
-  return (await notedTimes(store, key, operation)).some((mtime) => isExpected({ mtime }));
+  return (await notedTimes(store, key, operation)).some(isExpected);
 }
 
 /** If `key`, without the notes' directory, is that of a time note, returns its object's key. */

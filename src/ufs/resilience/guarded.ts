@@ -35,6 +35,7 @@ import type {
   StatHint,
   SweepOptions,
   SweepPage,
+  StoredTime,
   UfsAttributes,
   UfsPage,
   UfsStat,
@@ -116,7 +117,7 @@ export class GuardedUfs implements UnderFileSystem {
     );
   }
 
-  notedTimes(path: string, fingerprint: string): Promise<readonly UfsTimestamp[]> {
+  notedTimes(path: string, fingerprint: string): Promise<readonly StoredTime[]> {
     return this.#lookup(
       cannot(this, "stat", path),
       undefined,

@@ -212,14 +212,15 @@ export class Bucket extends ObjectStore {
   /** Records the mtime in its properties if the object that was just written lacks it. */
   async #noteIfRetimed(
     key: string,
-    written: Omit<Written, "mtime">,
+    written: Omit<Written, "time">,
     operation: string,
   ): Promise<void> {
     if (!this.#retimed.delete(key)) return;
-    const { mtime } = fromMetadata(written.properties.Metadata ?? {});
+    const { mtime, isCopiedTime } = fromMetadata(written.properties.Metadata ?? {});
     if (mtime === undefined) return;
+    const time = { mtime, isCopiedTime };
     // Failing would not help: a retry would take the object for another program's.
-    await noteTime(this, key, { ...written, mtime }, operation).catch(() => undefined);
+    await noteTime(this, key, { ...written, time }, operation).catch(() => undefined);
   }
 
   /**

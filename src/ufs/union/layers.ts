@@ -346,7 +346,8 @@ export class UnionLayers {
     }
     const { size, fingerprint, mtime } = stat;
     const content = source.ufs.read(path, { offset: 0, length: size, fingerprint });
-    const attributes = { ...rightsOf(stat), mtime };
+    const isCopiedTime = stat.isWriteTime ?? stat.isCopiedTime;
+    const attributes = { ...rightsOf(stat), mtime, isCopiedTime };
     const properties = await propertiesIn(source, path);
     const now = await target.ufs.write(path, content, {
       size,

@@ -41,6 +41,7 @@ import type {
   Removal,
   SweepOptions,
   SweepPage,
+  StoredTime,
   TimeTest,
   UfsPage,
   UfsStat,
@@ -89,7 +90,7 @@ export class UnionFileSystem implements UnderFileSystem {
     this.readOnly = this.#layers.write.ufs.readOnly;
   }
 
-  async notedTimes(path: string, fingerprint: string): Promise<readonly UfsTimestamp[]> {
+  async notedTimes(path: string, fingerprint: string): Promise<readonly StoredTime[]> {
     const version = parseUnionFingerprint(fingerprint);
     const layer = this.#layers.all.find(({ name }) => name === version.layer);
     return (await layer?.ufs.notedTimes?.(path, version.own)) ?? [];

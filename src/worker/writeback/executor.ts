@@ -12,6 +12,7 @@ import {
   type ObjectVersion,
   refusedNameCodes,
   hasGivenTime,
+  hasStoredTime,
   isStoredAs,
   isRewritten,
 } from "../../rpc/protocol/conflicts.ts";
@@ -208,7 +209,7 @@ export class WritebackExecutor {
     if (seen === undefined) return { expected: null };
     const isOurs = !(await this.#isLater(seen, base)) && (await this.#checks.isOurs(seen, base));
     const isExpectedTime: TimeTest = (now) =>
-      seen.isWriteTime ? isStoredAs(seen.mtime, now.mtime) : hasGivenTime(seen.mtime, now);
+      seen.isWriteTime ? isStoredAs(seen.mtime, now.mtime) : hasStoredTime(seen.mtime, now);
     return (isOurs || (await isIdentical(seen))) && { expected: seen.fingerprint, isExpectedTime };
   }
 
@@ -449,7 +450,7 @@ export class WritebackExecutor {
       const moved = { ...source, mtime: copyMtime ?? source.mtime };
       // A delete or upload that follows would take another program's equal bytes for the copy.
       const isCopyTime: TimeTest = (object) =>
-        hasGivenTime(moved.mtime, object) || !isRewritten(targetBase!, object);
+        hasStoredTime(moved.mtime, object) || !isRewritten(targetBase!, object);
       const condition = await this.#replaceable(
         to,
         targetBase,

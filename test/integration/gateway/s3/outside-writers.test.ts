@@ -723,6 +723,34 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       assert.deepEqual(await finalKeys(), ["a"]);
     });
 
+    for (const kind of ["default", "unreadable tags"]) {
+      it(`spares its copies of the same bytes from the second of an mtime that it has set (${kind})`, async () => {
+        const name = `given-${kind.slice(0, 3)}`;
+        const all = ["a", "b", "d/a", "d/b"];
+        const finalKeys = await mountNew(name, all);
+        const sec = Math.floor(Date.now() / 1000) + 5;
+        for (const key of all)
+          await parts.admin.setAttributes(`/${name}/${key}`, { mtime: { sec, nsec: 0 } });
+        await drained();
+        // No attempt may see an object before it is written again.
+        refused = /^(PUT|DELETE|POST) |^HEAD .*\/[ab]$/;
+        for (const key of ["a", "b"])
+          await parts.admin.setAttributes(`/${name}/${key}`, { mode: 0o600 });
+        await parts.admin.rename(`/${name}/d`, `/${name}/e`);
+        for (const key of ["a", "b", "e/a", "e/b"]) await parts.admin.remove(`/${name}/${key}`);
+        await sleep(Math.max(0, sec * 1000 - Date.now()));
+        for (const Key of ["a", "d/a"]) {
+          const object = { Bucket: finalKeys.bucket, Key };
+          await eventually("an object of that second", async () => {
+            await direct.putObject({ ...object, Body: "same" });
+            return Number((await direct.headObject(object)).LastModified) >= sec * 1000;
+          });
+        }
+        refused = kind === "default" ? undefined : /^GET .*tagging/;
+        assert.deepEqual(await finalKeys(), ["a", "e/a"]);
+      });
+    }
+
     it("spares the same bytes at the target of a directory rename", async () => {
       const finalKeys = await mountNew("twins", ["d/a", "d/b", "d/c"]);
       const { bucket } = finalKeys;

@@ -25,7 +25,7 @@ interface Options extends Omit<LocalClusterOptions, "directory"> {
 
 export class CountedCluster {
   cluster!: LocalCluster;
-  #bucket!: SyntheticBucket;
+  bucket!: SyntheticBucket;
   /** The FUSE mounts, by the name of their directory. */
   readonly #mounts = new Map<string, ControlledProcess>();
   #passes = 0;
@@ -36,7 +36,7 @@ export class CountedCluster {
     before(async () => {
       directory = await mkdtemp(join(tmpdir(), "weir-reads-"));
       await chmod(directory, 0o755);
-      this.#bucket = await SyntheticBucket.start({ latencyMs, bytesPerSecond: 50e6 });
+      this.bucket = await SyntheticBucket.start({ latencyMs, bytesPerSecond: 50e6 });
       this.cluster = await LocalCluster.start({
         directory,
         masters: 1,
@@ -50,7 +50,7 @@ export class CountedCluster {
         const point = join(directory, name);
         if ((await mountedAt(point)) !== undefined) await unmount(point, { lazy: true });
       }
-      await Promise.all([this.#bucket.close(), this.cluster?.close()]);
+      await Promise.all([this.bucket.close(), this.cluster?.close()]);
       await rm(directory, { recursive: true });
     });
   }
@@ -70,8 +70,8 @@ export class CountedCluster {
 
   /** Mounts a new bucket at the top-level directory of the same name, and returns the name. */
   async attach(set: DataSet, flag = "--read-only"): Promise<string> {
-    const name = this.#bucket.add(set);
-    const options = Object.entries(this.#bucket.mountOptions).flatMap((o) => ["-o", o.join("=")]);
+    const name = this.bucket.add(set);
+    const options = Object.entries(this.bucket.mountOptions).flatMap((o) => ["-o", o.join("=")]);
     await this.command("fs", "mount", `/${name}`, `s3://${name}`, flag, ...options);
     await this.takeCounts();
     return name;
@@ -95,7 +95,7 @@ export class CountedCluster {
         statfs(this.cluster.config.fuse.mountPoint),
         ...this.cluster.workers.map(metricsOf),
       ]);
-    return settledCounts(this.#bucket, roundTrip);
+    return settledCounts(this.bucket, roundTrip);
   }
 
   /** Asserts that an epoch over a loaded immutable data set reaches neither the UFS nor the log. */

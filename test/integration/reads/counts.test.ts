@@ -48,7 +48,6 @@ for (const shortCircuit of [true, false]) {
     for (const [title, each, limit] of [
       ["headers", headers, 10],
       ["ranges", ranges, 4],
-      ["scan", scan, 1.05],
     ] as const) {
       it(`${title}: fetches at most ${limit} bytes per byte, and nothing again`, async () => {
         const name = await world.attach(each.set);
@@ -56,6 +55,16 @@ for (const shortCircuit of [true, false]) {
         assertCached(await world.read(name, each));
       });
     }
+
+    it("scan: fetches at most 1.05 bytes per byte with 8 GETs at once, and nothing again", async () => {
+      const name = await world.attach(scan.set);
+      // A reader with fewer GETs in flight would get no further than this.
+      world.bucket.holdUntilConcurrent({ fromOffset: 128 * 2 ** 20, count: 8 });
+      const counts = await world.read(name, scan);
+      assertBytes(counts, scan, 1.05);
+      assert.ok(counts.maxInFlight >= 8, JSON.stringify(counts));
+      assertCached(await world.read(name, scan));
+    });
 
     for (const [title, each, limit] of [
       ["sample", sample, 3.2],

@@ -58,7 +58,8 @@ def read_all(_):
                 stream.seek(offset)
                 verify(stream, file, offset, length)
                 # Otherwise the kernel's page cache would serve the next pass. Dropping the whole
-                # file could interrupt another thread's read, which the kernel then reads ahead of.
+                # file can take the last pages of another thread's read. The kernel then sees cached
+                # pages before a miss, and reads past the range (page_cache_sync_ra).
                 os.posix_fadvise(stream.fileno(), offset, length, os.POSIX_FADV_DONTNEED)
         count += 1
     return count

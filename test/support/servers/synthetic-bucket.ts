@@ -61,6 +61,7 @@ export class SyntheticBucket {
   });
   #counts = noCounts();
   #inFlight = 0;
+  #barrier: ((offset: number) => Promise<void> | undefined) | undefined;
 
   private constructor(options: BucketOptions) {
     this.#options = options;
@@ -95,6 +96,19 @@ export class SyntheticBucket {
     const name = `set-${this.#sets.size + 1}`;
     this.#sets.set(name, set);
     return name;
+  }
+
+  /** Holds GETs from `fromOffset` on, until `count` of them with different offsets have arrived. */
+  holdUntilConcurrent({ fromOffset, count }: { fromOffset: number; count: number }): void {
+    const offsets = new Set<number>();
+    let resolve: () => void;
+    const promise = new Promise<void>((each) => (resolve = each));
+    this.#barrier = (offset) => {
+      if (offset < fromOffset) return undefined;
+      if (offsets.add(offset).size === count) resolve();
+      return promise;
+    };
+    void promise.then(() => (this.#barrier = undefined));
   }
 
   /** Returns the counts and resets them. */
@@ -135,6 +149,7 @@ export class SyntheticBucket {
     const from = !range ? 0 : first ? Number(first) : Math.max(0, size - Number(last));
     const to = first && last ? Math.min(size, Number(last) + 1) : size;
     if (range && from >= to) return fail(416, "InvalidRange");
+    await this.#barrier?.(from);
     for (const [field, value] of Object.entries(set.metadata ?? {})) {
       response.setHeader(`x-amz-meta-${field}`, value);
     }

@@ -3,6 +3,7 @@
  * groups called parts. Once enough of the directory is in use, or it is read in order, reading a
  * file triggers a prefetch of its part and the next one. Does no I/O.
  */
+import { LRUCache } from "lru-cache";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { filesPerRead, maxBulkLoadFiles, nearNames } from "../../rpc/protocol/bulk-reads.ts";
@@ -18,6 +19,8 @@ export const idleMs = 60_000;
 const repeatMs = 5000;
 /** Sorting the names of a changing directory is expensive, so it is done at most this often. */
 const resortMs = 1000;
+/** Limit on the files that all scans remember. A scan can outlive its listing, and keeps its names. */
+const maxFiles = 2_000_000;
 
 export interface Part {
   /** The directory entry that precedes `names`; undefined at the start of the directory. */
@@ -45,6 +48,11 @@ export class DirectoryScan {
   #sortedMs = Number.NEGATIVE_INFINITY;
   #readMs = Number.NEGATIVE_INFINITY;
 
+  /** The memory in use, in files. */
+  get size(): number {
+    return 100 + Math.max(this.#read.size, this.#names.length);
+  }
+
   wasRead(inode: InodeId): boolean {
     return this.#read.has(inode);
   }
@@ -52,7 +60,8 @@ export class DirectoryScan {
   /** Records a file's first read after an open. */
   onRead(inode: InodeId, nowMs: number): void {
     const isMostlyRead = this.#read.size >= Math.max(leadingReads, this.#names.length / 2);
-    if ((isMostlyRead && this.#read.has(inode)) || nowMs - this.#readMs > idleMs) {
+    const isOver = (isMostlyRead && this.#read.has(inode)) || this.#read.size >= maxFiles;
+    if (isOver || nowMs - this.#readMs > idleMs) {
       this.#read.clear();
       this.#parts.clear();
       this.#places = [];
@@ -104,5 +113,20 @@ export class DirectoryScan {
     for (const first of this.#parts.keys()) {
       if ((this.#placeOf(first) ?? 1) % maxBulkLoadFiles !== 0) this.#parts.delete(first);
     }
+  }
+}
+
+/** The scans of the directories that were read most recently. */
+export class DirectoryScans {
+  readonly #scans = new LRUCache<InodeId, DirectoryScan>({ maxSize: maxFiles });
+
+  get(directory: InodeId): DirectoryScan | undefined {
+    return this.#scans.peek(directory);
+  }
+
+  /** Stores a scan after each use. The cache takes the size only of a new entry. */
+  keep(directory: InodeId, scan: DirectoryScan): void {
+    this.#scans.delete(directory);
+    this.#scans.set(directory, scan, { size: Math.min(scan.size, maxFiles) });
   }
 }

@@ -22,7 +22,7 @@ import type { Entry, Listing } from "../directory-leases/listings.ts";
 import { PageLoader, type PageLoaderOptions } from "../directory-leases/page-loader.ts";
 import type { LocatedPages } from "../read/located-pages.ts";
 import type { ReplicaChoice } from "../read/replica-choice.ts";
-import { DirectoryScan, idleMs, type Part } from "./directory-scan.ts";
+import { DirectoryScan, DirectoryScans, idleMs, type Part } from "./directory-scan.ts";
 import { Scheduler, type SchedulerOptions } from "./scheduler.ts";
 import { batchesOf, isSmallSize, rangeOf, type SmallFile, smallFileOf } from "./small-file.ts";
 
@@ -32,7 +32,7 @@ const fetchesAtOnce = 4;
 const minFiles = 4;
 /** Queued small files are dropped once none has been read for this long. */
 const abandonMs = 20_000;
-/** Number of directories, and of partitions, whose reads are remembered. */
+/** Number of partitions whose reads are remembered. */
 const maxRemembered = 20_000;
 
 export interface PrefetcherOptions extends PageLoaderOptions, SchedulerOptions {
@@ -46,7 +46,7 @@ export interface PrefetcherOptions extends PageLoaderOptions, SchedulerOptions {
 export class Prefetcher {
   readonly scheduler: Scheduler;
   readonly #options: PrefetcherOptions;
-  readonly #scans = lru<InodeId, DirectoryScan>(maxRemembered);
+  readonly #scans = new DirectoryScans();
   #smallReadMs = Number.NEGATIVE_INFINITY;
   /** When partitions were read. Their cached layouts may still show them as uncached. */
   readonly #partitionReadMs = lru<InodeId, number>(maxRemembered);
@@ -80,13 +80,13 @@ export class Prefetcher {
     const directory = entry?.listing.directory ?? leaseHolder.demand.parents.get(file.inode);
     if (directory === undefined) return;
     const scan = this.#scans.get(directory) ?? new DirectoryScan();
-    this.#scans.set(directory, scan);
     this.#smallReadMs = clock.monotonicMs();
     // Reads from before the lease count too, because each file that is read on demand costs more.
     scan.onRead(file.inode, this.#smallReadMs);
-    if (entry === undefined) return;
-    const { listing, name } = entry;
-    for (const part of scan.partsAt(listing, name, this.#has(file))) {
+    const parts = entry ? scan.partsAt(entry.listing, entry.name, this.#has(file)) : [];
+    this.#scans.keep(directory, scan);
+    for (const part of parts) {
+      const { listing } = entry!;
       const entries = part.names.flatMap((each) => listing.entries.get(each) ?? []);
       const mayCache = layout.cache !== false;
       const batch = this.scheduler.enqueue(() => this.#prefetch(listing, part, entries, mayCache));
@@ -158,7 +158,7 @@ export class Prefetcher {
   }
 
   #isWanted({ listing, inode }: Entry): boolean {
-    return this.#isActive && this.#scans.peek(listing.directory)?.wasRead(inode) === false;
+    return this.#isActive && this.#scans.get(listing.directory)?.wasRead(inode) === false;
   }
 
   async #prefetch(listing: Listing, part: Part, entries: Entry[], mayCache: boolean) {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { DirectoryScan } from "../../../src/client/prefetch/directory-scan.ts";
+import { DirectoryScan, DirectoryScans } from "../../../src/client/prefetch/directory-scan.ts";
 import { UnreadFiles } from "../../../src/client/prefetch/unread-files.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 
@@ -36,6 +36,19 @@ describe("The selection of files to prefetch", () => {
     for (const place of [300, 300, 301, 300]) assert.deepEqual(startsOf(place, 0), []);
     for (const place of [302, 303]) assert.deepEqual(startsOf(place, 100_000), []);
     assert.deepEqual(startsOf(304, 100_000), ["0256", "0384"]);
+  });
+
+  it("remembers a bounded number of files, however large the directories are", () => {
+    const scans = new DirectoryScans();
+    const directories = Array.from({ length: 1000 }, (_, i) => i as InodeId);
+    for (const directory of directories) {
+      const scan = new DirectoryScan();
+      scans.keep(directory, scan);
+      read(scan, 0);
+      scans.keep(directory, scan);
+    }
+    const kept = directories.filter((directory) => scans.get(directory) !== undefined);
+    assert.deepEqual(kept, directories.slice(-198));
   });
 
   it("displaces only those unread files that are old", () => {

@@ -6,7 +6,7 @@
  * Invariants
  * 1. How far a stream reads ahead depends on the reads alone, never on what is cached.
  * 2. Nothing is fetched beyond the range given to `expect`.
- * 3. Parts never overlap. Only a part that a read is waiting for may exceed the memory budget.
+ * 3. Parts never overlap. Only the pages that a read has asked for may exceed the memory budget.
  */
 import { recycle } from "../../blocks/nats-connection/message-buffers.ts";
 import { pageBytes } from "../../blocks/pages.ts";
@@ -256,7 +256,7 @@ export class ReadAhead {
     position: number,
   ): Promise<{ length: number; isCopied: boolean }> {
     const isMiss = (this.#partFrom(position)?.start ?? Infinity) > position;
-    if (isMiss) this.advance(read, position, true);
+    if (isMiss) this.advance(read, position, target.length);
     const part = this.#partFrom(position);
     if (part === undefined || part.start > position) throw switched();
     const length = Math.min(target.length, part.end - position);
@@ -280,13 +280,13 @@ export class ReadAhead {
   }
 
   /** Starts the parts of the window at `position`. After a miss, looks for gaps in the window. */
-  advance({ stream, wantedEnd, limit }: Read, position: number, isMiss = false): void {
+  advance({ stream, wantedEnd, limit }: Read, position: number, missBytes = 0): void {
     if (this.#isClosed) return;
     if (!this.#streams.has(stream)) this.#use(stream);
     for (const part of stream.parts) if (part.end + jitterBytes < position) stream.drop(part);
     const windowBytes = clamp(position - stream.start, minWindowBytes, maxWindowBytes);
     const partBytes = Math.min(2 ** Math.floor(Math.log2(windowBytes / minParts)), maxPartBytes);
-    let at = isMiss ? position : Math.max(position, stream.next);
+    let at = missBytes > 0 ? position : Math.max(position, stream.next);
     while (at < Math.min(limit, position + windowBytes)) {
       // A read that arrived late must not refetch what later reads have consumed.
       if (at >= wantedEnd) at = Math.max(at, stream.end);
@@ -298,9 +298,11 @@ export class ReadAhead {
       const end = this.#source.partEnd(at, partBytes);
       // Wait until a whole part fits in the window, or each small read would start a small part.
       if (end === undefined || (end > limit && at >= wantedEnd)) break;
-      const length = Math.min(end, limit, next?.start ?? Infinity) - at;
-      const isAwaited = isMiss && at === position;
-      if (!isAwaited && !this.#budget.allows(stream, length)) break;
+      let length = Math.min(end, limit, next?.start ?? Infinity) - at;
+      if (!this.#budget.allows(stream, length)) {
+        if (missBytes === 0 || at !== position) break;
+        length = Math.min(length, roundUp(at + missBytes, pageBytes) - at);
+      }
       const part = stream.add(new Part(stream, at, (at += length)));
       void part.fill(this.#source).then((isFull) => isFull || stream.drop(part, false));
     }

@@ -149,6 +149,16 @@ describe("read-ahead", () => {
     }
   });
 
+  it("exceeds the budget by one page at most for each reader that stalls", async () => {
+    const budget = new ReadBudget(8 * MiB);
+    for (let count = 1; count <= 100; count++) {
+      const { ahead, read } = fileOf(256 * MiB, budget);
+      ahead.expect({ offset: 0, length: 256 * MiB });
+      await read(0, 128 * KiB);
+      assert(budget.usedBytes <= 8 * MiB + count * 256 * KiB);
+    }
+  });
+
   it("holds no memory for parts that are on this machine", async () => {
     const budget = new ReadBudget();
     const { ahead, state, askedEnd } = fileOf(256 * MiB, budget);

@@ -38,8 +38,11 @@ import { type InodeId, rootInodeId } from "../lib/ids.ts";
 /** How long a stopping mount waits for the kernel to release open files. */
 const drainMs = 2000;
 const watchEveryMs = 1000;
-/** Kernel read-ahead: several requests of 1 MiB (kernel transport) or 128 KiB (native). */
-const readAheadKiB = { kernel: 4096, native: 1024 } as const;
+/**
+ * Kernel read-ahead: several requests of up to 1 MiB (kernel transport) or 128 KiB (native). A page
+ * fault in a mapped file reads this much too, so more would make random access expensive.
+ */
+const readAheadKiB = { kernel: 2048, native: 1024 } as const;
 
 type Transport = "kernel" | "native";
 

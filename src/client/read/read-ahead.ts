@@ -1,6 +1,6 @@
 /**
  * The read-ahead window of one version of a file. Reads that follow each other form a stream. A
- * stream fetches as far ahead as it has already read, so its window doubles with each round trip.
+ * stream fetches about as far ahead as it has read, so its window doubles with each round trip.
  * The window is divided into parts, which are fetched concurrently. A far seek starts a new stream.
  *
  * Invariants
@@ -236,10 +236,11 @@ export class ReadAhead {
     if (offset >= this.#expected.offset && wantedEnd <= expectedEnd) {
       return { stream, wantedEnd: expectedEnd, limit: expectedEnd };
     }
-    // The kernel's own read-ahead arrives as up to 1 MiB of small reads or four large ones. A
-    // program that reads only a header causes as much, so that must not open the window.
-    if (run >= clamp(4 * length, MiB, 4 * MiB)) {
-      return { stream, wantedEnd, limit: wantedEnd + Math.min(run, maxWindowBytes) };
+    // The kernel's own read-ahead arrives as reads that no program has made, and it is further
+    // ahead when they are large. Without this discount, the two windows would multiply.
+    const aheadBytes = run - clamp(16 * length - MiB, MiB, 8 * MiB);
+    if (aheadBytes > 0) {
+      return { stream, wantedEnd, limit: wantedEnd + clamp(aheadBytes, MiB, maxWindowBytes) };
     }
     // The rest of a page costs no UFS traffic, because workers fetch whole pages.
     const padded = roundUp(wantedEnd + 4 * run, alignmentBytes);

@@ -97,10 +97,11 @@ describe("read-ahead", () => {
     assert.equal(askedBytes(), 10 * MiB);
   });
 
-  it("adds nothing to one window of the kernel's read-ahead", async () => {
+  it("adds nothing to the kernel's read-ahead of a short run", async () => {
     for (const [bytes, requestBytes] of [
       [MiB, 128 * KiB],
-      [4 * MiB, MiB],
+      [7 * MiB, 512 * KiB],
+      [8 * MiB, MiB],
     ] as const) {
       const { scan, askedEnd } = fileOf(64 * MiB);
       await scan(0, bytes, requestBytes);
@@ -163,7 +164,7 @@ describe("read-ahead", () => {
     const budget = new ReadBudget();
     const { ahead, state, askedEnd } = fileOf(256 * MiB, budget);
     state.isLocal = true;
-    for (let at = 0; at < 16 * MiB; at += MiB) ahead.advance(ahead.begin(at, MiB), at + MiB);
+    for (let at = 0; at < 20 * MiB; at += MiB) ahead.advance(ahead.begin(at, MiB), at + MiB);
     await nextTurn().then(() => nextTurn());
     assert(askedEnd() >= 28 * MiB);
     assert.equal(budget.usedBytes, 0);

@@ -56,6 +56,12 @@ for (const shortCircuit of [true, false]) {
       });
     }
 
+    it("pieces of 4 MiB: fetches at most 2.5 bytes per byte", async () => {
+      const reads = ranges.reads.slice(0, 8).map((read) => ({ ...read, length: 4 * 2 ** 20 }));
+      const pieces = { ...ranges, reads };
+      assertBytes(await world.read(await world.attach(pieces.set), pieces), pieces, 2.5);
+    });
+
     it("scan: fetches at most 1.05 bytes per byte with 8 GETs at once, and nothing again", async () => {
       const name = await world.attach(scan.set);
       // A reader with fewer GETs in flight would get no further than this.

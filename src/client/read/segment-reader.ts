@@ -42,8 +42,9 @@ export class SegmentReader {
 
   /** Reads into the start of `target` if that needs no load. Returns the byte count, or 0. */
   async readLocally(cursor: Cursor, target: Uint8Array): Promise<number> {
-    const at = blockOffsetOf(cursor);
-    const count = await this.#sources.pages.read(at, target);
+    // Prefer a leased file, because passthrough of a large one needs it to have been verified.
+    const isLeased = this.#leased(cursor, target.length) !== undefined;
+    const count = isLeased ? 0 : await this.#sources.pages.read(blockOffsetOf(cursor), target);
     if (count === undefined) this.#trustsPlaces = false;
     else if (count > 0) return count;
     const file = await this.#lease(cursor, target.length);
@@ -52,10 +53,13 @@ export class SegmentReader {
 
   /** Offers a range for a zero-copy read; see `FileHandle.readInPlace`. */
   show(cursor: Cursor, length: number, take: BytesTaker): boolean {
-    const { local, pages } = this.#sources;
-    const at = blockOffsetOf(cursor);
-    const file = local.opened(at.blockFile);
-    return file?.show(inBlockFile(cursor), length, take) === true || pages.show(at, length, take);
+    const shown = this.#leased(cursor, length)?.show(inBlockFile(cursor), length, take);
+    return shown ?? this.#sources.pages.show(blockOffsetOf(cursor), length, take);
+  }
+
+  #leased(cursor: Cursor, length: number) {
+    const open = this.#sources.local.opened(blockOffsetOf(cursor).blockFile);
+    return open !== undefined && open.length >= inBlockFile(cursor) + length ? open : undefined;
   }
 
   /** Returns the block file with `length` bytes at `cursor` if it is open, or local and dirty. */
@@ -64,9 +68,8 @@ export class SegmentReader {
     const { layout, segment } = cursor;
     const { blockFile } = blockOffsetOf(cursor);
     const end = inBlockFile(cursor) + length;
-    const open = local.opened(blockFile);
-    if (open !== undefined && open.length >= end) return open;
-    if (sourceOf(layout, segment.block!) !== undefined) return undefined;
+    const open = this.#leased(cursor, length);
+    if (open !== undefined || sourceOf(layout, segment.block!) !== undefined) return open;
     return local.open(blockFile, segment.locations, end, { promote: layout.promote });
   }
 

@@ -46,7 +46,7 @@ export class PauseWatch {
   /** Resolves once a status request has switched the master to fine-grained sampling. */
   static async start(master: MasterConnection["each"][number]): Promise<PauseWatch> {
     // Discard the first response, which covers the time before the measurement.
-    await master.call(masterApi.status, { exact: false }, { deadlineMs: 30_000 });
+    await master.call(masterApi.status, { exact: false, withPauses: true }, { deadlineMs: 30_000 });
     await sleep(toldMs);
     return new PauseWatch(master);
   }
@@ -60,7 +60,7 @@ export class PauseWatch {
   async #look(): Promise<void> {
     const options = { deadlineMs: 30_000 };
     const status = await this.#master
-      .call(masterApi.status, { exact: false }, options)
+      .call(masterApi.status, { exact: false, withPauses: true }, options)
       // An unresponsive master shows up in the measured calls.
       .catch(() => undefined);
     const seen = { pauseMs: status?.longestPauseMs ?? 0, turnMs: status?.longestTurnMs ?? 0 };

@@ -12,7 +12,7 @@ import { ordinaryUserOf } from "../../security/principal.ts";
 export function serveCluster(server: RpcServer, parts: MasterParts): void {
   const { metastore, config, raft, leadership } = parts;
 
-  server.handle(masterApi.status, async ({ exact }) => {
+  server.handle(masterApi.status, async ({ exact, withPauses }) => {
     // The reported state hash is that of the last flush, so flush first to make it current. A flush
     // works in small steps; hashing everything at once would delay Raft heartbeats.
     if (exact === true) await metastore.flush();
@@ -42,8 +42,8 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
       natsUrl: config.nats.urls[0]!,
       version: parts.version,
       hashIndex: metastore.flushedIndex,
-      longestPauseMs: parts.pauses.longestMs,
-      longestTurnMs: parts.pauses.longestTurnMs,
+      longestPauseMs: withPauses ? parts.pauses.longestMs : undefined,
+      longestTurnMs: withPauses ? parts.pauses.longestTurnMs : undefined,
       elections: leadership.elections,
     };
   });

@@ -69,6 +69,14 @@ describe("Masters of a new cluster", function () {
     assert.deepEqual(await register(first.blockSizeBytes), first);
   });
 
+  it("report event loop pauses only on request, because watching them costs CPU", async () => {
+    const limits = { deadlineMs: 20_000, idempotent: true };
+    const ask = (withPauses?: true) =>
+      connection.call(masterApi.status, { exact: false, withPauses }, limits);
+    assert.equal((await ask()).longestPauseMs, undefined);
+    assert.equal(typeof (await ask(true)).longestPauseMs, "number");
+  });
+
   it("declare an unresponsive worker lost, and readmit it when it returns", async () => {
     await connection.call(
       masterApi.status,

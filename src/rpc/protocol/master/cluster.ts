@@ -44,7 +44,7 @@ export const clusterMethods = {
   status: method(
     "status",
     /** `exact` flushes the metastore first, so that `hashIndex` covers all applied entries. */
-    struct({ exact: optional(boolean) }),
+    struct({ exact: optional(boolean), withPauses: appended(boolean) }),
     struct({
       clusterId: text,
       clusterName: text,
@@ -65,7 +65,10 @@ export const clusterMethods = {
       version: optional(text),
       /** The log index that `stateHash` belongs to. */
       hashIndex: unsigned(),
-      /** Longest event loop stall in the last two to three seconds. */
+      /**
+       * Longest event loop stall in the last two to three seconds. Sent only `withPauses`, because
+       * asking makes the master sample its event loop 200 times per second.
+       */
       longestPauseMs: appended(unsigned()),
       /**
        * Like `longestPauseMs`, but without the time that the process spent waiting for a CPU (in

@@ -15,7 +15,11 @@ import {
   wholeFiles,
 } from "../../test/support/read-costs/cases.ts";
 import { runPass, settledCounts } from "../../test/support/read-costs/pass.ts";
-import { type DataSet, SyntheticBucket } from "../../test/support/servers/synthetic-bucket.ts";
+import {
+  type BucketCounts,
+  type DataSet,
+  SyntheticBucket,
+} from "../../test/support/servers/synthetic-bucket.ts";
 import { compare, type Figure, figure, percentile, shown } from "../figure.ts";
 import { onInterruption } from "../interruption.ts";
 import type { BenchOptions } from "../main.ts";
@@ -82,7 +86,7 @@ class ReadsBench {
   readonly #options: BenchOptions;
   /** By the name of the pass and of the system, such as `scan-cold-remote`. */
   readonly #results = new Map<string, { workload: Workload; samples: Sample[] }>();
-  readonly #memory: Figure[] = [];
+  readonly #scaleFigures: Figure[] = [];
 
   constructor(directory: string, bucket: SyntheticBucket, options: BenchOptions) {
     this.#directory = directory;
@@ -96,7 +100,7 @@ class ReadsBench {
       return system === "rclone" ? rclone(home) : plainGets;
     };
     return this.#using(create, async (reader) => {
-      const later: (() => Promise<void>)[] = [];
+      const later: (() => Promise<unknown>)[] = [];
       for (const [name, workload] of workloads) {
         const pass = workload.open(await reader.attach(this.bucket, this.bucket.add(workload.set)));
         await this.#measure(`${name}-cold-${system}`, workload, pass);
@@ -131,19 +135,44 @@ class ReadsBench {
     const create = (home: string) => new WeirReader(home, settingsOf(system));
     await this.#using(create, async (weir) => {
       let peakMib = 0;
+      const most = { requests: 0, entries: 0 };
       for (const [size, files] of Object.entries({ few: 3000, many })) {
         const workload = workloadOf(wholeFiles({ files, perDirectory: 100, fileBytes: 4096 }));
         const name = near.add(workload.set);
-        const pass = workload.open(await weir.attach(near, name, "--immutable"));
+        const root = await weir.attach(near, name, "--immutable");
+        const pass = workload.open(root);
         await weir.command("fs", "load", `/${name}`);
         for (let left = runs; left > 0; left--) {
           await weir.remount();
-          await this.#measure(`scale-${size}-${system}`, workload, pass, near);
+          // The first use takes the mount's lease, which is a log entry.
+          if (size === "many") await runPass({ root, ...wholeFiles(workload.set, 100) });
+          // A renewal is counted after its entry is applied, so their count spans more time.
+          const renewalsBefore = (await weir.progress()).renewals;
+          const entriesBefore = (await weir.progress()).entries;
+          const counts = await this.#measure(`scale-${size}-${system}`, workload, pass, near);
+          const entries = (await weir.progress()).entries - entriesBefore;
+          await settledCounts(near);
+          const renewals = (await weir.progress()).renewals - renewalsBefore;
+          if (size === "many") {
+            most.requests = Math.max(most.requests, counts.requests);
+            most.entries = Math.max(most.entries, entries - renewals);
+          }
           peakMib = Math.max(peakMib, (await memoryOf(weir.mount.servers[0]!.pid)).peak);
         }
       }
       const setup = `peak during cached epochs over ${many} files`;
-      this.#memory.push(figure("reads", `mount-resident-${system}`, peakMib, "MiB", setup));
+      const worst = `most in one cached epoch over ${many} files`;
+      this.#scaleFigures.push(
+        figure("reads", `mount-resident-${system}`, peakMib, "MiB", setup),
+        figure("reads", `scale-ufs-requests-${system}`, most.requests, "requests", worst),
+        figure(
+          "reads",
+          `scale-log-entries-${system}`,
+          most.entries,
+          "entries",
+          `${worst}, beyond session renewals`,
+        ),
+      );
     }).finally(() => near.close());
   }
 
@@ -175,7 +204,7 @@ class ReadsBench {
       }
       return rows;
     });
-    return [...figures, ...this.#memory];
+    return [...figures, ...this.#scaleFigures];
   }
 
   #median(name: string, field: keyof Sample): number | undefined {
@@ -188,7 +217,7 @@ class ReadsBench {
     workload: Workload,
     pass: ReturnType<Workload["open"]>,
     bucket = this.bucket,
-  ): Promise<void> {
+  ): Promise<BucketCounts> {
     bucket.takeCounts();
     const busyBeforeMs = await busyMs();
     const { rate, reads, bytes } = await pass();
@@ -206,6 +235,7 @@ class ReadsBench {
     );
     const samples = [...(this.#results.get(name)?.samples ?? []), sample];
     this.#results.set(name, { workload, samples });
+    return counts;
   }
 
   async #using<R extends BucketReader>(

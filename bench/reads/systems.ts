@@ -1,10 +1,11 @@
 /** The ways of reading a bucket that `reads` compares. */
 import { execFileSync, spawnSync } from "node:child_process";
-import { mkdir, writeFile } from "node:fs/promises";
+import { mkdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { mountedAt } from "../../src/fuse/mount-point.ts";
 import { eventually } from "../../test/support/eventually.ts";
 import { ControlledProcess } from "../../test/support/local-cluster.ts";
+import { type RaftProgress, raftProgress } from "../../test/support/raft-progress.ts";
 import type { SyntheticBucket } from "../../test/support/servers/synthetic-bucket.ts";
 import { Weir } from "../everyday/systems.ts";
 
@@ -42,6 +43,14 @@ export class WeirReader extends Weir implements BucketReader {
     const options = Object.entries(bucket.mountOptions).flatMap((each) => ["-o", each.join("=")]);
     await this.command("fs", "mount", `/${name}`, `s3://${name}`, flag, ...options);
     return join(this.mountPoint, name);
+  }
+
+  async progress(): Promise<RaftProgress> {
+    const urls = [1, 2, 3].map(async (number) => {
+      const log = await readFile(join(this.#home, `.weir/logs/master-${number}.log`), "utf8");
+      return [...log.matchAll(/^READY .*"metricsUrl":"([^"]+)"/gm)].at(-1)![1]!;
+    });
+    return raftProgress(await Promise.all(urls));
   }
 }
 

@@ -9,6 +9,7 @@ import {
   LocalCluster,
   type LocalClusterOptions,
 } from "../../support/local-cluster.ts";
+import { type RaftProgress, raftProgress } from "../../support/raft-progress.ts";
 import { type ReadCase, shuffled, wholeFiles } from "../../support/read-costs/cases.ts";
 import { runPass, settledCounts } from "../../support/read-costs/pass.ts";
 import {
@@ -129,11 +130,9 @@ export class CountedCluster {
     return mount;
   }
 
-  async #progress(): Promise<{ entries: number; renewals: number }> {
-    const text = await metricsOf(this.cluster.masters[0]!);
-    const renewals = /^weir_rpc_duration_seconds_count\{.*"keepSession".*\} (\d+)$/m.exec(text);
-    const entries = /^weir_raft_applied_index\S* (\d+)$/m.exec(text)!;
-    return { entries: Number(entries[1]), renewals: Number(renewals?.[1] ?? 0) };
+  async #progress(): Promise<RaftProgress> {
+    const { metricsUrl } = await this.cluster.masters[0]!.ready();
+    return raftProgress([metricsUrl as string]);
   }
 }
 

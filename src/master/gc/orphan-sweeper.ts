@@ -2,7 +2,7 @@
  * Deletes orphaned block files: those that a worker stores but the metadata does not reference.
  * A block file counts as orphaned only after the log entry that issued its write id was applied.
  */
-import { timeoutSignal } from "../../lib/clock.ts";
+import { withTimeout } from "../../lib/abort.ts";
 import { indexOfPosition, type WorkerId } from "../../lib/ids.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
@@ -80,12 +80,10 @@ export class OrphanSweeper {
       if (this.#dropping.has(worker) || workerOf(reader, worker)?.state !== "live") continue;
       this.#dropping.add(worker);
       logger.debug({ worker, blockFiles: blockFiles.length }, "dropping orphans");
-      dispatcher
-        .run(
-          { kind: "dropBlockFiles", blockFiles, kept: true },
-          { only: worker, urgent: true },
-          AbortSignal.any([leaderTerm.signal, timeoutSignal(30_000)]),
-        )
+      const task = { kind: "dropBlockFiles", blockFiles, kept: true } as const;
+      withTimeout(30_000, leaderTerm.signal, (signal) =>
+        dispatcher.run(task, { only: worker, urgent: true }, signal),
+      )
         // A failure can be ignored, because the next scan finds these orphans again.
         .catch(() => undefined)
         .finally(() => this.#dropping.delete(worker));

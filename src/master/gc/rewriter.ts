@@ -3,11 +3,11 @@
  *
  * Invariant: a new block file is used only if it has as many replicas as the ones it replaces.
  */
+import { withTimeout } from "../../lib/abort.ts";
 import { backoffMs } from "../../lib/backoff.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
-import { timeoutSignal } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
@@ -76,8 +76,9 @@ export async function rewriteToBlockFile(
   const sources = segments.flatMap(({ block }) => block?.writeId ?? []);
   const toDisk = diskNeed(rewriter.reader, status.inode, sources);
   const task = { kind: "compact", ...target, chain, toDisk } as const;
-  const signal = AbortSignal.any([rewriter.leaderTerm.signal, timeoutSignal(taskTimeoutMs)]);
-  const result = await rewriter.run(task, { only: chain[0], urgent: false }, signal);
+  const result = await withTimeout(taskTimeoutMs, rewriter.leaderTerm.signal, (signal) =>
+    rewriter.run(task, { only: chain[0], urgent: false }, signal),
+  );
   if (result.kind !== "compacted") {
     const reason = result.kind === "failed" ? result.message : `unexpected result "${result.kind}"`;
     throw new WeirError("Unavailable", `${operation}: ${reason}`);

@@ -8,6 +8,7 @@
  * 2. Failed copies are retried with backoff.
  * 3. Every copy has a timeout, so a live worker with a hung disk cannot block other copies forever.
  */
+import { linkAbort } from "../../lib/abort.ts";
 import { backoffMs } from "../../lib/backoff.ts";
 import { sleepOn } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
@@ -465,15 +466,16 @@ export class BlockFileCopier {
       const reason = `it took longer than ${Math.ceil(limitMs / 1000)} s`;
       limit.abort(new WeirError("DeadlineExceeded", `${operation}: ${reason}`));
     });
+    const unlink = linkAbort(leaderTerm.signal, limit);
     try {
-      const signal = AbortSignal.any([leaderTerm.signal, limit.signal]);
       const placement = {
         only: worker,
         urgent: false,
         ...(callerSignal && { cancel: callerSignal }),
       };
-      return await run(task, placement, signal);
+      return await run(task, placement, limit.signal);
     } finally {
+      unlink();
       cancel();
     }
   }

@@ -9,7 +9,8 @@
  * 2. Directories are loaded from the UFS only if they are pinned. A minimum replica count applies
  *    only to files whose metadata is already loaded.
  */
-import { sleepOn, timeoutSignal } from "../../lib/clock.ts";
+import { linkAbort, withTimeout } from "../../lib/abort.ts";
+import { sleepOn } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
@@ -134,8 +135,9 @@ export class Replicator {
   /** Sleeps between rounds, waking early if an event requires a scan. */
   async #rest(tookMs: number): Promise<void> {
     const { clock, leaderTerm } = this.#options;
-    const signal = AbortSignal.any([leaderTerm.signal, this.#resting.signal]);
-    await sleepOn(clock, restAfter(tookMs), signal);
+    const unlink = linkAbort(leaderTerm.signal, this.#resting);
+    await sleepOn(clock, restAfter(tookMs), this.#resting.signal);
+    unlink();
     this.#resting = new AbortController();
   }
 
@@ -239,7 +241,7 @@ export class Replicator {
     const { reader, load, leaderTerm, logger } = this.#options;
     if (loaded || !replicaPolicyOf(reader, id).has("pin")) return;
     try {
-      await load(id, AbortSignal.any([leaderTerm.signal, timeoutSignal(loadTimeoutMs)]));
+      await withTimeout(loadTimeoutMs, leaderTerm.signal, (signal) => load(id, signal));
     } catch (thrown) {
       leaderTerm.signal.throwIfAborted();
       const { message } = toWeirError(thrown, "Cannot load a directory");

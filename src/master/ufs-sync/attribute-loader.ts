@@ -2,7 +2,7 @@
  * Fetches the mode, owner and mtime of objects, which a bucket listing does not include. Concurrent
  * requests share worker tasks and log entries, and a scan such as `ls -l` gets read-ahead.
  */
-import { timeoutSignal } from "../../lib/clock.ts";
+import { withTimeout } from "../../lib/abort.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import { lru } from "../../lib/collections/lru.ts";
@@ -219,17 +219,19 @@ export class AttributeLoader {
     const { reader, dispatcher, leaderTerm } = this.#options;
     const mount = mountOf(reader, mountId);
     if (mount === undefined || paths.length === 0) return new Map();
-    const result = await dispatcher.run(
-      {
-        kind: "listDirectory",
-        mount: mountTargetOf(mount),
-        path: "",
-        after: undefined,
-        limit: 0,
-        paths,
-      },
-      { urgent: true },
-      AbortSignal.any([leaderTerm.signal, timeoutSignal(taskTimeoutMs)]),
+    const result = await withTimeout(taskTimeoutMs, leaderTerm.signal, (signal) =>
+      dispatcher.run(
+        {
+          kind: "listDirectory",
+          mount: mountTargetOf(mount),
+          path: "",
+          after: undefined,
+          limit: 0,
+          paths,
+        },
+        { urgent: true },
+        signal,
+      ),
     );
     if (result.kind !== "listed") throw failureOf(result, operation);
     return new Map(result.entries.map((entry) => [entry.name, entry]));

@@ -5,6 +5,7 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { LRUCache } from "lru-cache";
+import { withTimeout } from "../../lib/abort.ts";
 import { timeoutSignal } from "../../lib/clock.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import type { PointReader } from "../metastore/types.ts";
@@ -157,10 +158,12 @@ export class PropertyLoader {
     const mount = mountOf(reader, inode.mountId);
     if (mount === undefined) return none;
     const of = inode.kind === "directory" ? "directory" : "file";
-    const result = await dispatcher.run(
-      { kind: "readProperties", mount: mountTargetOf(mount), paths, of },
-      { urgent: true },
-      AbortSignal.any([leaderTerm.signal, timeoutSignal(taskTimeoutMs)]),
+    const result = await withTimeout(taskTimeoutMs, leaderTerm.signal, (signal) =>
+      dispatcher.run(
+        { kind: "readProperties", mount: mountTargetOf(mount), paths, of },
+        { urgent: true },
+        signal,
+      ),
     );
     if (result.kind !== "properties") throw failureOf(result, operation);
     const link = primaryLinkOf(reader, inode.id);

@@ -1,5 +1,6 @@
 /** Lists a page of a UFS directory, or looks up a single name, through a worker. */
-import { type Clock, sleep, sleepOn, timeoutSignal } from "../../lib/clock.ts";
+import { withTimeout } from "../../lib/abort.ts";
+import { type Clock, sleep, sleepOn } from "../../lib/clock.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
@@ -118,8 +119,7 @@ export class UfsLister {
     const listedAtIndex = appliedIndex();
     // These are looked up first, so that one that is moved meanwhile is seen at least once.
     const remaining = await this.#remainingIn(location, request, signal);
-    const result = await runListing(
-      this.#options,
+    const result = await this.#run(
       {
         kind: "listDirectory",
         mount: mountTargetOf(mount),
@@ -131,7 +131,7 @@ export class UfsLister {
         withSelf: this.#needsSelf(directory, mount, request),
         findsDisks: "onPath",
       },
-      AbortSignal.any([signal, timeoutSignal(pageTimeoutMs)]),
+      signal,
     );
     if (this.#awaitsOutage(directory, mount, result) && request.hint !== "known") {
       await sleepOn(clock, outagePauseMs, signal);
@@ -201,8 +201,7 @@ export class UfsLister {
     );
     if (paths.length === 0) return [];
     const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path: "", paths };
-    const limit = AbortSignal.any([signal, timeoutSignal(pageTimeoutMs)]);
-    const result = await runListing(this.#options, { ...task, after: undefined, limit: 0 }, limit);
+    const result = await this.#run({ ...task, after: undefined, limit: 0 }, signal);
     if (result.kind !== "listed") throw failureOf(result, `Cannot list "${mount.uri}/${path}"`);
     return result.entries.map((entry) => ({ ...entry, name: nameOf(entry.name) }));
   }
@@ -235,9 +234,12 @@ export class UfsLister {
    */
   async #checkRoot(mount: Mount, signal: AbortSignal): Promise<void> {
     const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path: "" };
-    const limit = AbortSignal.any([signal, timeoutSignal(pageTimeoutMs)]);
-    const result = await runListing(this.#options, { ...task, after: undefined, limit: 0 }, limit);
+    const result = await this.#run({ ...task, after: undefined, limit: 0 }, signal);
     if (result.kind !== "listed") throw noRoot(mount, result);
+  }
+
+  #run(task: Parameters<typeof runListing>[1], signal: AbortSignal): Promise<TaskResult> {
+    return withTimeout(pageTimeoutMs, signal, (limit) => runListing(this.#options, task, limit));
   }
 
   #checkWorkers(): void {

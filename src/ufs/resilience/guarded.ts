@@ -10,6 +10,7 @@
  * 4. Throttling lowers that bound, and each success raises it again (AIMD). Throttled reads and
  *    lookups are repeated here, because a program waits for them. Write-back repeats changes.
  */
+import { linkAbort } from "../../lib/abort.ts";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { cancellation, refuseIfAborted } from "../errors.ts";
@@ -173,7 +174,8 @@ export class GuardedUfs implements UnderFileSystem {
       return;
     }
     const controller = new AbortController();
-    const signal = joined(options.signal, controller.signal);
+    const { signal } = controller;
+    const unlink = linkAbort(options.signal, controller);
     let source: AsyncIterator<Uint8Array> | undefined;
     let hangs = true;
     const step = (run: () => Promise<IteratorResult<Uint8Array>>) =>
@@ -197,6 +199,7 @@ export class GuardedUfs implements UnderFileSystem {
       }
       hangs = false;
     } finally {
+      unlink();
       controller.abort(new WeirError("Cancelled", `${operation}: the reader was closed`));
       const closing = source?.return?.()?.catch(() => undefined);
       // Do not wait for the close if a read may still be hanging, because the close would hang too.
@@ -493,7 +496,7 @@ export class GuardedUfs implements UnderFileSystem {
     this.health.refuseIfUnhealthy(operation);
     const startMs = this.#clock.monotonicMs();
     const controller = new AbortController();
-    const both = joined(signal, controller.signal);
+    const unlink = linkAbort(signal, controller);
     const late = () => controller.abort(this.#timeoutError(operation, limitMs));
     let cancel = this.#clock.after(limitMs, late);
     const onProgress = () => {
@@ -504,14 +507,16 @@ export class GuardedUfs implements UnderFileSystem {
     let isOver = false;
     const unsubscribe = this.health.onUnhealthy((error) => controller.abort(error));
     this.#calls++;
-    const running = run(both, onProgress);
+    const running = run(controller.signal, onProgress);
     const settled = running.catch(() => undefined).then(() => this.#ended());
     const guard = async () => {
       try {
-        const value = await raced(running, both);
+        const value = await raced(running, controller.signal);
         this.health.recordResponse();
         return value;
       } catch (thrown) {
+        // Stop any other request of this call, because the caller's signal will no longer reach it.
+        controller.abort(thrown);
         if (signal?.aborted !== true) {
           const error = toWeirError(thrown, operation);
           this.health.recordFailure(error);
@@ -523,6 +528,7 @@ export class GuardedUfs implements UnderFileSystem {
         throw cancellation(signal, operation);
       } finally {
         isOver = true;
+        unlink();
         cancel();
         unsubscribe();
       }

@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
+import { getEventListeners } from "node:events";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
+import { types } from "node:util";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { GuardedUfs } from "../../../src/ufs/resilience/guarded.ts";
@@ -35,6 +37,31 @@ describe("a guarded UFS", () => {
         return new GuardedUfs({ uri, readOnly, open, clock: systemClock, limits });
       },
     });
+  });
+
+  it("retains nothing in a signal that outlives its reads", async () => {
+    const ufs = await openFresh();
+    const open = () => Promise.resolve(ufs);
+    const guarded = new GuardedUfs({
+      uri: ufs.uri,
+      readOnly: false,
+      open,
+      clock: systemClock,
+      limits,
+    });
+    await put(guarded, "f", "content");
+    const { signal } = new AbortController();
+    for (const buffered of [true, false]) {
+      for await (const chunk of guarded.read("f", { offset: 0, length: 7, signal, buffered })) {
+        assert.equal(chunk.length, 7);
+      }
+    }
+    await guarded.close();
+    await turn();
+    assert.deepEqual(getEventListeners(signal, "abort"), []);
+    // `AbortSignal.any` keeps a set of derived signals in a hidden property.
+    const hidden = Reflect.ownKeys(signal).map((key): unknown => Reflect.get(signal, key));
+    assert.deepEqual(hidden.filter(types.isSet), []);
   });
 
   describe("that does not respond", () => {
@@ -265,11 +292,7 @@ describe("a guarded UFS", () => {
       };
       const written = guarded.write("slow", slow(), { size: 4 });
       written.catch(() => undefined);
-      await eventually("the source to be asked twice", async () => {
-        await turn();
-        clock.advance(limits.stepMs - 1);
-        return go.length === 1;
-      });
+      await eventually("the source to be asked twice", () => go.length === 1);
       clock.advance(10 * limits.stepMs);
       go();
       await written;

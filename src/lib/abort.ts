@@ -1,0 +1,37 @@
+/**
+ * Derives signals from one that may live as long as the process. `AbortSignal.any` is unfit for
+ * that: Node 20 records each derived signal in its sources forever, and fails after 2^24 of them.
+ */
+import { setMaxListeners } from "node:events";
+
+/** Makes `controller` abort when `signal` does, until the returned function is called. */
+export function linkAbort(
+  signal: AbortSignal | undefined,
+  controller: AbortController,
+): () => void {
+  if (signal === undefined) return () => undefined;
+  const abort = () => controller.abort(signal.reason);
+  if (signal.aborted) abort();
+  setMaxListeners(0, signal);
+  signal.addEventListener("abort", abort);
+  return () => signal.removeEventListener("abort", abort);
+}
+
+/** Gives `run` a signal that, until it ends, aborts with `signal` or with a `TimeoutError`. */
+export async function withTimeout<T>(
+  delayMs: number,
+  signal: AbortSignal,
+  run: (signal: AbortSignal) => Promise<T>,
+): Promise<T> {
+  const controller = new AbortController();
+  const unlink = linkAbort(signal, controller);
+  const end = () =>
+    controller.abort(new DOMException(`timed out after ${delayMs} ms`, "TimeoutError"));
+  const timer = setTimeout(end, delayMs).unref();
+  try {
+    return await run(controller.signal);
+  } finally {
+    clearTimeout(timer);
+    unlink();
+  }
+}

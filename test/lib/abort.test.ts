@@ -1,0 +1,22 @@
+import assert from "node:assert/strict";
+import { getEventListeners } from "node:events";
+import { withTimeout } from "../../src/lib/abort.ts";
+import { sleep } from "../../src/lib/clock.ts";
+
+describe("a call with a timeout", () => {
+  const hang = (signal: AbortSignal) => sleep(3_600_000, signal);
+
+  it("is aborted by the timeout, and leaves no listener behind", async () => {
+    const { signal } = new AbortController();
+    await assert.rejects(withTimeout(1, signal, hang), { name: "TimeoutError" });
+    assert.deepEqual(getEventListeners(signal, "abort"), []);
+  });
+
+  it("is aborted with the caller's reason, also if that came first", async () => {
+    const caller = new AbortController();
+    const running = withTimeout(3_600_000, caller.signal, hang);
+    caller.abort(new Error("stop"));
+    await assert.rejects(running, /stop/);
+    await assert.rejects(withTimeout(3_600_000, caller.signal, hang), /stop/);
+  });
+});

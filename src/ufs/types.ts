@@ -367,11 +367,12 @@ export interface LocalDisk {
 /**
  * Saves requests in an object store, and is ignored elsewhere.
  * - A kind, as a listing showed it: looks for that kind first.
+ * - `marked`, `unmarked`: a directory whose own listing has just shown a marker, or none.
  * - `likelyFile`: one request for a file, but overlooks a directory of the same name.
  * - `unknown`: one request for a missing name or a directory without a marker, and else two.
  * - `known`: like `unknown`, but describes a file as a listing does, with one request.
  */
-export type StatHint = UfsStat["kind"] | "likelyFile" | "unknown" | "known";
+export type StatHint = UfsStat["kind"] | "marked" | "unmarked" | "likelyFile" | "unknown" | "known";
 
 export interface UnderFileSystem {
   /** The URI for display, without credentials. */

@@ -207,15 +207,17 @@ export class UfsLister {
   }
 
   /**
-   * Returns whether to fetch the directory's own rights. In a bucket that takes further requests,
-   * so lookups and first listings skip it if the rights have already come from the UFS.
+   * Returns whether to fetch the directory's own rights, which can take further requests in a bucket.
+   * A listing counts as a check of the rights, unless they are still to be loaded or cannot change.
    */
-  #needsSelf(directory: InodeId, mount: Mount, { only, withSelf }: ListRequest): boolean {
+  #needsSelf(directory: InodeId, mount: Mount, { after, only, withSelf }: ListRequest): boolean {
     if (only === "" || withSelf === true || !isObjectStoreUri(mount.uri)) return true;
-    const { mountPoint, loaded, persistence } = inodeOf(this.#options.reader, directory)!;
-    return mountPoint
-      ? only === undefined || (!loaded && withSelf === undefined)
-      : persistence !== "persisted" || (loaded && only === undefined);
+    const inode = inodeOf(this.#options.reader, directory)!;
+    const { mountPoint, loaded, persistence, attributesPending } = inode;
+    if (mountPoint) return only === undefined || (!loaded && withSelf === undefined);
+    if (persistence !== "persisted") return true;
+    const mayBeOld = after === undefined && attributesPending !== true && mount.immutable !== true;
+    return only === undefined && (loaded || mayBeOld);
   }
 
   /** Returns the UFS location that corresponds to the directory's current path. */

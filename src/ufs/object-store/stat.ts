@@ -25,6 +25,8 @@ export async function statKey(
     return (await store.hasBelow(key, operation)) ? object : { ...object, isUnlisted: true };
   }
   if (key === store.root) return statDirectory(store, key, true, operation);
+  if (hint === "marked" || hint === "unmarked")
+    return statDirectory(store, key, hint === "marked", operation);
   if (hint === "likelyFile" || hint === "unknown" || hint === "known") {
     // Without stored attributes, a listing tells everything.
     return lookUp(store, key, store.options.attributes ? hint : "known", operation);

@@ -11,7 +11,8 @@ import {
   unmountedId,
 } from "../../rpc/protocol/tasks.ts";
 import { requestConcurrency } from "../../ufs/resilience/retries.ts";
-import type { UnderFileSystem } from "../../ufs/types.ts";
+import type { StatHint, UnderFileSystem } from "../../ufs/types.ts";
+import { isEscaped } from "../../lib/escaped-names.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { loadObjects, refreshBlockFiles } from "./load-task.ts";
 import { compact, type CompactOptions } from "./rewrite-task.ts";
@@ -84,7 +85,7 @@ export class TaskExecutor {
           const isFutile = isObjectStoreUri(ufs.uri) && isBeforeChange && page.entries.length === 0;
           const self =
             task.withSelf === true && !isFutile
-              ? await ufs.stat(task.path, "directory")
+              ? await ufs.stat(task.path, task.only === undefined ? hintFrom(page) : "directory")
               : undefined;
           return self?.kind === "directory" ? { ...page, self: { ...self, name: "" } } : page;
         };
@@ -254,6 +255,13 @@ async function listIn(
   // A second name would become a second inode, without the rights that were set on the first.
   const isListed = stat !== undefined && stat.isUnlisted !== true;
   return { entries: isListed ? [{ ...stat, name: only }] : [], last: false };
+}
+
+/** Returns what a page of its listing has shown about a directory. */
+function hintFrom({ hasMarker, entries }: Awaited<ReturnType<typeof listIn>>): StatHint {
+  if (hasMarker === undefined) return "directory";
+  // An object with content in the marker's place has an escaped name, and holds the rights too.
+  return hasMarker || entries.some(({ name }) => isEscaped(name)) ? "marked" : "unmarked";
 }
 
 /** Returns a UFS's free space in bytes, or `Number.MAX_SAFE_INTEGER` if it reports no limit. */

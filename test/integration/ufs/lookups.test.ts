@@ -7,6 +7,7 @@ import { text } from "node:stream/consumers";
 import * as library from "@aws-sdk/client-s3";
 import pMap from "p-map";
 import { WeirClient } from "../../../src/client/client.ts";
+import type { InodeId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { syncIntervalOption } from "../../../src/rpc/protocol/namespace.ts";
@@ -69,6 +70,12 @@ describe("A lookup in a bucket", function () {
   function resolve(name: string, masters = admin.masters) {
     const request = { path: `${root}/${name}`, consistency: "linearizable" } as const;
     return masters.call(masterApi.resolve, request, limits);
+  }
+
+  function list(inode: InodeId, caller?: typeof user, more = {}) {
+    const page = { directory: inode, after: undefined, limit: 1, namesOnly: true };
+    const request = { ...page, consistency: "linearizable", ...more } as const;
+    return admin.masters.as(caller).call(masterApi.list, request, limits);
   }
 
   /** Returns the kinds of requests that `work` causes below this test's prefix. */
@@ -139,6 +146,15 @@ describe("A lookup in a bucket", function () {
     });
   });
 
+  it("applies the current rights of a marker at the first listing", async () => {
+    await put("d/", "", { "weir-mode": "755" });
+    await mount(["d/file"]);
+    const { inode } = (await resolve("d")).status;
+    await put("d/", "", { "weir-mode": "700" });
+    const refused = () => assert.rejects(list(inode, user), { code: "PermissionDenied" });
+    assert.deepEqual(await costOf(refused), ["page", "HEAD"]);
+  });
+
   it("notices outside changes in a directory that was never listed", async () => {
     await mount(["d/changed", "d/deleted"], 0);
     await resolve("d/changed");
@@ -162,18 +178,10 @@ describe("A lookup in a bucket", function () {
     await mount(["d/file"]);
     const holder = (await TestSession.open(admin.masters)).id;
     const { inode } = (await resolve("d")).status;
-    const lease = { holder, lease: "shared", limit: 1, namesOnly: true } as const;
-    const request = {
-      ...lease,
-      directory: inode,
-      after: undefined,
-      consistency: "linearizable",
-    } as const;
-    const list = (more: object) =>
-      admin.masters.call(masterApi.list, { ...request, ...more }, limits);
-    assert.deepEqual(await costOf(() => list({ ifCached: true })), []);
-    const { id } = (await list({})).lease!;
-    assert.equal((await list({ ifCached: true, renews: id })).lease!.id, id);
-    assert.ok((await list({})).lease!.id > id);
+    const lease = (more: object) => list(inode, undefined, { holder, lease: "shared", ...more });
+    assert.deepEqual(await costOf(() => lease({ ifCached: true })), []);
+    const { id } = (await lease({})).lease!;
+    assert.equal((await lease({ ifCached: true, renews: id })).lease!.id, id);
+    assert.ok((await lease({})).lease!.id > id);
   });
 });

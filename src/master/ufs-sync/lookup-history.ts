@@ -70,7 +70,9 @@ export class LookupHistory {
     const mount = mountOf(this.#reader, mountId);
     const isBucket = mount !== undefined && !mount.layers && isObjectStoreUri(mount.uri);
     if (!isBucket) return 1;
-    return loaded ? lookupsPerPage.firstAgain : lookupsPerPage.first;
+    if (!loaded) return lookupsPerPage.first;
+    // A lookup must check the directory's rights separately, so it takes more requests than a page.
+    return Math.ceil((childCount / pageLength) * lookupsPerPage.firstAgain);
   }
 
   #levelOf({ id, mountId }: Inode): string {

@@ -4,6 +4,7 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
+import { setTimeout as sleep } from "node:timers/promises";
 import * as library from "@aws-sdk/client-s3";
 import pMap from "p-map";
 import { WeirClient } from "../../../src/client/client.ts";
@@ -19,6 +20,8 @@ import { TestSession } from "../support/master-cluster.ts";
 
 const Bucket = `weir-lookups-${process.pid}`;
 const limits = { deadlineMs: 30_000, idempotent: true };
+/** Cluster time counts whole milliseconds, so even an interval of 0 takes a moment to end. */
+const pastIntervalMs = 5;
 const user = { uid: 999, gid: 999, groups: [] };
 
 describe("A lookup in a bucket", function () {
@@ -153,6 +156,16 @@ describe("A lookup in a bucket", function () {
     await put("d/", "", { "weir-mode": "700" });
     const refused = () => assert.rejects(list(inode, user), { code: "PermissionDenied" });
     assert.deepEqual(await costOf(refused), ["page", "HEAD"]);
+  });
+
+  it("revalidates a small directory with one request", async () => {
+    await mount(["d/a", "d/b"], 0);
+    const parent = (await resolve("d/a")).parent!;
+    await list(parent);
+    const request = { parent, name: "a", consistency: "linearizable" } as const;
+    const lookUp = () => admin.masters.call(masterApi.lookup, request, limits);
+    await sleep(pastIntervalMs);
+    assert.deepEqual(await costOf(lookUp), ["page"]);
   });
 
   it("notices outside changes in a directory that was never listed", async () => {

@@ -14,6 +14,7 @@ import { lru } from "../../lib/collections/lru.ts";
 import { unlistedMoveOf } from "../state/policies/migrations.ts";
 import { edgeOf, primaryLinkOf, inodeOf } from "../state/core/queries.ts";
 import { isInDataSet } from "../state/mounts/data-sets.ts";
+import { mayHideDirectory } from "../state/mounts/object-stores.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { ChangedNames } from "./changed-names.ts";
 import {
@@ -49,7 +50,8 @@ const cacheCapacity = 10_000;
 const waitingToSync = "Stopped waiting for a directory to be synced";
 const waitingToLoad = "Stopped waiting for a directory to be loaded";
 
-type Lookup = Partial<Pick<SyncRun, "counts" | "hint" | "withSelf">>;
+type Lookup = Partial<Pick<SyncRun, "counts" | "hint" | "withSelf" | "addsOnly">>;
+type NameOptions = Partial<{ sinceMs: number; isAncestor: boolean | undefined }>;
 
 /** A directory sync in flight. */
 interface Flight {
@@ -186,10 +188,13 @@ export class DirectoryLoader {
     directory: InodeId,
     name: string,
     signal: AbortSignal,
-    { sinceMs = -Infinity, isAncestor }: { sinceMs?: number; isAncestor?: true | undefined } = {},
+    { sinceMs = -Infinity, isAncestor }: NameOptions = {},
   ): Promise<void> {
     const running = this.#lookups.get(lookupKey(directory, name));
     if (running !== undefined) await abortable(running, signal, waitingToLoad);
+    const mayHide = isAncestor === true && mayHideDirectory(this.#options.reader, { directory, name });
+    if (mayHide && !this.#isMoving(directory))
+      await this.#share(directory, name, { hint: "known", addsOnly: true }, signal);
     if (!this.#isUnknown(directory, name)) return;
     // Only a listing tells reliably under which name an unusual key is shown.
     const isUnusual = mayListOutOfOrder(name) && this.isUnlisted(directory);

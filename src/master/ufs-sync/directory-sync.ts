@@ -69,7 +69,7 @@ export interface SyncRun extends Pick<ListRequest, "hint" | "withSelf"> {
   readonly after?: string | undefined;
   /** For single-name syncs: retain the entry even if it is missing from the UFS. */
   readonly keepsMissing?: boolean | undefined;
-  /** Leaves the entries that are already loaded as they are. */
+  /** Leaves the loaded entries as they are, except for a file that hides a directory. */
   readonly addsOnly?: boolean | undefined;
   /** Called when all entries up to this name are loaded. Returning false stops the sync. */
   onPage(upTo: string): boolean;
@@ -155,7 +155,8 @@ export class DirectorySync {
       if (run.keepsMissing === true) difference.missing.length = 0;
       const isStale = await this.#propose(run, listing, difference, { isLast: false }, signal);
       if (!isStale) {
-        if (listing.isSteady && run.keepsMissing !== true) this.#noteLookup(run, name, listing);
+        const isCompared = listing.isSteady && run.keepsMissing !== true && run.addsOnly !== true;
+        if (isCompared) this.#noteLookup(run, name, listing);
         return listing.isSteady ? "known" : "unsure";
       }
       await this.#backOff(run.directory, retries, signal);
@@ -240,11 +241,12 @@ export class DirectorySync {
       known.flatMap(({ name, child }) => [inodeKey(child), baseKey(run.directory, name)]),
     );
     for (const { name, child } of known) {
-      if (run.addsOnly === true) {
+      let entry = listed.get(name);
+      const isHidden = entry?.kind === "directory" && inodeOf(reader, child)?.kind === "file";
+      if (run.addsOnly === true && !isHidden) {
         listed.delete(name);
         continue;
       }
-      let entry = listed.get(name);
       // A name that is escaped in its S3 key may appear on another page of the listing, so look it
       // up in the UFS before treating it as deleted.
       if (mayListOutOfOrder(name)) entry ??= await this.#lookUp(run.directory, name, signal);

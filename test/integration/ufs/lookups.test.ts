@@ -63,10 +63,10 @@ describe("A lookup in a bucket", function () {
       new library.PutObjectCommand({ Bucket, Key: keyOf(name), Body: Buffer.from(body), Metadata }),
     );
 
-  async function mount(names: readonly string[], intervalMs = -1): Promise<void> {
+  async function mount(names: readonly string[], intervalMs = -1, more = {}): Promise<void> {
     await pMap(names, (name) => put(name), { concurrency: 8 });
     const interval = { [syncIntervalOption]: String(intervalMs) };
-    await admin.mounts.add(root, `s3://${Bucket}${root}`, { options: { ...options, ...interval } });
+    await admin.mounts.add(root, `s3://${Bucket}${root}`, { options: { ...options, ...interval }, ...more });
   }
 
   /** Asks the master, since a client would answer from its cache. */
@@ -118,10 +118,35 @@ describe("A lookup in a bucket", function () {
     assert.equal((await resolve("marked/dir")).status.kind, "directory");
   });
 
-  it("expects no file where the path continues", async () => {
+  /** Mounts both `last/a` and `last/a/b`, after enough files that the next lookup expects one. */
+  async function mountTwins(more = {}): Promise<void> {
     const names = Array.from({ length: 9 }, (_, i) => `d${i}/file`);
-    await mount([...names, "last/a", "last/a/b"]);
-    for (const name of [...names, "last/a/b"]) await resolve(name);
+    await mount([...names, "last/a", "last/a/b"], -1, more);
+    for (const name of names) await resolve(name);
+  }
+
+  for (const path of ["last/a/b", "last/a/"]) {
+    it(`expects no file where the path continues, as in ${path}`, async () => {
+      await mountTwins();
+      await resolve(path);
+      assert.equal((await resolve("last/a")).status.kind, "directory");
+    });
+
+    it(`finds ${path} after a lookup has shown only the file`, async () => {
+      await mountTwins();
+      assert.equal((await resolve("last/a")).status.kind, "file");
+      await resolve(path);
+      assert.equal((await resolve("last/a")).status.kind, "directory");
+    });
+  }
+
+  it("does not let a file hide a directory from the listing of a data set", async () => {
+    await mountTwins({ immutable: true });
+    const { status, parent } = await resolve("last/a");
+    assert.equal(status.kind, "file");
+    const { entries } = await list(parent!, undefined, { limit: 10 });
+    const kinds = entries.map((entry) => `${entry.name} ${entry.status.kind}`);
+    assert.deepEqual(kinds, ["%S3%a% file", "a directory"]);
   });
 
   it("finds a directory behind an object of its name and many siblings", async () => {

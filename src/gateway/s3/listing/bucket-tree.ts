@@ -28,8 +28,13 @@ export function bucketTree(
     },
     async find(path) {
       if (path !== "" && !path.split("/").every(isKeyComponent)) return undefined;
+      // The final slash makes the master look for a prefix behind an object of the same name.
       const found = await client
-        .resolve(`${root}/${path}`, { noSymlinks: true, asObject: true, xattrs: [digestXattr] })
+        .resolve(path === "" ? `${root}/` : `${root}/${path}/`, {
+          noSymlinks: true,
+          asObject: true,
+          xattrs: [digestXattr],
+        })
         .catch(undefinedOn("NotFound", "NotDirectory"));
       return found && { status: found.status, xattr: found.xattrs?.[0]?.value };
     },

@@ -25,7 +25,7 @@ interface Page {
 export interface Directories {
   /** Returns up to `limit` entries in name order. @throws WeirError as `masterApi.list` */
   page(directory: FileStatus, after: string | undefined, limit: number): Promise<Page>;
-  /** Finds an entry by its path within the bucket. The empty path is the bucket. */
+  /** Finds a directory by its path within the bucket. The empty path is the bucket. */
   find(path: string): Promise<Omit<Entry, "name"> | undefined>;
 }
 

@@ -49,13 +49,14 @@ export class NamespaceView {
     for (;;) {
       const { done, value } = steps.next();
       if (done === true) return value;
-      await this.loadAttributes([value.directory]);
-      if (value.name !== "." && value.name !== "..") await this.sync(value.directory, value.name);
+      const { directory, name, isAncestor } = value;
+      await this.loadAttributes([directory]);
+      if (name !== "." && name !== "..") await this.sync(directory, name, isAncestor);
     }
   }
 
   /** Brings a directory, or only its entry `name`, up to date. */
-  async sync(directory: InodeId, name?: string): Promise<void> {
+  async sync(directory: InodeId, name?: string, isAncestor?: boolean): Promise<void> {
     const { reader, loader, leases, syncIntervalMs, clusterTimeMs } = this.#options;
     const signal = this.#signal;
     await this.rest();
@@ -68,7 +69,7 @@ export class NamespaceView {
     const nowMs = clusterTimeMs();
     const sinceMs = freshSinceMs(reader, inode, syncIntervalMs, nowMs);
     await loader.freshen(directory, { name, maxAgeMs: nowMs - sinceMs }, signal);
-    if (name !== undefined) await loader.loadName(directory, name, signal, { sinceMs });
+    if (name !== undefined) await loader.loadName(directory, name, signal, { sinceMs, isAncestor });
     else if (!inode.loaded) await loader.load(directory, signal);
   }
 

@@ -288,7 +288,7 @@ export interface UnloadedName {
   readonly directory: InodeId;
   readonly name: string;
   /** The path continues below this name. */
-  readonly isAncestor?: true;
+  readonly isAncestor?: boolean;
 }
 
 /**

@@ -5,7 +5,8 @@
  * Invariants
  * 1. A data set is read-only.
  * 2. Only an explicit sync changes or removes an entry that has been loaded. Loading a name may
- *    still refresh the rights of its directory, since they guard that name.
+ *    still refresh the rights of its directory, since they guard that name. A file gives way to a
+ *    directory that it has hidden (`mayHideDirectory`).
  * 3. One shared lease on its root covers all its inodes, but not those of a mount below it.
  */
 import { WeirError } from "../../../lib/errors.ts";

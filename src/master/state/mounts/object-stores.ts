@@ -2,7 +2,7 @@
 import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode, Mount } from "../core/model.ts";
-import { inodeOf, mountOf, writebackOpOf } from "../core/queries.ts";
+import { edgeOf, inodeOf, mountOf, type UnloadedName, writebackOpOf } from "../core/queries.ts";
 
 export function isObjectStore(mount: Mount | undefined): boolean {
   return mount !== undefined && isObjectStoreUri(writeLayerOf(mount).uri);
@@ -28,4 +28,16 @@ export function wouldTakePrefix(reader: PointReader, directory: Inode): boolean 
 
 function writeLayerOf(mount: Mount): Pick<Mount, "uri" | "options"> {
   return mount.layers?.find(({ name }) => name === mount.writeLayer) ?? mount;
+}
+
+/**
+ * Returns whether a name is a file that may have been found by a HEAD request alone, which
+ * overlooks a prefix of the same name.
+ */
+export function mayHideDirectory(reader: PointReader, { directory, name }: UnloadedName): boolean {
+  const parent = inodeOf(reader, directory);
+  const edge = parent?.loaded === false ? edgeOf(reader, directory, name) : undefined;
+  if (edge?.kind !== "file" || inodeOf(reader, edge.child)?.source?.since === undefined)
+    return false;
+  return isObjectStore(mountOf(reader, parent!.mountId));
 }

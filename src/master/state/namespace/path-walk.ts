@@ -6,6 +6,7 @@ import { rootInodeId } from "../../../lib/ids.ts";
 import type { Caller } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
+import { mayHideDirectory } from "../mounts/object-stores.ts";
 import { deniedBy, type Found, lookup, type UnloadedName } from "../core/queries.ts";
 
 /** Maximum number of symbolic links followed in one path, as on Linux. */
@@ -41,10 +42,13 @@ export function* pathSteps(
   for (let links = 0; at.found && rest.length > 0; ) {
     const above: Inode = at.inode;
     const name = rest.pop()!;
-    yield { directory: above.id, name };
+    const isAncestor = rest.length > 0 || path.endsWith("/");
+    const step: UnloadedName = { directory: above.id, name, isAncestor };
+    yield step;
     at = lookup(reader, above.id, name, caller);
-    if (!at.found && at.unloaded !== undefined && rest.length > 0)
-      return { ...at, unloaded: { ...at.unloaded, isAncestor: true } };
+    if (!at.found && at.unloaded !== undefined) return { ...at, unloaded: step };
+    if (at.found && isAncestor && mayHideDirectory(reader, step))
+      return { found: false, code: "NotDirectory", unloaded: step };
     const target: string | undefined = at.found && !noSymlinks ? at.inode.target : undefined;
     if (!at.found || target === undefined || (rest.length === 0 && !followsLast)) continue;
     if (!mayFollow(caller, above, at.inode)) return deniedBy(above);

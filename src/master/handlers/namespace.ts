@@ -255,7 +255,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     }
     // Only the first page of a listing can trigger a UFS sync.
     const isFirstPage = after === undefined || request.isFirstPage === true;
-    if (found.loaded && isFirstPage && consistency !== "stale" && !isNeverSynced(parts)) {
+    if (isFirstPage && consistency !== "stale" && !isNeverSynced(parts)) {
       await freshen(parts, directory, undefined, signal);
     }
     const limit = Math.min(Math.max(request.limit, 1), maxPageSize);

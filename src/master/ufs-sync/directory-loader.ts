@@ -192,7 +192,8 @@ export class DirectoryLoader {
   ): Promise<void> {
     const running = this.#lookups.get(lookupKey(directory, name));
     if (running !== undefined) await abortable(running, signal, waitingToLoad);
-    const mayHide = isAncestor === true && mayHideDirectory(this.#options.reader, { directory, name });
+    const mayHide =
+      isAncestor === true && mayHideDirectory(this.#options.reader, { directory, name });
     if (mayHide && !this.#isMoving(directory))
       await this.#share(directory, name, { hint: "known", addsOnly: true }, signal);
     if (!this.#isUnknown(directory, name)) return;
@@ -245,6 +246,7 @@ export class DirectoryLoader {
     const inode = inodeOf(this.#options.reader, directory);
     const { name } = request;
     if (inode?.kind !== "directory" || this.#isFresh(directory, name, since)) return;
+    if (name === undefined && !inode.loaded) return this.#forgetPages(directory, signal);
     if (name !== undefined && this.#isUnknown(directory, name)) return;
     if ((this.#backoffUntilMs.get(directory) ?? 0) > clock.monotonicMs()) return;
     if (this.#overdue.has(directory) || this.#isMoving(directory)) return;
@@ -436,6 +438,13 @@ export class DirectoryLoader {
     };
     this.#flights.set(directory, flight);
     return flight;
+  }
+
+  /** Makes the next listing of a partly loaded directory start over, unless one is running. */
+  async #forgetPages(directory: InodeId, signal: AbortSignal): Promise<void> {
+    const flight = this.#flights.get(directory);
+    while (flight?.isWhole === false && !flight.isEnded) await this.#next(flight, signal);
+    if (!this.#flights.has(directory)) this.freshness.cursors.delete(directory);
   }
 
   /** Waits for a sync's next page or its end. Throws the sync's error if it failed. */

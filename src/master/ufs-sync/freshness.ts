@@ -59,7 +59,11 @@ export function isFreshSince(
   // The directory has not been written back to the UFS yet, so there is nothing to compare with.
   if (!directory.mountPoint && directory.persistence !== "persisted") return true;
   if ((listedAtMs(directory, freshness) ?? directory.createdAtMs ?? -1) >= sinceMs) return true;
-  if (name === undefined) return !directory.loaded;
+  if (name === undefined)
+    return (
+      !directory.loaded &&
+      (freshness?.cursors.get(directory.id)?.startedAtMs ?? Infinity) >= sinceMs
+    );
   // The directory's rights guard the name, so they must be as recent.
   const times = [freshness?.checkedAtMs(directory.id, name), freshness?.rights.get(directory.id)];
   return times.every((atMs) => (atMs ?? -1) >= sinceMs);

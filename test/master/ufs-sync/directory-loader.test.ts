@@ -334,6 +334,17 @@ describe("DirectoryLoader", () => {
     assert(asked.pages <= 4);
   });
 
+  it("does not begin a listing with pages that lookups loaded long ago", async () => {
+    const asked = large(2000);
+    await loader.loadFirstPage(rootInodeId, never);
+    await loader.freshen(rootInodeId, { maxAgeMs: 50 }, never);
+    assert(!loader.isUnlisted(rootInodeId), "the page is young enough");
+    fixture.clock.advance(51);
+    await loader.freshen(rootInodeId, { maxAgeMs: 50 }, never);
+    await loader.load(rootInodeId, never);
+    assert.equal(asked.pages, 3);
+  });
+
   it("shares one listing among callers each time a directory is stale", async () => {
     const asked = lister(({ taskId }) => ({ kind: "listed", taskId, entries: [], last: true }));
     await loader.load(rootInodeId, never);

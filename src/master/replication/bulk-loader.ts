@@ -189,7 +189,9 @@ export class BulkLoader {
       return [{ file, attributes: outcome.attributes }];
     });
     const found = loaded.flatMap(({ file, attributes }) =>
-      file.attributesPending === true && attributes ? [{ inode: file.id, ...attributes }] : [],
+      file.attributesPending === true && attributes
+        ? [{ inode: file.id, ...attributes, version: file.version }]
+        : [],
     );
     if (found.length > 0) await propose([{ kind: "loadAttributes", inodes: found }], signal);
     return loaded

@@ -179,8 +179,10 @@ export class AttributeLoader {
         if (entry?.kind === "directory") freshness.rights.set(inode.id, startedAtMs);
         // An inode missing from the UFS keeps its placeholder attributes, which grant no access.
         const { mode, uid, gid, mtime } = entry ?? inode;
+        const now = inodeOf(reader, inode.id) ?? inode;
         return {
           inode: inode.id,
+          version: (now.source?.fingerprint === entry?.fingerprint ? now : inode).version,
           mode,
           uid,
           gid,

@@ -214,6 +214,8 @@ export const leaderCommands = {
         mtime: timestamp,
         hasMarker: appended(boolean),
         acls: appended(encodedAcls),
+        /** The file's version that the attributes belong to. Any other version ignores them. */
+        version: appended(unsigned()),
       }),
     ),
   },

@@ -193,6 +193,20 @@ describe("A lookup in a bucket", function () {
     assert.deepEqual(await costOf(lookUp), ["page"]);
   });
 
+  it("does not give a replaced object's rights to its successor", async () => {
+    await mount(["d/file"]);
+    const parent = (await resolve("d")).status.inode;
+    await list(parent);
+    tap.afterCall = async ({ method }) => {
+      if (method !== "HEAD") return;
+      tap.afterCall = () => Promise.resolve();
+      await put("d/file", "secret", { "weir-mode": "600" });
+      await admin.masters.call(masterApi.syncName, { parent, name: "file" }, limits);
+    };
+    const { status } = await resolve("d/file");
+    assert.deepEqual([status.size, status.mode & 0o777], [6, 0o600]);
+  });
+
   it("notices outside changes in a directory that was never listed", async () => {
     await mount(["d/changed", "d/deleted"], 0);
     await resolve("d/changed");

@@ -6,6 +6,7 @@
  * 1. A flagged inode is accessible only to root, so a permission check that forgets to load the
  *    attributes fails safely.
  * 2. Attributes are loaded only once, so a late response never undoes a chmod.
+ * 3. A file never gets the rights of an object that a sync has replaced meanwhile.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
@@ -34,9 +35,10 @@ export function loadAttributes(
   context: Context,
   { inodes }: CommandOf<"loadAttributes">,
 ): CommandResult {
-  for (const { inode: id, mtime, hasMarker, ...entry } of inodes) {
+  for (const { inode: id, mtime, hasMarker, version, ...entry } of inodes) {
     const inode = inodeOf(context.state, id);
     if (inode?.attributesPending !== true) continue;
+    if (inode.kind === "file" && inode.version !== (version ?? inode.version)) continue;
     const ctime = inode.kind === "directory" ? laterOf(inode.ctime, mtime) : inode.ctime;
     const rights = pickRights(entry);
     adoptRights(context, id, rights);

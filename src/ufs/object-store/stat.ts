@@ -21,8 +21,10 @@ export async function statKey(
 ): Promise<UfsStat | undefined> {
   if (isObject) {
     const object = await statObject(store, key, operation);
-    if (object === undefined || key.endsWith("/")) return object;
-    return (await store.hasBelow(key, operation)) ? object : { ...object, isUnlisted: true };
+    if (object === undefined) return undefined;
+    // An empty object whose key ends in a slash is a directory's marker.
+    const isListed = key.endsWith("/") ? object.size > 0 : await store.hasBelow(key, operation);
+    return isListed ? object : { ...object, isUnlisted: true };
   }
   if (key === store.root) return statDirectory(store, key, true, operation);
   if (hint === "marked" || hint === "unmarked")

@@ -207,6 +207,14 @@ describe("A lookup in a bucket", function () {
     assert.deepEqual([status.size, status.mode & 0o777], [6, 0o600]);
   });
 
+  it("does not show a marker as a file", async () => {
+    await put("d/", "");
+    await mount(["d/file"]);
+    const parent = (await resolve("d")).status.inode;
+    await admin.masters.call(masterApi.syncName, { parent, name: "%S3%%" }, limits);
+    await assertMissing("d/%S3%%");
+  });
+
   it("notices outside changes in a directory that was never listed", async () => {
     await mount(["d/changed", "d/deleted"], 0);
     await resolve("d/changed");

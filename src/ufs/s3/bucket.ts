@@ -366,7 +366,7 @@ export class Bucket extends ObjectStore {
   }
 
   async list(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {
-    return this.#run(operation, signal, async () =>
+    const page = await this.#run(operation, signal, async () =>
       toPage(
         await this.#client.send(
           new this.#sdk.ListObjectsV2Command({
@@ -382,6 +382,10 @@ export class Bucket extends ObjectStore {
         ),
       ),
     );
+    // S3 sends empty pages while it skips delete markers. Callers would take one for the end.
+    const { keys, prefixes, token } = page;
+    const isSkipping = token !== undefined && keys.length + prefixes.length === 0;
+    return isSkipping ? this.list({ ...range, token }, operation, signal) : page;
   }
 
   /**

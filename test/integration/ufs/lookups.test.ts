@@ -215,6 +215,20 @@ describe("A lookup in a bucket", function () {
     await assertMissing("d/%S3%%");
   });
 
+  it("finds a directory behind empty pages, which a versioned bucket can send", async () => {
+    await mount(["d/file"]);
+    const more = "<IsTruncated>true</IsTruncated><NextContinuationToken>1</NextContinuationToken>";
+    const key = `<Contents><Key>${keyOf("d/file")}</Key><Size>6</Size></Contents>`;
+    tap.beforeCall = ({ query }) => {
+      const asked = new URLSearchParams(query);
+      const page = { status: 200, code: "", root: "ListBucketResult" };
+      if (asked.get("prefix")?.startsWith(keyOf("d")) !== true) return Promise.resolve(true);
+      return Promise.resolve({ ...page, more: asked.has("continuation-token") ? key : more });
+    };
+    const found = await resolve("d").finally(() => (tap.beforeCall = () => Promise.resolve(true)));
+    assert.equal(found.status.kind, "directory");
+  });
+
   it("notices outside changes in a directory that was never listed", async () => {
     await mount(["d/changed", "d/deleted"], 0);
     await resolve("d/changed");

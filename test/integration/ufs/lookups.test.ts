@@ -8,11 +8,13 @@ import { setTimeout as sleep } from "node:timers/promises";
 import * as library from "@aws-sdk/client-s3";
 import pMap from "p-map";
 import { WeirClient } from "../../../src/client/client.ts";
+import { undefinedOn } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { syncIntervalOption } from "../../../src/rpc/protocol/namespace.ts";
 import { clientOf } from "../../../src/ufs/s3/client.ts";
+import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { s3Server } from "../../support/servers/s3-server.ts";
 import { S3Tap } from "../../support/servers/s3-tap.ts";
@@ -22,6 +24,8 @@ const Bucket = `weir-lookups-${process.pid}`;
 const limits = { deadlineMs: 30_000, idempotent: true };
 /** Cluster time counts whole milliseconds, so even an interval of 0 takes a moment to end. */
 const pastIntervalMs = 5;
+const shortMs = 300;
+const hourMs = 3_600_000;
 const user = { uid: 999, gid: 999, groups: [] };
 
 describe("A lookup in a bucket", function () {
@@ -43,7 +47,7 @@ describe("A lookup in a bucket", function () {
     tap = await S3Tap.start(endpoint);
     options = { endpoint: tap.endpoint, accessKey, secretKey };
     directory = await mkdtemp(join(tmpdir(), "weir-lookups-"));
-    cluster = await LocalCluster.start({ directory, masters: 1, workers: 1 });
+    cluster = await LocalCluster.start({ directory, masters: 3, workers: 1 });
     admin = await WeirClient.connect({ config: cluster.config, logger, name: "admin" });
   });
   beforeEach(() => {
@@ -66,7 +70,10 @@ describe("A lookup in a bucket", function () {
   async function mount(names: readonly string[], intervalMs = -1, more = {}): Promise<void> {
     await pMap(names, (name) => put(name), { concurrency: 8 });
     const interval = { [syncIntervalOption]: String(intervalMs) };
-    await admin.mounts.add(root, `s3://${Bucket}${root}`, { options: { ...options, ...interval }, ...more });
+    await admin.mounts.add(root, `s3://${Bucket}${root}`, {
+      options: { ...options, ...interval },
+      ...more,
+    });
   }
 
   /** Asks the master, since a client would answer from its cache. */
@@ -257,5 +264,59 @@ describe("A lookup in a bucket", function () {
     const { id } = (await lease({})).lease!;
     assert.equal((await lease({ ifCached: true, renews: id })).lease!.id, id);
     assert.ok((await lease({})).lease!.id > id);
+  });
+
+  async function leaderPlace(): Promise<number> {
+    const all = admin.masters.each.map((master) =>
+      master.call(masterApi.status, { exact: undefined }, limits),
+    );
+    return (await Promise.all(all)).findIndex(({ role }) => role === "leader");
+  }
+
+  const lookupOf = (parent: InodeId, name: string) =>
+    ({ parent, name, consistency: "linearizable" }) as const;
+
+  it("is answered by a follower only until the listing is due, even if the log is idle", async () => {
+    const follower = admin.masters.each[((await leaderPlace()) + 1) % 3]!;
+    const listed = async (intervalMs: number) => {
+      root = `/set${mounts++}`;
+      await mount(["d/file"], intervalMs);
+      const parent = (await resolve("d/file")).parent!;
+      await list(parent);
+      return () => follower.call(masterApi.lookup, lookupOf(parent, "file"), limits);
+    };
+    const lookUpFresh = await listed(hourMs);
+    const lookUpDue = await listed(shortMs);
+    await lookUpFresh();
+    await sleep(shortMs + pastIntervalMs);
+    await assert.rejects(lookUpDue(), { code: "NotLeader" });
+  });
+
+  it("is checked again after a failover, without listing what is fresh or hardly used", async () => {
+    const lookUp = (parent: InodeId, name: string) =>
+      admin.masters.call(masterApi.lookup, lookupOf(parent, name), limits);
+    await mount(["due/file", "single/file"], shortMs);
+    const single = (await resolve("single/file")).parent!;
+    await assertMissing("single/new");
+    const due = (await resolve("due/file")).parent!;
+    await list(due);
+    await sleep(shortMs + pastIntervalMs);
+    await list(due);
+    await Promise.all([put("due/new"), put("single/new"), put("single/file", "12")]);
+    const dueRoot = root;
+    root = `/set${mounts++}`;
+    await mount(["fresh/file"], hourMs);
+    const fresh = (await resolve("fresh/file")).parent!;
+    await list(fresh);
+
+    await cluster.masters[await leaderPlace()]!.kill();
+    assert.deepEqual(await costOf(() => list(fresh)), []);
+    root = dueRoot;
+    await eventually("the new file", () => lookUp(due, "new").catch(undefinedOn("NotFound")));
+    const cost = await costOf(async () => {
+      await lookUp(single, "new");
+      assert.equal((await lookUp(single, "file")).status.size, 2);
+    });
+    assert.ok(!cost.includes("page"), cost.join());
   });
 });

@@ -61,7 +61,7 @@ describe("a guarded UFS", () => {
     assert.deepEqual(getEventListeners(signal, "abort"), []);
     // `AbortSignal.any` keeps a set of derived signals in a hidden property.
     const hidden = Reflect.ownKeys(signal).map((key): unknown => Reflect.get(signal, key));
-    assert.deepEqual(hidden.filter(types.isSet), []);
+    assert.equal(hidden.filter(types.isSet).length, 0);
   });
 
   describe("that does not respond", () => {

@@ -26,6 +26,7 @@ import {
   isSameKind,
   survivesUfsRemoval,
 } from "../state/mounts/load-commands.ts";
+import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
 import { edgeOf, inodeOf, isPrimaryLink, mountOf } from "../state/core/queries.ts";
 import { isValidName } from "../state/namespace/links.ts";
 import { unlistedMoveOf } from "../state/policies/migrations.ts";
@@ -156,11 +157,32 @@ export class DirectorySync {
       const isStale = await this.#propose(run, listing, difference, { isLast: false }, signal);
       if (!isStale) {
         const isCompared = listing.isSteady && run.keepsMissing !== true && run.addsOnly !== true;
-        if (isCompared) this.#noteLookup(run, name, listing);
+        if (isCompared) {
+          await this.#keepAttributes(run.directory, name, listing, signal);
+          this.#noteLookup(run, name, listing);
+        }
         return listing.isSteady ? "known" : "unsure";
       }
       await this.#backOff(run.directory, retries, signal);
     }
+  }
+
+  /** Stores the attributes of a subdirectory that was only listed before, which saves a request. */
+  async #keepAttributes(
+    directory: InodeId,
+    name: string,
+    { entries }: Listing,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { reader, propose } = this.#options;
+    const entry = entries.find((each) => each.name === name);
+    const edge = edgeOf(reader, directory, name);
+    if (entry?.kind !== "directory" || entry.attributesPending === true) return;
+    if (edge?.kind !== "directory" || !hasPendingAttributes(reader, edge.child)) return;
+    if (hasPendingAttributes(reader, directory)) return;
+    const { mode, uid, gid, mtime, acls, hasMarker } = entry;
+    const inodes = [{ inode: edge.child, mode, uid, gid, mtime, acls, hasMarker }];
+    await propose([{ kind: "loadAttributes", inodes }], signal);
   }
 
   #noteLookup(run: SyncRun, name: string, { self }: Listing): void {

@@ -190,6 +190,21 @@ describe("A lookup in a bucket", function () {
     assert.deepEqual(await costOf(refused), ["page", "HEAD"]);
   });
 
+  it("revalidates a listed subdirectory and learns its rights with the same request", async () => {
+    await put("top/private/", "", { "weir-mode": "700" });
+    const many = Array.from({ length: 1000 }, (_, i) => `top/z${i}`);
+    await mount(["top/open/file", ...many], 0);
+    const parent = (await resolve("top")).status.inode;
+    await list(parent);
+    const lookUp = (name: string) =>
+      admin.masters.call(masterApi.lookup, { parent, name, consistency: "linearizable" }, limits);
+    await sleep(pastIntervalMs);
+    const below = () => tap.requests.filter(({ query }) => query.includes("open")).length;
+    await lookUp("open");
+    assert.equal(below(), 1);
+    assert.equal((await resolve("top/private")).status.mode & 0o777, 0o700);
+  });
+
   it("revalidates a small directory with one request", async () => {
     await mount(["d/a", "d/b"], 0);
     const parent = (await resolve("d/a")).parent!;

@@ -92,10 +92,12 @@ describe("a supervised mount [needs: fuse] [needs: root]", function () {
     await rm(at("one/sets/single"));
   });
 
-  it("passes through files of a read-only UFS mount, also across a crash", async () => {
+  it("passes through loaded files of a read-only UFS mount, also across a crash", async () => {
     await mkdir(at("ufs"));
     await writeFile(at("ufs/big"), Buffer.alloc(3_000_000, "p"));
     await client.mounts.add("/ro", `file://${at("ufs")}`, { readOnly: true });
+    const loading = ["fs", "load", "/ro/big", "--config", cluster.configPath];
+    assert.equal((await weirIn({}, loading)).status, 0);
     const passed = async () =>
       Number(/"passedFiles":(\d+)/.exec(await readFile(at("one/.weir/stats"), "utf8"))![1]);
     const before = await passed();

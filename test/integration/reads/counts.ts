@@ -1,4 +1,4 @@
-/** Limits the requests and bytes that typical reads cost a bucket, with default settings. */
+/** Limits the requests and bytes that typical reads cost a bucket. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { GetObjectCommand, type S3Client } from "@aws-sdk/client-s3";
@@ -36,12 +36,12 @@ function assertCached(counts: BucketCounts): void {
   assert.equal(counts.get, 0, `fetched again: ${JSON.stringify(counts)}`);
 }
 
-for (const shortCircuit of [true, false]) {
-  const side = shortCircuit ? "local" : "remote";
+/** Declares the tests for a mount with or without short-circuit I/O. They need FUSE and root. */
+export function describeCosts({ shortCircuit }: { readonly shortCircuit: boolean }): void {
   // On a slow machine, the default interval would end during a pass and change the counts.
   const overrides = { client: { shortCircuit }, master: { syncIntervalMs: 3_600_000 } };
 
-  describe(`the cost of ${side} reads [needs: fuse] [needs: root]`, function () {
+  describe("of a bucket", function () {
     this.timeout(600_000);
     const world = new CountedCluster({ latencyMs, overrides });
 
@@ -136,7 +136,7 @@ for (const shortCircuit of [true, false]) {
   });
 
   // This needs its own cluster, because reading the master's metrics checks every other bucket.
-  describe(`the cost of ${side} reads of a data set [needs: fuse] [needs: root]`, function () {
+  describe("of a data set", function () {
     this.timeout(600_000);
     const world = new CountedCluster({ latencyMs, overrides });
 
@@ -144,7 +144,7 @@ for (const shortCircuit of [true, false]) {
       world.assertFreeEpoch(1000));
   });
 
-  describe(`the cost of ${side} reads with a small cache [needs: fuse] [needs: root]`, function () {
+  describe("with a small cache", function () {
     this.timeout(600_000);
     const world = new CountedCluster({
       latencyMs,

@@ -3,13 +3,14 @@ import assert from "node:assert/strict";
 import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { GetObjectCommand } from "@aws-sdk/client-s3";
+import { pageBytes } from "../../../../src/blocks/pages.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { useS3Cluster } from "./s3-cluster.ts";
 
 describe("caching through the S3 API", () => {
   const parts = useS3Cluster({ masters: 1, workers: 1 });
 
-  it("caches a large block after one small ranged read", async () => {
+  it("caches the page of one small ranged read", async () => {
     const { cluster, admin, s3 } = parts;
     const ufs = join(cluster.directory, "tables");
     await mkdir(ufs);
@@ -18,9 +19,9 @@ describe("caching through the S3 API", () => {
 
     const footer = new GetObjectCommand({ Bucket: "tables", Key: "wide", Range: "bytes=-4" });
     assert.equal(await (await s3.send(footer)).Body?.transformToString(), "PAR1");
-    await eventually("the block to be cached", async () => {
+    await eventually("the page to be cached", async () => {
       const { segments } = await admin.replicas.locations("/tables/wide");
-      return segments[0]!.locations.length > 0;
+      return segments[0]!.partial?.[0]?.bytes === pageBytes;
     });
   });
 });

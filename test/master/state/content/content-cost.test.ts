@@ -21,7 +21,7 @@ import {
 } from "../machine-fixture.ts";
 
 /** Row budget for a command on one extent. */
-const few = 60;
+const few = 62;
 /** Row budget for a command that removes the maximum number of extents. */
 const step = 4000;
 

@@ -753,7 +753,7 @@ describe("loading", () => {
     machine.refused("Stale", renameIn(root, "a", "b"));
     const missing = resolvePath(machine.state, "/m/a");
     assert.ok(!missing.found);
-    assert.deepEqual(missing.unloaded, { directory: root, name: "a" });
+    assert.deepEqual(missing.unloaded, { directory: root, name: "a", isAncestor: false });
     machine.done(pageOf(root, [entryOf("d", { kind: "directory" })]));
     assert.deepEqual(directoriesToLoad(machine.state, create), []);
     machine.done(create);

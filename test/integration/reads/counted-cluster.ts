@@ -1,6 +1,6 @@
 /** A cluster with a FUSE mount in front of a synthetic bucket, for tests that count requests. */
 import assert from "node:assert/strict";
-import { chmod, mkdtemp, rm, statfs } from "node:fs/promises";
+import { chmod, mkdtemp, readdir, rm, statfs } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
@@ -104,7 +104,8 @@ export class CountedCluster {
     const epoch = wholeFiles({ files, perDirectory: 100, fileBytes: 512 });
     const name = await this.attach(epoch.set, "--immutable");
     await this.command("fs", "load", `/${name}`);
-    // The first use takes the mount's lease, which is a log entry.
+    // The leases of the data set and of the directory above it are one log entry each.
+    await readdir(join(this.cluster.directory, "mnt"));
     await this.read(name, wholeFiles(epoch.set, 100));
 
     // A renewal is counted after its entry is applied, so the count of renewals spans more time.

@@ -1,8 +1,9 @@
 /** A cluster with a FUSE mount in front of a synthetic bucket, for tests that count requests. */
 import assert from "node:assert/strict";
-import { chmod, mkdtemp, readdir, rm, statfs } from "node:fs/promises";
+import { chmod, mkdtemp, rm, stat, statfs } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { missesPerPage } from "../../../src/client/directory-leases/demand.ts";
 import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
 import {
   type ControlledProcess,
@@ -104,8 +105,10 @@ export class CountedCluster {
     const epoch = wholeFiles({ files, perDirectory: 100, fileBytes: 512 });
     const name = await this.attach(epoch.set, "--immutable");
     await this.command("fs", "load", `/${name}`);
-    // The leases of the data set and of the directory above it are one log entry each.
-    await readdir(join(this.cluster.directory, "mnt"));
+    // The leases of the data set and of the directory above it are one log entry each. Lookups take
+    // the latter, because a listing would also update the directory's access time.
+    for (let n = 0; n < 3 * missesPerPage; n++)
+      await assert.rejects(stat(join(this.cluster.directory, "mnt", `absent-${n}`)));
     await this.read(name, wholeFiles(epoch.set, 100));
 
     // A renewal is counted after its entry is applied, so the count of renewals spans more time.

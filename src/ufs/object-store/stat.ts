@@ -78,7 +78,10 @@ async function statPrefix(
   return directoryIn(store, key, keys, operation);
 }
 
-/** Returns the directory `key` if `listed`, which includes its first object if it has any, shows it. */
+/**
+ * Returns the attributes of the directory `key`, or undefined if there is none. `listed` must include
+ * the first object below `key`, if one exists.
+ */
 async function directoryIn(
   store: ObjectStore,
   key: string,

@@ -416,7 +416,12 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     // A load would spread the file over the two workers.
     await command("replicate", "--replicas", "2", "/joined");
     const { inode } = await admin.stat("/joined/f");
-    const { stdout } = await run("find", [home, "-xdev", "-regex", `.*/${inode}\\.[0-9]+`]);
+    // A mount with a user's token may deny `find` even a look at its root.
+    const directories = (await fs.readdir(home))
+      .filter((name) => !mounts.has(name))
+      .map((name) => join(home, name));
+    const pattern = `.*/${inode}\\.[0-9]+`;
+    const { stdout } = await run("find", [...directories, "-xdev", "-regex", pattern]);
     const files = stdout.trim().split("\n");
     assert.equal(files.length, 2);
     for (const file of files) assert.ok(bytes.equals(await fs.readFile(file)));

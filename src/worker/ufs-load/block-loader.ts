@@ -1,6 +1,7 @@
 /**
- * Reads blocks through the cache. A miss fetches the requested range, rounded out to pages, and
- * nothing more: read-ahead is the reader's job.
+ * Reads blocks through the cache. A miss fetches the requested range, rounded out to pages:
+ * read-ahead is the reader's job. A miss of medium size gets one more page, because the kernel
+ * sometimes reads that much further when a program repeats the read.
  *
  * Invariants
  * 1. A page is part of at most one fetch, which all its readers share. A fetch covers adjacent
@@ -222,7 +223,11 @@ export class BlockLoader {
    */
   #start(block: Block, range: { from: number; to: number }, source: Source, miss: Miss) {
     const { blockStore } = this.#options;
-    const end = Math.min(block.blockLength, Math.ceil(range.to / pageBytes) * pageBytes);
+    const length = range.to - range.from;
+    const isPadded = miss.reason === "read" && length >= pageBytes / 2 && length < 4 * pageBytes;
+    const padded = range.to + (isPadded ? pageBytes : 0);
+    const stripeEnd = range.from - (range.from % stripeBytes) + stripeBytes;
+    const end = Math.min(block.blockLength, stripeEnd, Math.ceil(padded / pageBytes) * pageBytes);
     const joined: Fetch[] = [];
     const missing: Fetch[] = [];
     for (let at = range.from - (range.from % pageBytes); at < range.to; ) {

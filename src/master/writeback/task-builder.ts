@@ -153,7 +153,7 @@ export async function workOf(
       const { path, from, to, keep, inode } = action;
       const fingerprint = inodeOf(reader, inode)?.source?.fingerprint;
       const properties = unwrittenProperties(inodeOf(reader, inode));
-      return anywhere({ kind: "migrate", path, from, to, keep, fingerprint, properties });
+      return anywhere({ kind: "migrate", path, from, to, keep, fingerprint, properties, base });
     }
     case "setAttributes": {
       const change = permittedChange(reader, op, action);

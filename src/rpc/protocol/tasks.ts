@@ -185,6 +185,7 @@ export const ufsAction = union({
     keep: boolean,
     fingerprint: appended(text),
     properties: appended(clientProperties),
+    base: appended(baseVersion),
   },
   /** Changes the properties of an object or, without `base`, of a directory's marker. */
   setProperties: { path: name, properties: clientProperties, base: optional(baseVersion) },

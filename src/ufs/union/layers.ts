@@ -5,7 +5,8 @@
 import { buffer } from "node:stream/consumers";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
-import { areSameBytes, requireExpected } from "../conditions.ts";
+import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import { areSameBytes, passesTimeTest, requireExpected } from "../conditions.ts";
 import { secondsOf } from "../local/stat.ts";
 import { internalComponentsOf, quoteUfsPath, splitPath } from "../paths.ts";
 import { rightsOf } from "../permissions.ts";
@@ -14,6 +15,7 @@ import type {
   Expected,
   OperationControl,
   PortableProperties,
+  TimeTest,
   UfsStat,
   UnderFileSystem,
 } from "../types.ts";
@@ -303,7 +305,8 @@ export class UnionLayers {
 
   /**
    * Copies a file or link to another layer. Records the original's fingerprint with the copy, so
-   * that readers who ask for that version can be served from the copy.
+   * that readers who ask for that version can be served from the copy. Returns the fingerprint
+   * of a file's copy in the target layer.
    * @throws WeirError `NotSupported` for other file types
    */
   async copy(
@@ -320,7 +323,7 @@ export class UnionLayers {
       clientProperties?: ClientProperties | undefined;
     },
     control: OperationControl,
-  ): Promise<void> {
+  ): Promise<string | undefined> {
     await this.makeParents(path, control, target);
     // Look for a shadowed file in the target layer that the copy would overwrite. A layer with
     // higher priority than the source cannot have one, unless a whiteout hides it.
@@ -336,7 +339,7 @@ export class UnionLayers {
         : (hidden?.fingerprint ?? null);
     if (stat.kind === "symlink") {
       await target.ufs.symlink(path, stat.target!, { ...control, expected, attributes: stat });
-      return;
+      return undefined;
     }
     if (stat.kind !== "file") {
       throw new WeirError(
@@ -363,6 +366,7 @@ export class UnionLayers {
       unionFingerprint(source, fingerprint),
     ];
     await putProvenance(target.ufs, path, { former, now }, control);
+    return now;
   }
 
   /**
@@ -507,6 +511,15 @@ async function propertiesIn(
 export function isNewer(hidden: UfsStat, visible: UfsStat | undefined): boolean {
   if (hidden.kind !== "file" || visible?.kind !== "file") return false;
   return secondsOf(hidden.mtime) > secondsOf(visible.mtime) + 0.001;
+}
+
+/** Only in an object store can another version have the same fingerprint. */
+export async function isRewritten(
+  { layer: { ufs }, stat }: Pick<VisibleEntry, "layer" | "stat">,
+  path: string,
+  test: TimeTest | undefined,
+): Promise<boolean> {
+  return isObjectStoreUri(ufs.uri) && !(await passesTimeTest(ufs, { ...stat, path }, test));
 }
 
 /** @throws WeirError `Conflict` unless the file that the union shows is the `expected` version */

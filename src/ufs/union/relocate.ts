@@ -1,8 +1,14 @@
 /** Moves and copies files between the layers of a union, on behalf of data policies. */
 import { WeirError } from "../../lib/errors.ts";
 import { quoteUfsPath, splitPath } from "../paths.ts";
-import type { OperationControl, UfsStat } from "../types.ts";
-import { prefixesOf, unionFingerprint, type UnionLayer, type UnionLayers } from "./layers.ts";
+import type { OperationControl, TimeTest, UfsStat } from "../types.ts";
+import {
+  isRewritten,
+  prefixesOf,
+  unionFingerprint,
+  type UnionLayer,
+  type UnionLayers,
+} from "./layers.ts";
 import { dropWhiteout, dropProvenance, isCopyOf } from "./whiteouts.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 
@@ -14,6 +20,8 @@ export interface Relocation extends OperationControl {
   readonly keep?: boolean | undefined;
   /** The expected version. The move fails if the file has since been replaced outside Weir. */
   readonly fingerprint?: string | undefined;
+  /** Tells the expected version from a later object with the same bytes. */
+  readonly isSourceTime?: TimeTest | undefined;
   /** Properties that the source layer could not store. */
   readonly clientProperties?: ClientProperties | undefined;
 }
@@ -28,8 +36,17 @@ export interface Relocation extends OperationControl {
 export async function relocate(
   layers: UnionLayers,
   path: string,
-  { from, to, keep = false, fingerprint, clientProperties, ...control }: Relocation,
+  relocation: Relocation,
 ): Promise<string> {
+  const {
+    from,
+    to,
+    keep = false,
+    fingerprint,
+    isSourceTime,
+    clientProperties,
+    ...control
+  } = relocation;
   const operation = `Cannot move ${quoteUfsPath(path)} from layer "${from}" to "${to}"`;
   const [source, target] = [layers.named(from), layers.named(to)];
   if (source === target)
@@ -45,13 +62,17 @@ export async function relocate(
     found !== undefined &&
     fingerprint !== undefined &&
     !(await layers.isKnownAs(path, fingerprint, found.layer, found.stat));
-  if (isOther) throw new WeirError("Stale", `${operation}: the file has been replaced`);
+  const replaced = new WeirError("Stale", `${operation}: the file has been replaced`);
+  // A delete that follows would take the copy of a later object for the version that it deletes.
+  if (isOther || (stat && (await isRewritten({ layer: source, stat }, path, isSourceTime))))
+    throw replaced;
+  const removal = { ...control, isExpectedTime: isSourceTime };
   const isPresent =
     found?.layer === target &&
     (stat === undefined || (await isCopy(path, [source, stat], [target, found.stat])));
   if (isPresent) {
     // An earlier attempt already made the copy, so only the source remains to be deleted.
-    if (!keep && stat !== undefined) await remove(source, path, stat, control);
+    if (!keep && stat !== undefined) await remove(source, path, stat.fingerprint, removal);
     return unionFingerprint(target, found.stat.fingerprint);
   }
   if (stat === undefined || found?.layer !== source) {
@@ -74,13 +95,18 @@ export async function relocate(
   }
   if (target !== layers.write) await dropAncestorWhiteouts(layers, path, control, operation);
   await requireNotShadowed(layers, path, { source, target, keep }, operation);
-  await layers.copy(path, { source, stat, target, clientProperties }, control);
+  const copy = await layers.copy(path, { source, stat, target, clientProperties }, control);
   // Remove any whiteout that hides the new copy. Both layers now have the same content, so it does
   // not matter which one readers see.
   if (target !== layers.write && !layers.write.ufs.readOnly) {
     await dropWhiteout(layers.write.ufs, path, control);
   }
-  if (!keep) await remove(source, path, stat, control);
+  const isLeft = !keep && !(await remove(source, path, stat.fingerprint, removal));
+  if (isLeft && copy !== undefined && (await layers.statIn(source, path))?.kind === "file") {
+    // The copy is of an outdated version, and could hide the new one.
+    await remove(target, path, copy, control);
+    throw replaced;
+  }
   const after = await layers.find(path, operation);
   const original = unionFingerprint(source, stat.fingerprint);
   const isVisible =
@@ -91,15 +117,17 @@ export async function relocate(
   return unionFingerprint(after.layer, after.stat.fingerprint);
 }
 
-/** Deletes the file from the source layer, provided that it has not changed since it was copied. */
+/** Deletes one version of a file from a layer. Returns false if the layer has another version. */
 async function remove(
   layer: UnionLayer,
   path: string,
-  { fingerprint }: UfsStat,
-  control: OperationControl,
-): Promise<void> {
-  await layer.ufs.delete(path, { of: "file", fingerprint, ...control });
+  fingerprint: string,
+  { isExpectedTime, ...control }: OperationControl & { isExpectedTime?: TimeTest | undefined },
+): Promise<boolean> {
+  const options = { of: "file", fingerprint, isExpectedTime, ...control } as const;
+  const { isChanged } = await layer.ufs.delete(path, options);
   await dropProvenance(layer.ufs, path, control);
+  return isChanged !== true;
 }
 
 /** Returns whether the target layer's file is a copy of the source layer's file. */

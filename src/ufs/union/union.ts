@@ -12,7 +12,6 @@
  * 4. A write needs only the write layer, if that has the parent directory. It assumes that
  *    unreachable layers have the same path.
  */
-import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { isStagingPath, isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { deleteEach } from "../batch-delete.ts";
@@ -42,7 +41,6 @@ import type {
   SweepOptions,
   SweepPage,
   StoredTime,
-  TimeTest,
   UfsPage,
   UfsStat,
   UfsTimestamp,
@@ -55,6 +53,7 @@ import {
   type VisibleEntry,
   inUnion,
   isNewer,
+  isRewritten,
   withLayerName,
   requireVisibleVersion,
   parseUnionFingerprint,
@@ -74,7 +73,7 @@ import {
 import { relocate, type Relocation } from "./relocate.ts";
 import { ignoreCodes } from "../errors.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
-import { conflictError, passesTimeTest } from "../conditions.ts";
+import { conflictError } from "../conditions.ts";
 
 type FileRemoval = Extract<Removal, { of: "file" }> & OperationControl;
 
@@ -718,13 +717,4 @@ function isInLayer(layer: UnionLayer, shown: UfsStat | undefined): boolean {
 function controlOf(control: OperationControl): OperationControl {
   const { signal, permit, onStillRunning, onProgress } = control;
   return { signal, permit, onStillRunning, onProgress };
-}
-
-/** Only in an object store can another version have the same fingerprint. */
-async function isRewritten(
-  { layer: { ufs }, stat }: VisibleEntry,
-  path: string,
-  test: TimeTest | undefined,
-): Promise<boolean> {
-  return isObjectStoreUri(ufs.uri) && !(await passesTimeTest(ufs, { ...stat, path }, test));
 }

@@ -178,6 +178,7 @@ export class WritebackExecutor {
             to,
             keep,
             fingerprint,
+            isSourceTime: timeTestOf(action.base),
             clientProperties,
             ...attempt,
           }),

@@ -1,12 +1,16 @@
 /** Tests that the time which a request found does not keep write-back from a rightful delete. */
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
+import { mkdtemp, readdir, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { Readable } from "node:stream";
 import { S3 } from "@aws-sdk/client-s3";
 import type { WritebackOpId } from "../../../src/lib/ids.ts";
 import type { BaseVersion, ObjectVersion } from "../../../src/rpc/protocol/conflicts.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
+import { UnionFileSystem } from "../../../src/ufs/union/union.ts";
 import { type FileSources, WritebackExecutor } from "../../../src/worker/writeback/executor.ts";
 import { s3Server } from "../../support/servers/s3-server.ts";
 import { never } from "../tools.ts";
@@ -55,6 +59,40 @@ describe("The delete of an object that a request found [needs: s3]", () => {
     await executor.perform({ kind: "delete", of: "file", path: "unowned", base, aside: undefined });
     assert.equal(await ufs.stat("unowned"), undefined);
   });
+
+  for (const moment of ["before", "during"]) {
+    it(`is not helped by a move to another layer if the bytes are written again ${moment} it`, async () => {
+      const root = await mkdtemp(join(tmpdir(), "weir-layer-"));
+      const disk = await openUfs({ uri: `file://${root}`, readOnly: false, options: {} });
+      try {
+        const layers = [
+          { name: "disk", ufs: disk },
+          { name: "bucket", ufs },
+        ];
+        const union = new UnionFileSystem({ uri: "union:", layers, writeLayer: "disk" });
+        const path = `moved-${moment}`;
+        const own = await write(path, 1);
+        const object = { ...own, fingerprint: `bucket:${own.fingerprint}` };
+        const laterTimes = { from: { sec: 2, nsec: 0 }, toSec: 2 ** 40 };
+        const base = { object, target: undefined, uploads: [], laterTimes };
+        const copy = disk.write.bind(disk);
+        if (moment === "before") await write(path, 3);
+        else disk.write = (...args) => write(path, 3).then(() => copy(...args));
+        const executor = new WritebackExecutor(union, {} as FileSources, { signal: never });
+        const move = { path, from: "bucket", to: "disk", keep: false, base };
+        await assert.rejects(
+          executor.perform({ kind: "migrate", ...move, fingerprint: object.fingerprint }),
+          { code: "Stale" },
+        );
+        await executor.perform({ kind: "delete", of: "file", path, base, aside: undefined });
+        assert.equal((await union.stat(path))?.mtime.sec, 3);
+        assert.deepEqual(await readdir(root), []);
+      } finally {
+        await disk.close();
+        await rm(root, { recursive: true });
+      }
+    });
+  }
 
   type Uploaded = (found: ObjectVersion, ours: ObjectVersion) => Partial<BaseVersion>;
   const uploads: Record<string, Uploaded> = {

@@ -513,7 +513,10 @@ export function isNewer(hidden: UfsStat, visible: UfsStat | undefined): boolean 
   return secondsOf(hidden.mtime) > secondsOf(visible.mtime) + 0.001;
 }
 
-/** Only in an object store can another version have the same fingerprint. */
+/**
+ * Returns whether a file fails the time test, and so was written again with the same bytes. Only in
+ * an object store can such a version have the same fingerprint.
+ */
 export async function isRewritten(
   { layer: { ufs }, stat }: Pick<VisibleEntry, "layer" | "stat">,
   path: string,

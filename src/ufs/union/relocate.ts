@@ -62,10 +62,10 @@ export async function relocate(
     found !== undefined &&
     fingerprint !== undefined &&
     !(await layers.isKnownAs(path, fingerprint, found.layer, found.stat));
-  const replaced = new WeirError("Stale", `${operation}: the file has been replaced`);
+  const replaced = () => new WeirError("Stale", `${operation}: the file has been replaced`);
   // A delete that follows would take the copy of a later object for the version that it deletes.
   if (isOther || (stat && (await isRewritten({ layer: source, stat }, path, isSourceTime))))
-    throw replaced;
+    throw replaced();
   const removal = { ...control, isExpectedTime: isSourceTime };
   const isPresent =
     found?.layer === target &&
@@ -105,7 +105,7 @@ export async function relocate(
   if (isLeft && copy !== undefined && (await layers.statIn(source, path))?.kind === "file") {
     // The copy is of an outdated version, and could hide the new one.
     await remove(target, path, copy, control);
-    throw replaced;
+    throw replaced();
   }
   const after = await layers.find(path, operation);
   const original = unionFingerprint(source, stat.fingerprint);
